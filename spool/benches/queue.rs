@@ -1,5 +1,5 @@
-//! Measures the queue without a network: an append to the log, a message through a group of one voter into the index, a look at the
-//! index. `cargo bench -p ppsw-spool`.
+//! Measures the queue without a network: appending to the log, accepting a message in a group of
+//! one voter, and reading the index. Run it with `cargo bench -p ppsw-spool`.
 
 #![allow(clippy::unwrap_used, reason = "what fails ends the measurement")]
 #![allow(clippy::disallowed_methods, reason = "a benchmark uses the machine as it is")]

@@ -48,14 +48,15 @@ enum Step {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let text = |at: usize| args.get(at).map(String::as_str);
-    match (text(0), text(1), text(2)) {
-        (Some("fill"), Some(dir), Some(messages)) => {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        ["fill", dir, messages, ..] => {
             run(Path::new(dir), Step::Fill(messages.parse().unwrap())).await;
         }
-        (Some("start"), Some(dir), _) => run(Path::new(dir), Step::Start).await,
-        (messages, dir, _) => {
-            let messages = messages.unwrap_or("1000000");
+        ["start", dir, ..] => run(Path::new(dir), Step::Start).await,
+        _ => {
+            let messages = args.first().copied().unwrap_or("1000000");
+            let dir = args.get(1).copied();
             let dir = dir.map_or_else(|| std::env::temp_dir().join("ppsw-million"), PathBuf::from);
             measure(&dir, messages);
         }
@@ -66,12 +67,15 @@ fn measure(dir: &Path, messages: &str) {
     std::fs::create_dir(dir).unwrap();
     println!("filling with {messages} messages:");
     child(&["fill", dir.to_str().unwrap(), messages]);
-    let start = || child(&["start", dir.to_str().unwrap()]);
+
+    let start = ["start", dir.to_str().unwrap()];
     println!("start with local checkpoint and index files:");
-    start();
+    child(&start);
+
     println!("start without local checkpoint:");
     std::fs::remove_dir_all(dir.join("sled")).unwrap();
-    start();
+    child(&start);
+
     println!("start without index files of segments:");
     for file in std::fs::read_dir(dir.join("log")).unwrap() {
         let path = file.unwrap().path();
@@ -79,7 +83,7 @@ fn measure(dir: &Path, messages: &str) {
             std::fs::remove_file(path).unwrap();
         }
     }
-    start();
+    child(&start);
     std::fs::remove_dir_all(dir).unwrap();
 }
 
@@ -122,7 +126,8 @@ async fn fill(spool: &Spool, messages: u64) {
     let begun = Instant::now();
     let next = Arc::new(AtomicU64::new(0));
     let writers = (0..WRITERS).map(|_| {
-        let (spool, next) = (spool.clone(), Arc::clone(&next));
+        let spool = spool.clone();
+        let next = Arc::clone(&next);
         tokio::spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -143,7 +148,8 @@ async fn fill(spool: &Spool, messages: u64) {
 
 /// A typical envelope of a relay. No two are alike.
 fn envelope(number: u64) -> Envelope {
-    let (a, b) = (number / 250 % 250, number % 250);
+    let a = number / 250 % 250;
+    let b = number % 250;
     let client_name = format!("mail-{a}-{b}.outbound.example.com");
     let recipient = Recipient {
         address: format!("recipient.{number:07}@college-{b}.example.ac.uk"),

@@ -21,7 +21,8 @@ pub(crate) enum Fault {
     /// `ignore-refusal`: a created message stays inside its outcome however long it is, and an
     /// outcome that is refused counts as recorded.
     IgnoreRefusal,
-    /// `skip-purged`: a damaged entry counts as lost if the other nodes have replaced it by their checkpoints.
+    /// `skip-purged`: a damaged entry counts as lost if the other nodes have replaced it by their
+    /// checkpoints.
     SkipPurged,
 }
 
@@ -30,26 +31,28 @@ pub(crate) enum Fault {
 pub(crate) fn active(fault: Fault) -> bool {
     use std::sync::OnceLock;
     static CHOSEN: OnceLock<Option<Fault>> = OnceLock::new();
-    let chosen = CHOSEN.get_or_init(|| {
-        let name = std::env::var("PPSW_FAULT").ok()?;
-        let known = [
-            ("ack-before-commit", Fault::AckBeforeCommit),
-            ("skip-sync", Fault::SkipSync),
-            ("one-voter-majority", Fault::OneVoterMajority),
-            ("deliver-without-lease", Fault::DeliverWithoutLease),
-            ("drop-outcome", Fault::DropOutcome),
-            ("truncate-early", Fault::TruncateEarly),
-            ("ignore-refusal", Fault::IgnoreRefusal),
-            ("skip-purged", Fault::SkipPurged),
-        ];
-        let found = known.into_iter().find(|(known, _)| *known == name).map(|(_, fault)| fault);
-        match found {
-            Some(fault) => tracing::error!(?fault, "fault injection is enabled"),
-            None => tracing::error!(name, "no such fault: PPSW_FAULT is ignored"),
+    *CHOSEN.get_or_init(from_environment) == Some(fault)
+}
+
+#[cfg(debug_assertions)]
+fn from_environment() -> Option<Fault> {
+    let name = std::env::var("PPSW_FAULT").ok()?;
+    let fault = match name.as_str() {
+        "ack-before-commit" => Fault::AckBeforeCommit,
+        "skip-sync" => Fault::SkipSync,
+        "one-voter-majority" => Fault::OneVoterMajority,
+        "deliver-without-lease" => Fault::DeliverWithoutLease,
+        "drop-outcome" => Fault::DropOutcome,
+        "truncate-early" => Fault::TruncateEarly,
+        "ignore-refusal" => Fault::IgnoreRefusal,
+        "skip-purged" => Fault::SkipPurged,
+        _ => {
+            tracing::error!(name, "no such fault: PPSW_FAULT is ignored");
+            return None;
         }
-        found
-    });
-    *chosen == Some(fault)
+    };
+    tracing::error!(?fault, "fault injection is enabled");
+    Some(fault)
 }
 
 /// A release build has no deliberate bugs.

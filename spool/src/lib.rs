@@ -3,7 +3,7 @@
 //!
 //! Layers, each using only those before it:
 //!
-//! * [`env`]: the disk, which the other layers use only through it;
+//! * [`env`]: all access to the disk, so that a simulation can replace it;
 //! * [`log`]: one segmented log per node, group commit, recovery;
 //! * [`group`]: Raft groups on that log, and their network;
 //! * [`queue`]: the state machine of a partition (the queue index), writing and reading of

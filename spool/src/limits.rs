@@ -27,7 +27,7 @@ pub const LONG_UPLOAD_BYTES: u64 = 1024 * 1024;
 pub const LONG_UPLOADS_THROTTLED: usize = 8;
 
 /// Divides the limit of the partition while uploads are throttled. It leaves room for one first
-/// chunk. With room for eight, small messages took four times as long, with room for two twice as long.
+/// chunk. Small messages took twice as long with room for two, and four times as long with eight.
 pub const CHUNKS_THROTTLED_DIVISOR: usize = 8;
 
 /// Length of the later chunks of a message while uploads are throttled. Such a chunk is in flight
@@ -44,7 +44,7 @@ pub const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Small messages count as "arriving" for this long after the last one. This bridges gaps in the
 /// load, and is much longer than a small message takes next to large ones.
-pub const SHORT_ABOUT: Duration = Duration::from_secs(10);
+pub const SHORT_MESSAGE_WINDOW: Duration = Duration::from_secs(10);
 
 /// A message up to this size travels inside its `Accept` entry instead of as chunks, and so needs
 /// one commit instead of two. Most real messages are that small.
@@ -114,16 +114,15 @@ pub const LOG_READ_TRIES: u32 = 3;
 /// Pause between two of these attempts.
 pub const LOG_READ_PAUSE: Duration = Duration::from_millis(200);
 
-/// A record up to this size is searched for a single wrong bit if there is no other copy of it. Other
-/// damage passes for one wrong bit once in 8,000 times then, and in shorter records less often.
+/// A record up to this size is searched for a single wrong bit if there is no other copy of it. At
+/// this size, other damage passes for one wrong bit once in 8,000 times; below it, less often.
 pub const LOG_CORRECT_BYTES_MAX: usize = 64 * 1024;
 
 /// The same for an entry of which other replicas have copies. An entry without a proposal is
 /// shorter, so a group can start before it hears from other nodes.
 pub const LOG_CORRECT_SHORT_BYTES: usize = 256;
 
-/// Bytes that are read of the file with the ends of other nodes' logs: a line for each of a thousand
-/// nodes.
+/// The limit for reading the file with the ends of other nodes' logs: enough for a thousand nodes.
 pub const LOG_PEERS_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes that are read of the mark of a damaged log. It contains a path and a sentence.
@@ -217,11 +216,12 @@ pub const MARK_COMMIT_MAX: Duration = Duration::from_secs(10);
 /// and the SMTP dialogue that goes on meanwhile takes longer.
 pub const MARKS_GATHER: Duration = Duration::from_millis(2);
 
-/// The max delay of that entry. On a busy node it shares a batch with the next message.
+/// How long an entry with attempt marks may wait for a batch. On a busy node it shares one with the
+/// next message.
 pub const MARKS_MAX_DELAY: Duration = Duration::from_millis(3);
 
-/// The max delay of an outcome. A crash in this time means a duplicate, just as it does during the
-/// commit that follows.
+/// How long an outcome may wait for a batch. A crash in this time means a duplicate, as it does
+/// during the commit that follows.
 pub const OUTCOMES_MAX_DELAY: Duration = Duration::from_millis(5);
 
 /// Messages that one entry marks, some 15 bytes each.
@@ -276,7 +276,7 @@ pub const CARRY_COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Messages that are examined under one lock to find those that must be rewritten. This takes a few
 /// milliseconds.
-pub const CARRY_LOOK: usize = 10_000;
+pub const CARRY_SCAN_MESSAGES: usize = 10_000;
 
 /// Messages that are rewritten in one round. Bounds the memory for the list.
 pub const CARRY_ROUND: usize = 100_000;
@@ -316,29 +316,29 @@ pub const CHANGED_MAX: usize = 400_000;
 
 /// Messages that are copied at a time for a local checkpoint. This holds a lock that delivery needs
 /// too, for less than a millisecond.
-pub const KEPT_PIECE_MESSAGES: usize = 1000;
+pub const LOCAL_PIECE_MESSAGES: usize = 1000;
 
 /// The same limit in bytes of messages.
-pub const KEPT_PIECE_BYTES: usize = 1024 * 1024;
+pub const LOCAL_PIECE_BYTES: usize = 1024 * 1024;
 
 /// The longest frame of a local checkpoint: one message with all recipients that an expansion may
 /// add, or the state of all uploads. A queue that needs a longer one has no local checkpoint.
-pub const KEPT_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const LOCAL_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// How often changes are written to the local checkpoints. After a crash, the node replays the mail
 /// of these few seconds.
-pub const KEEP_PERIOD: Duration = Duration::from_secs(2);
+pub const LOCAL_CHECKPOINT_PERIOD: Duration = Duration::from_secs(2);
 
 /// Pieces of changes that one round writes before it takes the rest at once. Otherwise a round
 /// might never end if changes arrive faster than they are written.
-pub const KEPT_PIECES_MAX: usize = 64;
+pub const LOCAL_PIECES_MAX: usize = 64;
 
 /// A local checkpoint is rewritten when it has grown to twice the size of its messages, and by at
 /// least this much, so that small ones are not rewritten all the time.
-pub const KEPT_GROWTH_MIN: u64 = 16 * 1024 * 1024;
+pub const LOCAL_GROWTH_MIN: u64 = 16 * 1024 * 1024;
 
 /// Bytes of a local checkpoint between two syncs. A sync of the log may have to wait for this many.
-pub const KEPT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
+pub const LOCAL_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Bytes of results and new messages in one part of an outcome that is too long for one entry. With
 /// the numbers of the finished recipients, this stays below [`ENTRY_BYTES_MAX`].
@@ -399,12 +399,12 @@ pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An append stream with requests in flight is given up after this long without an answer, plus the
-/// time to send what is under way: the peer hangs, or the connection is dead without a notice. For the same
-/// reason, a follower stops answering heartbeats when entries have waited this long for its disk.
+/// time to send what is under way: the peer hangs, or the connection has died silently. For the
+/// same reason, a follower stops answering heartbeats when entries wait this long for its disk.
 pub const APPEND_IDLE_MAX: Duration = Duration::from_secs(2);
 
-/// The longest round trip that counts as a working link. A heartbeat is then sent every 150 ms, and its
-/// answer must arrive before the lease of 600 ms from the previous one ends.
+/// The longest round trip that counts as a working link. A heartbeat is then sent every 150 ms, and
+/// its answer must arrive before the lease of 600 ms from the previous one ends.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 
 /// Above this round trip, each heartbeat is sent a second time after half an interval. On shorter
@@ -476,25 +476,26 @@ pub const LINEAGE_TERMS_MAX: usize = 256;
 /// every 300 ms.
 pub const SPACE_KNOWN_MAX: Duration = Duration::from_secs(2);
 
-/// How often damaged entries that the scrub has found are repaired, and the ends of other nodes' logs
-/// are stored.
+/// How often damaged entries that the scrub has found are repaired, and the ends of other nodes'
+/// logs are stored.
 pub const REPAIR_PERIOD: Duration = Duration::from_secs(5);
 
 /// Pause before the other nodes are asked again for an entry that a group waits for.
 pub const REPAIR_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a new leader may take to apply its log, before it concludes that no checkpoint can replace
-/// a damaged entry.
+/// How long a new leader may take to apply its log, before it concludes that no checkpoint can
+/// replace a damaged entry.
 pub const REPAIR_APPLY_MAX: Duration = Duration::from_secs(10);
 
-/// How long a leader waits for such a checkpoint, before it asks the other nodes for the entry again.
+/// How long a leader waits for such a checkpoint, before it asks other nodes for the entry again.
 pub const REPAIR_CHECKPOINT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a node may take to send an entry, or a checkpoint of some megabytes instead.
 pub const REPAIR_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The number of commits that may wait to be applied, at about 150 bytes each. A replica that waits for a damaged
-/// entry goes on storing entries up to this limit, because the checkpoint that it needs may depend on them.
+/// The number of commits that may wait to be applied, at about 150 bytes each. A replica that waits
+/// for a damaged entry goes on storing entries up to this limit, because the checkpoint that it
+/// needs may depend on them.
 pub const UNAPPLIED_COMMITS_MAX: u64 = 1 << 18;
 
 /// The number of messages that a report of a damaged entry names.

@@ -1,5 +1,5 @@
-//! Descriptions of the metrics of the log and its Raft groups. `docs/reference/metrics.md` repeats them word
-//! for word.
+//! Descriptions of the metrics of the log and its Raft groups. `docs/reference/metrics.md` repeats
+//! them word for word.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 

@@ -1,5 +1,5 @@
-//! Lets the periodic tasks of a process wake up together. In an idle node, waking a thread costs more
-//! than anything that these tasks do.
+//! Lets the periodic tasks of a process wake up together. In an idle node, waking a thread costs
+//! more than anything that these tasks do.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -10,7 +10,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Sleeps for about `period`: until the tick that is nearest to its end, but at least until the next.
+/// Sleeps for about `period`: until the tick nearest to its end, but at least until the next one.
 pub fn pause(period: Duration) -> Sleep {
     let now = Instant::now();
     sleep_until(now + rounded(now.saturating_duration_since(*FIRST_TICK), period))

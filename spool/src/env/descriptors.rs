@@ -67,7 +67,7 @@ pub fn reserve() -> io::Result<Descriptors> {
     // An administrator who set a higher soft limit had a reason.
     let all = maximum.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX).max(before);
     let descriptors = Descriptors { before, all, reserved: all / LOG_SHARE };
-    limit(all - descriptors.reserved)?;
+    set_limit(all - descriptors.reserved)?;
     Ok(*DESCRIPTORS.get_or_init(|| descriptors))
 }
 
@@ -76,7 +76,7 @@ pub fn reserve() -> io::Result<Descriptors> {
 pub(super) fn open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut waited = Duration::ZERO;
     loop {
-        let error = match open().or_else(|error| again(error, &open)) {
+        let error = match open().or_else(|error| retry_with_reserve(error, &open)) {
             Err(error) if is_used_up(&error) && waited < TIMEOUT => error,
             done => return done,
         };
@@ -93,7 +93,9 @@ pub(super) fn open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
 /// log's files.
 pub fn open_for_nodes<T>(open: impl FnOnce() -> T) -> T {
     match DESCRIPTORS.get() {
-        Some(descriptors) => raised(descriptors, descriptors.all - descriptors.reserved / 2, open),
+        Some(descriptors) => {
+            with_limit(descriptors, descriptors.all - descriptors.reserved / 2, open)
+        }
         None => open(),
     }
 }
@@ -113,30 +115,31 @@ pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr
 
 /// Tries again with the reserve if the process has no other descriptor. The limit rises in steps
 /// of one, so that the whole reserve is never open to other threads.
-fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
+fn retry_with_reserve<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut opened = Err(error);
     let Some(descriptors) = DESCRIPTORS.get() else { return opened };
     for closed in (0..descriptors.reserved).rev() {
         if opened.as_ref().err().and_then(Errno::from_io_error) != Some(Errno::MFILE) {
             break;
         }
-        opened = raised(descriptors, descriptors.all - closed, open);
+        opened = with_limit(descriptors, descriptors.all - closed, open);
     }
     opened
 }
 
-/// Calls `open` while the soft limit is `most`.
-fn raised<T>(descriptors: &Descriptors, most: u64, open: impl FnOnce() -> T) -> T {
-    let _one = RAISED.write_locked();
+/// Calls `open` while the soft limit is `soft_limit`.
+fn with_limit<T>(descriptors: &Descriptors, soft_limit: u64, open: impl FnOnce() -> T) -> T {
+    let _guard = RAISED.write_locked();
     // If the first call fails, `open` fails too. If the second fails, others may use the reserve.
     // Neither is a reason to close what is open.
-    let _ = limit(most);
+    let _ = set_limit(soft_limit);
     let opened = open();
-    let _ = limit(descriptors.all - descriptors.reserved);
+    let _ = set_limit(descriptors.all - descriptors.reserved);
     opened
 }
 
-fn limit(current: u64) -> io::Result<()> {
+/// Sets the soft limit.
+fn set_limit(current: u64) -> io::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     Ok(setrlimit(Resource::Nofile, Rlimit { current: Some(current), maximum })?)
 }

@@ -51,22 +51,28 @@ enum DirOp {
     Remove(PathBuf),
 }
 
+/// The state of the disk, which outlives the simulated processes.
 struct World {
     files: Vec<File>,
+    /// The directory as reads see it: the position in `files` for each path.
     names: BTreeMap<PathBuf, usize>,
+    /// The directory as it would be after a power cut.
     durable_names: BTreeMap<PathBuf, usize>,
+    /// Changes of the directory that were not synced, oldest first.
     pending_names: Vec<DirOp>,
     /// Number of the current process. Handles of an earlier one have no effect.
     life: u64,
     stopped: bool,
     /// No block is free.
     full: bool,
+    /// The fault to inject, and the number of the operation at which it happens.
     fault: Option<(u64, DiskFault)>,
+    /// Number of changing operations so far.
     operations: u64,
     /// This many of the next reads fail with EIO.
     failing_reads: u64,
     /// Number of operations that found the disk full.
-    met: u64,
+    times_full: u64,
     /// Maximum size of all files together.
     capacity: u64,
     lies: Lies,
@@ -92,7 +98,7 @@ enum Extent {
 }
 
 /// Converts an offset to a position in memory. Saturates on machines with less than 64 bits.
-fn place(offset: u64) -> usize {
+fn to_usize(offset: u64) -> usize {
     usize::try_from(offset).unwrap_or(usize::MAX)
 }
 
@@ -115,7 +121,7 @@ impl SimDisk {
             fault: None,
             operations: 0,
             failing_reads: 0,
-            met: 0,
+            times_full: 0,
             capacity: 1 << 30,
             lies,
             rng: StdRng::seed_from_u64(seed),
@@ -129,8 +135,7 @@ impl SimDisk {
         let mut world = disk.world();
         for (path, bytes) in files {
             let id = world.files.len();
-            let (cached, durable) = (bytes.clone(), bytes);
-            world.files.push(File { cached, durable, pending: Vec::new() });
+            world.files.push(File::synced(bytes));
             world.names.insert(path.clone(), id);
             world.durable_names.insert(path, id);
         }
@@ -169,8 +174,7 @@ impl SimDisk {
     pub fn replace(&self, path: &Path, content: &[u8]) {
         let mut world = self.world();
         let id = world.names[path];
-        let (cached, durable) = (content.to_vec(), content.to_vec());
-        world.files[id] = File { cached, durable, pending: Vec::new() };
+        world.files[id] = File::synced(content.to_vec());
     }
 
     /// Sets the maximum size of all files together.
@@ -180,7 +184,7 @@ impl SimDisk {
 
     /// Number of operations that found the disk full.
     pub fn met_full(&self) -> u64 {
-        self.world().met
+        self.world().times_full
     }
 
     /// Cancels a fault that has not happened yet.
@@ -221,8 +225,8 @@ impl SimDisk {
         let mut world = self.world();
         let world = &mut *world;
         // A journal keeps directory operations in order.
-        let kept = world.rng.random_range(0..=world.pending_names.len());
-        let operations: Vec<DirOp> = world.pending_names.drain(..).take(kept).collect();
+        let surviving = world.rng.random_range(0..=world.pending_names.len());
+        let operations: Vec<DirOp> = world.pending_names.drain(..).take(surviving).collect();
         for operation in operations {
             operation.apply(&mut world.durable_names);
         }
@@ -252,10 +256,10 @@ impl SimDisk {
         &self,
         operation: impl FnOnce(&mut World, Extent) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.change_that(Need::Space, operation)
+        self.change_needing(Need::Space, operation)
     }
 
-    fn change_that<T>(
+    fn change_needing<T>(
         &self,
         need: Need,
         operation: impl FnOnce(&mut World, Extent) -> io::Result<T>,
@@ -264,6 +268,7 @@ impl SimDisk {
         if world.life != self.life || world.stopped {
             return Err(eio());
         }
+
         world.operations += 1;
         match world.fault {
             Some((at, DiskFault::Full(count))) => {
@@ -271,7 +276,7 @@ impl SimDisk {
                 if !full {
                     return operation(&mut world, Extent::All);
                 }
-                world.met += 1;
+                world.times_full += 1;
                 if world.rng.random() {
                     let _ = operation(&mut world, Extent::Part);
                 }
@@ -313,7 +318,7 @@ impl World {
         self.names.values().map(|&id| self.files[id].cached.len() as u64).sum()
     }
 
-    fn name(&mut self, operation: DirOp) {
+    fn change_dir(&mut self, operation: DirOp) {
         self.pending_names.push(operation.clone());
         operation.apply(&mut self.names);
     }
@@ -324,14 +329,14 @@ impl DiskFile for SimFile {
         self.disk.change(|world, extent| {
             let mut bytes = bufs.concat();
             if matches!(extent, Extent::Part) {
-                let kept = world.rng.random_range(0..=bytes.len());
-                bytes.truncate(kept);
+                let surviving = world.rng.random_range(0..=bytes.len());
+                bytes.truncate(surviving);
             }
-            let end = place(offset).saturating_add(bytes.len());
+            let end = to_usize(offset).saturating_add(bytes.len());
             if world.full && end > world.files[self.id].cached.len() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            world.files[self.id].write(place(offset), &bytes);
+            world.files[self.id].write(to_usize(offset), &bytes);
             Ok(())
         })
     }
@@ -342,7 +347,7 @@ impl DiskFile for SimFile {
             world.failing_reads -= 1;
             return Err(eio());
         }
-        let at = place(offset);
+        let at = to_usize(offset);
         let bytes = world.files[self.id].cached.get(at..at + buf.len());
         buf.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -368,12 +373,12 @@ impl DiskFile for SimFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.disk.change(|world, _| {
-            let (full, used, capacity) = (world.full, world.used(), world.capacity);
+            let used = world.used();
             let cached = &mut world.files[self.id].cached;
-            let len = cached.len().max(place(bytes));
+            let len = cached.len().max(to_usize(bytes));
             let more = (len - cached.len()) as u64;
-            if (full && more > 0) || used + more > capacity {
-                world.met += 1;
+            if (world.full && more > 0) || used + more > world.capacity {
+                world.times_full += 1;
                 return Err(io::ErrorKind::StorageFull.into());
             }
             cached.resize(len, 0);
@@ -382,9 +387,9 @@ impl DiskFile for SimFile {
     }
 
     fn shorten(&self, bytes: u64) -> io::Result<()> {
-        self.disk.change_that(Need::Nothing, |world, _| {
+        self.disk.change_needing(Need::Nothing, |world, _| {
             let World { files, rng, .. } = world;
-            files[self.id].shorten(place(bytes), rng);
+            files[self.id].shorten(to_usize(bytes), rng);
             Ok(())
         })
     }
@@ -413,7 +418,7 @@ impl Disk for SimDisk {
             }
             let id = world.files.len();
             world.files.push(File::default());
-            world.name(DirOp::Create(path.to_owned(), id));
+            world.change_dir(DirOp::Create(path.to_owned(), id));
             Ok(Arc::new(SimFile { disk: self.clone(), id }) as Arc<dyn DiskFile>)
         })
     }
@@ -426,15 +431,15 @@ impl Disk for SimDisk {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             world.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-            world.name(DirOp::Rename(from.to_owned(), to.to_owned()));
+            world.change_dir(DirOp::Rename(from.to_owned(), to.to_owned()));
             Ok(())
         })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.change_that(Need::Nothing, |world, _| {
+        self.change_needing(Need::Nothing, |world, _| {
             world.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-            world.name(DirOp::Remove(path.to_owned()));
+            world.change_dir(DirOp::Remove(path.to_owned()));
             Ok(())
         })
     }
@@ -456,11 +461,11 @@ impl Disk for SimDisk {
                 return Ok(());
             }
             let all = world.pending_names.len();
-            let kept = match extent {
+            let surviving = match extent {
                 Extent::All => all,
                 Extent::Part => world.rng.random_range(0..=all),
             };
-            let operations: Vec<DirOp> = world.pending_names.drain(..kept).collect();
+            let operations: Vec<DirOp> = world.pending_names.drain(..surviving).collect();
             for operation in operations {
                 operation.apply(&mut world.durable_names);
             }

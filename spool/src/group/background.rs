@@ -1,5 +1,7 @@
-//! Background work of a node: after a start it greets the other nodes. Then it repairs the
-//! damaged entries that were found, and stores how far the logs of others have got.
+//! The background task of a node's groups.
+//!
+//! After a start, it greets the other nodes, to find out whether this node's log is an old copy.
+//! Then it periodically repairs damaged entries, and stores the ends of the other nodes' logs.
 
 use futures::future::join_all;
 use ppsw_base::NodeId;
@@ -19,11 +21,12 @@ use crate::limits::{REPAIR_PERIOD, RPC_ANSWER_MAX};
 /// Runs until the groups are dropped.
 pub(super) async fn run(groups: WeakGroups) {
     if let Some(groups) = groups.upgrade() {
-        // A replica that has voted before does not vote in the first second. So by then it has heard
-        // from everybody who answers whether its data is an old copy.
+        // A replica that has voted before does not vote in the first second. That leaves time for
+        // every reachable node to answer, before an old copy could do harm.
         let others = groups.dial().nodes().into_iter().filter(|node| *node != groups.node());
         join_all(others.map(|node| greet(&groups, node))).await;
     }
+
     while let Some(groups) = groups.upgrade() {
         repair(&groups).await;
         groups.store_ends().await;
@@ -32,16 +35,17 @@ pub(super) async fn run(groups: WeakGroups) {
     }
 }
 
-/// Asks a node how far it has seen this node's log.
+/// Asks a node for the latest end of this node's log that it has seen.
 async fn greet(groups: &Groups, node: NodeId) {
     let Some(channel) = groups.dial().channel(node, PeerChannel::Control) else { return };
     let target = Some(wire::Target { version: PROTOCOL_VERSION, node, group: 0 });
-    let request = wire::GreetRequest { target, ends: groups.ends().tell(node) };
+    let request = wire::GreetRequest { target, ends: groups.ends().for_request(node) };
     let mut client = RaftClient::new(channel);
-    // Otherwise the first message of the node tells: it may be down, or too old for this question.
+
+    // The node may be down, or too old for this call. Its first message then has the same data.
     if let Ok(Ok(reply)) = timeout(RPC_ANSWER_MAX, client.greet(request)).await {
-        // An old copy ends the log, and everybody learns of that.
-        let _ = groups.ends().heard(reply.into_inner().ends.as_ref());
+        // An error has already failed the log, which stops the node.
+        let _ = groups.ends().receive(reply.into_inner().ends.as_ref());
     }
 }
 
@@ -56,16 +60,17 @@ async fn repair(groups: &Groups) {
             Ok(Repair::Failed { holders, .. }) if stage == Stage::Awaited => {
                 hand_over(&group, &[holders.complete, holders.old].concat()).await;
             }
-            Ok(Repair::Failed { .. }) => do_without(groups, &group, index).await,
+            Ok(Repair::Failed { .. }) => replace_by_checkpoint(groups, &group, index).await,
             // The log has ended.
             Err(_) => return,
         }
     }
 }
 
-/// Makes one of these nodes the leader if this replica was elected, because it cannot serve.
-async fn hand_over(group: &Group, able: &[NodeId]) {
-    let Some(to) = able.iter().copied().find(|node| group.transfer_is_possible(*node)) else {
+/// If this replica leads, transfers the leadership to one of `candidates`. A replica that waits for
+/// a damaged entry cannot serve.
+async fn hand_over(group: &Group, candidates: &[NodeId]) {
+    let Some(to) = candidates.iter().copied().find(|node| group.transfer_is_possible(*node)) else {
         return;
     };
     if let Err(error) = group.transfer(to, REPAIR_PERIOD).await {
@@ -73,11 +78,12 @@ async fn hand_over(group: &Group, able: &[NodeId]) {
     }
 }
 
-/// Replaces an entry by a checkpoint if the machine has its effect. The leader may first have to rewrite older messages.
-async fn do_without(groups: &Groups, group: &Group, index: u64) {
+/// Replaces an entry by a checkpoint, if the state machine has applied it. If older messages hold
+/// the checkpoint back, asks the leader to rewrite them.
+async fn replace_by_checkpoint(groups: &Groups, group: &Group, index: u64) {
     let id = group.id();
     if group.store().sources().contains(id, index)
-        && dispense::replace(group, index).await == Some(false)
+        && dispense::replace(group, index).await == dispense::Coverage::NotCovered
         && let Err(why) = groups.ask_trim(id, index).await
     {
         tracing::debug!(group = id, index, "cannot ask the leader to trim the log: {why}");

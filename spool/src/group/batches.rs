@@ -31,14 +31,14 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_HOLD_MAX};
 
 /// Why a proposal has no reply.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum BatchError {
     /// openraft has refused it.
     Write(ClientWriteError<TypeConfig>),
     /// The group has stopped.
     Stopped(String),
 }
 
-type Answer = Result<Reply, Failed>;
+type ProposalResult = Result<Reply, BatchError>;
 
 /// Passes a group's proposals to openraft. Clones share the queue.
 #[derive(Clone)]
@@ -56,29 +56,46 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedProposal>,
     /// Total size of the waiting proposals.
     bytes: usize,
     /// Whether a waiting proposal has no max delay, or has reached it.
     urgent: bool,
     /// When the first waiting proposal reaches its max delay.
     due: Option<Instant>,
-    /// The number of the batch that others wait for. `None`: the next proposal is sent at once.
+    /// The number of the batch that others wait for. Without one, a proposal is sent at once.
     under_way: Option<u64>,
+    /// Number of batches so far.
     batches: u64,
 }
 
+impl State {
+    /// How many of the waiting proposals fit into one batch. The first one always does.
+    fn batch_len(&self) -> usize {
+        let mut bytes = 0;
+        let mut count = 0;
+        for waiting in self.waiting.iter().take(BATCH_ENTRIES_MAX) {
+            bytes += waiting.proposal.bytes();
+            if bytes > BATCH_BYTES_MAX {
+                break;
+            }
+            count += 1;
+        }
+        count.max(1)
+    }
+}
+
 /// The way in which a new proposal is sent.
-enum Entered {
+enum Submission {
     /// Nothing is under way, so it is sent at once.
     Alone(Proposal, Hold),
     /// It is sent in a batch, perhaps with others.
-    Waits(oneshot::Receiver<Answer>),
+    Waits(oneshot::Receiver<ProposalResult>),
 }
 
-struct Waiting {
+struct QueuedProposal {
     proposal: Proposal,
-    tell: oneshot::Sender<Answer>,
+    responder: oneshot::Sender<ProposalResult>,
 }
 
 impl Batches {
@@ -88,31 +105,32 @@ impl Batches {
         Self { inner: Arc::new(Inner { raft, stopping, runtime: Handle::current(), state }) }
     }
 
-    /// Proposes an entry and waits until it is applied. `max_delay`: how long it may wait for
+    /// Proposes an entry and waits until it is applied. The entry may wait up to `max_delay` for
     /// others. Dropping the future before the proposal is sent withdraws it.
-    pub(super) async fn propose(&self, proposal: Proposal, max_delay: Duration) -> Answer {
-        match self.enter(proposal, max_delay) {
-            Entered::Alone(proposal, hold) => {
-                // Boxed, so that the proposals of a busy node do not pay for the size of this future.
-                let answer = self.inner.stopping.unless(Box::pin(self.alone(proposal, hold))).await;
+    pub(super) async fn propose(&self, proposal: Proposal, max_delay: Duration) -> ProposalResult {
+        match self.submit(proposal, max_delay) {
+            Submission::Alone(proposal, hold) => {
+                // The future is boxed, so that batched proposals do not pay for its size.
+                let answer =
+                    self.inner.stopping.unless(Box::pin(self.propose_alone(proposal, hold))).await;
                 answer.unwrap_or_else(|| Err(stopped(&Fatal::Stopped)))
             }
-            Entered::Waits(told) => told
+            Submission::Waits(receiver) => receiver
                 .await
-                .unwrap_or_else(|_| Err(Failed::Stopped("before it was answered".to_owned()))),
+                .unwrap_or_else(|_| Err(BatchError::Stopped("before it was answered".to_owned()))),
         }
     }
 
-    fn enter(&self, proposal: Proposal, max_delay: Duration) -> Entered {
+    fn submit(&self, proposal: Proposal, max_delay: Duration) -> Submission {
         let mut state = self.state();
         if state.under_way.is_none() && state.waiting.is_empty() && max_delay.is_zero() {
             let hold = self.hold(&mut state);
-            return Entered::Alone(proposal, hold);
+            return Submission::Alone(proposal, hold);
         }
-        let (tell, told) = oneshot::channel();
+
+        let (responder, receiver) = oneshot::channel();
         state.bytes += proposal.bytes();
-        state.waiting.push_back(Waiting { proposal, tell });
-        let mut next = Vec::new();
+        state.waiting.push_back(QueuedProposal { proposal, responder });
         if max_delay.is_zero() {
             state.urgent = true;
         } else {
@@ -122,6 +140,8 @@ impl Batches {
                 self.inner.runtime.spawn(end_delay(self.clone(), due));
             }
         }
+
+        let mut next = Vec::new();
         if state.under_way.is_none() && state.urgent {
             next.extend(self.take(&mut state));
         }
@@ -130,8 +150,11 @@ impl Batches {
             next.extend(self.take(&mut state));
         }
         drop(state);
-        next.into_iter().for_each(|batch| self.send(batch));
-        Entered::Waits(told)
+
+        for batch in next {
+            self.send(batch);
+        }
+        Submission::Waits(receiver)
     }
 
     /// Number of batches sent, including those of a single proposal.
@@ -140,7 +163,7 @@ impl Batches {
         self.state().batches
     }
 
-    async fn alone(&self, proposal: Proposal, hold: Hold) -> Answer {
+    async fn propose_alone(&self, proposal: Proposal, hold: Hold) -> ProposalResult {
         let mut written = std::pin::pin!(self.inner.raft.client_write(proposal));
         let answered = tokio::select! {
             biased;
@@ -152,7 +175,7 @@ impl Batches {
         };
         match answered {
             Ok(response) => Ok(response.data),
-            Err(openraft::errors::RaftError::APIError(error)) => Err(Failed::Write(error)),
+            Err(openraft::errors::RaftError::APIError(error)) => Err(BatchError::Write(error)),
             Err(openraft::errors::RaftError::Fatal(error)) => Err(stopped(&error)),
         }
     }
@@ -161,18 +184,15 @@ impl Batches {
     /// of them were withdrawn.
     fn take(&self, state: &mut State) -> Option<Batch> {
         while !state.waiting.is_empty() {
-            let mut bytes = 0;
-            let fits = |waiting: &&Waiting| {
-                bytes += waiting.proposal.bytes();
-                bytes <= BATCH_BYTES_MAX
-            };
-            let count = state.waiting.iter().take(BATCH_ENTRIES_MAX).take_while(fits).count();
-            let taken: Vec<Waiting> = state.waiting.drain(..count.max(1)).collect();
+            let count = state.batch_len();
+            let taken: Vec<QueuedProposal> = state.waiting.drain(..count).collect();
             state.bytes -= taken.iter().map(|waiting| waiting.proposal.bytes()).sum::<usize>();
             // The rest did not fit, and is sent next.
             state.urgent = !state.waiting.is_empty();
             state.due = None;
-            let proposals: Vec<_> = taken.into_iter().filter(|w| !w.tell.is_closed()).collect();
+
+            let proposals: Vec<_> =
+                taken.into_iter().filter(|w| !w.responder.is_closed()).collect();
             if !proposals.is_empty() {
                 return Some(Batch { proposals, hold: self.hold(state) });
             }
@@ -185,11 +205,11 @@ impl Batches {
     fn send(&self, batch: Batch) {
         let raft = self.inner.raft.clone();
         let stopping = self.inner.stopping.clone();
-        let answered = Box::pin(follow(raft, batch));
+        let answered = Box::pin(propose_batch(raft, batch));
         self.inner.runtime.spawn(async move { stopping.unless(answered).await });
     }
 
-    /// Marks a new batch as under way. Others wait until its turn is dropped.
+    /// Marks a new batch as under way. Others wait until the returned guard is dropped.
     fn hold(&self, state: &mut State) -> Hold {
         state.batches += 1;
         state.under_way = Some(state.batches);
@@ -213,9 +233,11 @@ impl Drop for Hold {
         let mut state = self.batches.state();
         if state.under_way == Some(self.number) {
             state.under_way = None;
-            let next = state.urgent.then(|| self.batches.take(&mut state)).flatten();
+            let next = if state.urgent { self.batches.take(&mut state) } else { None };
             drop(state);
-            next.into_iter().for_each(|batch| self.batches.send(batch));
+            if let Some(batch) = next {
+                self.batches.send(batch);
+            }
         }
     }
 }
@@ -228,44 +250,48 @@ async fn end_delay(batches: Batches, due: Instant) {
         return;
     }
     state.urgent = true;
-    // Otherwise they are sent when the batch under way is answered.
+    // If a batch is under way, they are sent when it is answered.
     let next = if state.under_way.is_none() { batches.take(&mut state) } else { None };
     drop(state);
-    next.into_iter().for_each(|batch| batches.send(batch));
+    if let Some(batch) = next {
+        batches.send(batch);
+    }
 }
 
 /// Proposals that are sent together.
 struct Batch {
-    proposals: Vec<Waiting>,
+    proposals: Vec<QueuedProposal>,
     hold: Hold,
 }
 
 /// Proposes a batch and passes each answer to its caller.
-async fn follow(raft: Raft, Batch { proposals, hold }: Batch) {
-    let (proposals, told): (Vec<_>, Vec<_>) =
-        proposals.into_iter().map(|waiting| (waiting.proposal, waiting.tell)).unzip();
+async fn propose_batch(raft: Raft, Batch { proposals, hold }: Batch) {
+    let (proposals, responders): (Vec<_>, Vec<_>) =
+        proposals.into_iter().map(|waiting| (waiting.proposal, waiting.responder)).unzip();
     metrics::counter!("ppsw_raft_batches_total").increment(1);
-    metrics::counter!("ppsw_raft_batched_total").increment(told.len() as u64);
+    metrics::counter!("ppsw_raft_batched_total").increment(responders.len() as u64);
+
     let mut results = match raft.client_write_many(proposals, WriteOption::default()).await {
         // If the group stops, the stream ends before all proposals are answered.
         Ok(results) => results.fuse(),
         Err(error) => {
-            for tell in told {
+            for responder in responders {
                 // Fails if the caller's deadline has passed. The same holds below.
-                let _ = tell.send(Err(stopped(&error)));
+                let _ = responder.send(Err(stopped(&error)));
             }
             return;
         }
     };
+
     let mut hold = Some(hold);
-    let mut held = std::pin::pin!(sleep(BATCH_HOLD_MAX));
-    let last = told.len() - 1;
-    for (at, tell) in told.into_iter().enumerate() {
+    let mut hold_timer = std::pin::pin!(sleep(BATCH_HOLD_MAX));
+    let last = responders.len() - 1;
+    for (at, responder) in responders.into_iter().enumerate() {
         let next = loop {
             tokio::select! {
                 biased;
                 next = results.next() => break next,
-                () = &mut held, if hold.is_some() => drop(hold.take()),
+                () = &mut hold_timer, if hold.is_some() => drop(hold.take()),
             }
         };
         // Send the next batch before the last caller gets its answer. If that caller proposes again
@@ -275,14 +301,14 @@ async fn follow(raft: Raft, Batch { proposals, hold }: Batch) {
         }
         let answer = match next {
             Some(Ok(Ok(written))) => Ok(written.response),
-            Some(Ok(Err(error))) => Err(Failed::Write(error)),
+            Some(Ok(Err(error))) => Err(BatchError::Write(error)),
             Some(Err(error)) => Err(stopped(&error)),
-            None => Err(Failed::Stopped("while it was proposed".to_owned())),
+            None => Err(BatchError::Stopped("while it was proposed".to_owned())),
         };
-        let _ = tell.send(answer);
+        let _ = responder.send(answer);
     }
 }
 
-fn stopped(error: &Fatal<TypeConfig>) -> Failed {
-    Failed::Stopped(error.to_string())
+fn stopped(error: &Fatal<TypeConfig>) -> BatchError {
+    BatchError::Stopped(error.to_string())
 }

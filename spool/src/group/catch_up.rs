@@ -19,12 +19,13 @@ pub(crate) struct Follower {
     commit: Option<(u64, Instant)>,
 }
 
-/// The properties of a request that matter here.
+/// The properties of an append request that decide whether it is throttled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Piece {
     pub(crate) bytes: usize,
-    /// The last entry in it; `None` if it has none.
+    /// Index of its last entry, if it has any.
     pub(crate) last: Option<u64>,
+    /// The leader's commit index.
     pub(crate) commit: Option<u64>,
 }
 
@@ -41,13 +42,16 @@ pub(crate) async fn admit(limit: &RateLimit, follower: &Mutex<Follower>, piece: 
 impl Follower {
     /// Whether a piece has only old entries and may wait, because mail is being accepted meanwhile.
     fn catches_up(&mut self, now: Instant, piece: Piece) -> bool {
-        let (Some(last), Some(commit)) = (piece.last, piece.commit) else { return false };
-        let moved = match self.commit {
+        let Some(last) = piece.last else { return false };
+        let Some(commit) = piece.commit else { return false };
+
+        let advanced_at = match self.commit {
             Some((seen, at)) if seen == commit => at,
             _ => now,
         };
-        self.commit = Some((commit, moved));
-        let busy = now.saturating_duration_since(moved) < limits::CATCH_UP_QUIET;
+        self.commit = Some((commit, advanced_at));
+
+        let busy = now.saturating_duration_since(advanced_at) < limits::CATCH_UP_QUIET;
         busy && last.saturating_add(limits::CATCH_UP_LAG) < commit
     }
 }

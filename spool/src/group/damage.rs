@@ -1,4 +1,4 @@
-//! A node's record of the damaged entries that it has not repaired yet, and their descriptions for operators.
+//! Tracks the damaged entries that a node has not repaired yet, and describes them to operators.
 
 use std::{collections::BTreeMap, fmt, sync::Mutex};
 
@@ -9,7 +9,9 @@ use crate::log::{GroupId, Log};
 /// The control group, whose entries are never skipped: its state must be the same on all nodes.
 pub(super) const CONTROL: GroupId = 0;
 
-/// A damaged entry in this node's log. It is displayed as a sentence without its subject, which is the node.
+/// A damaged entry in this node's log.
+///
+/// Its `Display` text is meant to follow the name of the node: "node 2 has a damaged copy of ...".
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Damage {
     pub group: GroupId,
@@ -17,9 +19,11 @@ pub struct Damage {
     pub stage: Stage,
     /// `None` until the other nodes have been asked.
     pub holders: Option<Holders>,
-    /// Whether this replica's state contains the effect of the entry, so that a checkpoint can replace it.
+    /// Whether this replica's state contains the effect of the entry, so that a checkpoint can
+    /// replace it.
     pub is_contained: bool,
-    /// Whether this replica leads, and can send a follower neither the entry nor, in time, a checkpoint.
+    /// Whether this replica leads, and a follower is stuck because it can be sent neither the entry
+    /// nor a checkpoint that covers it.
     pub blocks_follower: bool,
     pub(super) stake: Stake,
 }
@@ -47,7 +51,7 @@ pub struct Holders {
     pub old: Vec<NodeId>,
 }
 
-/// The messages that an entry may concern.
+/// The messages that are at stake if a damaged entry is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Stake {
     /// No queued message depends on the entry.
@@ -57,7 +61,7 @@ pub enum Stake {
     Bytes(Vec<MessageId>),
     /// The queue just before the entry is not known here, so it may concern any message.
     Any,
-    /// The entry is the next to be applied. It may have a new message, or change one of those that are queued before it.
+    /// The entry is the next to be applied. It may add a message, or change a queued one.
     Next {
         /// The first of the queued messages.
         first: Vec<MessageId>,
@@ -68,7 +72,8 @@ pub enum Stake {
 }
 
 impl Damage {
-    /// Returns the silent nodes if nothing else is known to make up for the entry. None are left if it is lost.
+    /// Returns the silent nodes, if recovering the entry depends on them alone. An empty list means
+    /// that the entry is lost, and `None` that another way to recover it may exist.
     #[must_use]
     pub fn last_hope(&self) -> Option<&[NodeId]> {
         let Holders { silent, complete, old } = self.holders.as_ref()?;
@@ -102,6 +107,7 @@ impl fmt::Display for Damage {
         if self.stage == Stage::Skipped {
             return write!(f, "has skipped {entry}, of which no node had an intact copy: {stake}");
         }
+
         write!(f, "has a damaged copy of {entry}, and ")?;
         let Some(Holders { silent, complete, old }) = &self.holders else {
             return f.write_str("is asking the other nodes for it");
@@ -145,7 +151,7 @@ impl fmt::Display for Stake {
     }
 }
 
-/// `node 2`, `node 2 or 3`
+/// Formats nodes as `node 2` or `node 2 or 3`.
 fn any_of(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     format!("node {}", numbers.join(" or "))
@@ -160,11 +166,12 @@ fn list(first: &[MessageId], total: usize) -> String {
     }
 }
 
-/// The damaged entries of all groups of a node. This outlives the replicas, some of which cannot start.
+/// The damaged entries of all groups of a node. They are kept outside the replicas, because damage
+/// can keep a replica from starting.
 #[derive(Debug, Default)]
-pub(super) struct Findings(Mutex<BTreeMap<(GroupId, u64), Damage>>);
+pub(super) struct DamageRegistry(Mutex<BTreeMap<(GroupId, u64), Damage>>);
 
-impl Findings {
+impl DamageRegistry {
     /// Returns the damaged entries that the log still has, and forgets the others.
     pub(super) fn list(&self, log: &Log) -> Vec<Damage> {
         let mut known = self.0.locked();
@@ -199,7 +206,7 @@ impl Findings {
         let damage = known.entry((group, index)).or_insert(new);
         let before = damage.clone();
         change(damage);
-        (*damage != before).then(|| damage.clone())
+        if *damage == before { None } else { Some(damage.clone()) }
     }
 
     /// Notes that no follower waits for an entry any more, unless the entry is forgotten already.
@@ -214,8 +221,8 @@ impl Findings {
         self.0.locked().remove(&(group, index));
     }
 
-    /// Forgets the entries of a replica that stops. The next one decides afresh.
+    /// Forgets the entries of a replica that stops. They are examined again when it restarts.
     pub(super) fn forget_group(&self, group: GroupId) {
-        self.0.locked().retain(|(of, _), _| *of != group);
+        self.0.locked().retain(|(id, _), _| *id != group);
     }
 }

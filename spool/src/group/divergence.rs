@@ -1,8 +1,8 @@
 //! Keeps a replica from following a leader that lacks entries which the replica knows to be
 //! committed (docs/internals/consensus.md, "Diverged replicas").
 //!
-//! Raft rules this out, unless disks have gone back in time or a partition was rebuilt. openraft would
-//! then erase the entries, so each request is compared with the log before openraft sees it.
+//! Raft rules this out, unless disks have gone back in time or a partition was rebuilt. openraft
+//! would then erase the entries, so each request is compared with the log before openraft sees it.
 
 use ppsw_proto::raft as wire;
 use tonic::Status;
@@ -34,7 +34,8 @@ pub(super) async fn check(
         // last, because it is at least as new as the commits.
         let own = store.ballot().ok().flatten().unwrap_or_default();
         if let Some(leader) = request.vote.filter(|leader| leader.term >= own.term) {
-            // An old copy stops when it hears from this node, whose replica is then the best one.
+            // If the leader is an old copy, it will stop when it hears from this node. This replica
+            // is then the better one, and must not be given up.
             if ends.is_suspect(request.ends.as_ref()) {
                 return Err(Status::unavailable("the leader may be an old copy"));
             }
@@ -66,17 +67,19 @@ pub(super) fn require_agreement(group: &Group) -> Result<(), Status> {
 /// Whether the positions in a request show that the leader lacks a committed entry.
 fn lacks_committed(store: &Store, request: &wire::AppendRequest) -> bool {
     let Some(committed) = store.log().committed(store.group()) else { return false };
-    let contradicts = |theirs: Position| {
-        if theirs.index > committed.index {
-            return theirs.term < committed.term;
-        }
-        let ours = store.log().position(store.group(), theirs.index);
-        theirs.term > committed.term || ours.is_some_and(|ours| ours != theirs)
-    };
     let entries = request.entries.iter().filter_map(|entry| entry.log_id);
     let mut positions = request.previous.into_iter().chain(entries).map(position_from_wire);
     let is_foreign = !request.terms.is_empty() && !from_wire(&request.terms).admits(committed);
-    is_foreign || positions.any(contradicts)
+    is_foreign || positions.any(|position| contradicts(store, committed, position))
+}
+
+/// Whether an entry of the leader cannot belong to a log that contains `committed`.
+fn contradicts(store: &Store, committed: Position, remote: Position) -> bool {
+    if remote.index > committed.index {
+        return remote.term < committed.term;
+    }
+    let local = store.log().position(store.group(), remote.index);
+    remote.term > committed.term || local.is_some_and(|local| local != remote)
 }
 
 /// Whether the group was rebuilt from a replica that lacked the last entry of this one. The lost
@@ -92,18 +95,20 @@ fn was_rebuilt_without_last(store: &Store, request: &wire::AppendRequest) -> boo
 /// Whether the leader has another entry at one of this replica's positions. A leader that went back
 /// in time uses the same terms and indexes again.
 async fn has_other_content(store: &Store, request: &wire::AppendRequest) -> bool {
-    if let Some((previous, theirs)) = request.previous.zip(request.previous_checksum)
-        && store.checksum(previous).await.is_some_and(|ours| ours != theirs)
+    if let Some(previous) = request.previous
+        && let Some(remote) = request.previous_checksum
+        && store.checksum(previous).await.is_some_and(|local| local != remote)
     {
         return true;
     }
+
     for entry in request.entries.iter().filter(|entry| types::is_proposal(&entry.payload)) {
         let Some(id) = entry.log_id else { continue };
         // Usually the first entry is already new to this replica, and so are the others.
         if store.log().position(store.group(), id.index).is_none() {
             break;
         }
-        if store.checksum(id).await.is_some_and(|ours| ours != crc32c::crc32c(&entry.payload)) {
+        if store.checksum(id).await.is_some_and(|local| local != crc32c::crc32c(&entry.payload)) {
             return true;
         }
     }

@@ -1,5 +1,7 @@
-//! Groups on a log on which none runs: what they contain, and how one replica goes on alone after
-//! the other voters were lost for good.
+//! Offline access to the groups in a log, while no replica runs on it.
+//!
+//! Disaster recovery uses this to inspect the groups, and to make one replica the only voter after
+//! the others were lost for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,16 +24,26 @@ use crate::{
     log::{Entry, Log, LogError, Succession},
 };
 
-/// More terms than groups ever need.
+/// A rebuilt group skips this many terms, which is more than any group reaches by elections.
 pub(super) const TERMS_SKIPPED: u64 = 1 << 32;
 
+/// Why a stored checkpoint cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckpointError {
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Format(#[from] types::FormatError),
+}
+
+fn decode_checkpoint(stored: Bytes) -> Result<(SnapshotMeta, Bytes), CheckpointError> {
+    let stored = wire::StoredCheckpoint::decode(stored)?;
+    Ok(checkpoint_from_wire(stored)?)
+}
+
 /// Reads a checkpoint as the log stores it.
-///
-/// # Errors
-/// The reason why it cannot be read.
-pub(crate) fn read_checkpoint(stored: Bytes) -> Result<Checkpoint, String> {
-    let stored = wire::StoredCheckpoint::decode(stored).map_err(|error| error.to_string())?;
-    let (meta, state) = checkpoint_from_wire(stored).map_err(|error| error.to_string())?;
+pub(crate) fn read_checkpoint(stored: Bytes) -> Result<Checkpoint, CheckpointError> {
+    let (meta, state) = decode_checkpoint(stored)?;
     Ok(Checkpoint { upto: meta.last_log_id.map(|id| id.index), state })
 }
 
@@ -41,9 +53,10 @@ pub(crate) fn read_checkpoint(stored: Bytes) -> Result<Checkpoint, String> {
 /// An error of the log; `Misuse` if the checkpoint cannot be read.
 pub fn replay(log: &Log, group: GroupId, machine: &dyn Machine) -> Result<(), LogError> {
     if let Some(stored) = log.state(group).checkpoint {
-        machine.restore(&read_checkpoint(stored).map_err(LogError::Misuse)?);
+        let checkpoint = read_checkpoint(stored).map_err(|e| LogError::Misuse(e.to_string()))?;
+        machine.restore(&checkpoint);
     }
-    read(log, group, |entry| {
+    for_each_entry(log, group, |entry| {
         if let Some(proposal) = types::proposal_of(&entry.payload) {
             machine.apply(entry.position, &proposal);
         }
@@ -63,28 +76,27 @@ pub struct Dormant {
 /// # Errors
 /// As for [`replay`].
 pub fn describe(log: &Log, group: GroupId) -> Result<Dormant, LogError> {
-    let misuse = |error: types::BadForm| LogError::Misuse(error.to_string());
     let state = log.state(group);
     let mut voters = None;
     if let Some(stored) = state.checkpoint {
-        let stored = wire::StoredCheckpoint::decode(stored);
-        let stored = stored.map_err(|error| LogError::Misuse(error.to_string()))?;
-        let (meta, _) = checkpoint_from_wire(stored).map_err(misuse)?;
+        let (meta, _) = decode_checkpoint(stored).map_err(|e| LogError::Misuse(e.to_string()))?;
         voters = Some(meta.last_membership.membership().clone());
     }
-    read(log, group, |entry| {
+    for_each_entry(log, group, |entry| {
         if let Ok(EntryPayload::Membership(membership)) = decode_payload(&entry.payload) {
             voters = Some(membership);
         }
     })?;
+
     let sets = voters.iter().flat_map(Membership::get_joint_config);
     let voters = sets.map(|voters| voters.iter().copied().collect()).collect();
     Ok(Dormant { voters })
 }
 
-/// Returns the lineage with which [`go_on_alone`] continues a group. Its last term is higher than any
-/// that the lost voters can have reached, so that no two entries have the same position. `known` is
-/// the highest term that other replicas are known to have had.
+/// Returns the lineage with which [`go_on_alone`] continues a group.
+///
+/// Its last term is higher than any that the lost voters can have reached, so that no two entries
+/// have the same position. `known` is the highest term that other replicas are known to have had.
 ///
 /// # Errors
 /// `Misuse` if the vote cannot be read.
@@ -93,7 +105,10 @@ pub fn continued(log: &Log, group: GroupId, known: u64) -> Result<Lineage, LogEr
     let voted =
         voted.map_err(|error| LogError::Misuse(format!("vote of group {group}: {error}")))?;
     let last = log.state(group).last;
-    let term = voted.map_or(0, |vote| vote.term).max(last.map_or(0, |last| last.term)).max(known);
+
+    let voted_term = voted.map_or(0, |vote| vote.term);
+    let last_term = last.map_or(0, |last| last.term);
+    let term = voted_term.max(last_term).max(known);
     let index = last.map_or(0, |last| last.index + 1);
     let next = Lineage::new(vec![Position { term: term + TERMS_SKIPPED, index }]);
     Ok(history::lineage(log, group).then(&next))
@@ -108,8 +123,8 @@ pub struct Continuation {
     pub state: Option<Bytes>,
 }
 
-/// Makes `node` the only voter of these groups, in a new term. After a power cut, the log has either
-/// all of this or nothing.
+/// Makes `node` the only voter of these groups, in a new term. The change is atomic, even if the
+/// power fails.
 ///
 /// # Errors
 /// An error of the log.
@@ -118,21 +133,30 @@ pub async fn go_on_alone(
     node: NodeId,
     groups: BTreeMap<GroupId, Continuation>,
 ) -> Result<(), LogError> {
-    let changes = groups.into_iter().map(|(group, how)| alone(node, group, how));
+    let changes = groups
+        .into_iter()
+        .map(|(group, continuation)| sole_voter_change(node, group, continuation));
     let changes = changes.collect::<Result<Vec<_>, _>>()?;
     Store::written(|done| log.succeed(changes, done)).await
 }
 
-fn alone(node: NodeId, group: GroupId, how: Continuation) -> Result<Succession, LogError> {
-    let no_term = || LogError::Misuse(format!("group {group} has no term to go on with"));
-    let position = *how.lineage.terms().last().ok_or_else(no_term)?;
+fn sole_voter_change(
+    node: NodeId,
+    group: GroupId,
+    continuation: Continuation,
+) -> Result<Succession, LogError> {
+    let Some(&position) = continuation.lineage.terms().last() else {
+        return Err(LogError::Misuse(format!("group {group} has no term to go on with")));
+    };
     let vote = wire::Ballot { term: position.term, node, committed: true }.encode_to_vec().into();
     let voters = Membership::new_with_defaults(vec![BTreeSet::from([node])], [node]);
     let change = Succession { group, forgets: false, vote, entries: vec![], checkpoint: None };
-    let Some(state) = how.state else {
+
+    let Some(state) = continuation.state else {
         let payload = encode_payload(&EntryPayload::Membership(voters));
         return Ok(Succession { entries: vec![Entry { position, payload }], ..change });
     };
+
     let last = Some(log_id(position));
     let meta =
         SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, voters) };
@@ -140,13 +164,16 @@ fn alone(node: NodeId, group: GroupId, how: Continuation) -> Result<Succession, 
     Ok(Succession { checkpoint: Some((position, checkpoint)), ..change })
 }
 
-/// Reads all entries of a group.
-fn read(log: &Log, group: GroupId, mut take: impl FnMut(&Entry)) -> Result<(), LogError> {
+fn for_each_entry(
+    log: &Log,
+    group: GroupId,
+    mut visit: impl FnMut(&Entry),
+) -> Result<(), LogError> {
     let state = log.state(group);
     let Some((mut next, last)) = state.first.zip(state.last) else { return Ok(()) };
     while next <= last.index {
         let entries = log.read(group, next..last.index + 1, APPEND_BYTES_MAX)?;
-        entries.iter().for_each(&mut take);
+        entries.iter().for_each(&mut visit);
         next += entries.len() as u64;
     }
     Ok(())

@@ -1,12 +1,13 @@
-//! Detects that this node's data is an old copy, for example after a virtual machine was rolled back
+//! Detects that this node's data is an old copy, as after the rollback of a virtual machine
 //! (docs/internals/consensus.md, "Old copies").
 //!
-//! Each answer of a replica says how far its log is synced. So whoever relies on a vote or on an
-//! entry knows a place of the log that contains it, and repeats that place in every message. A node
-//! remembers what it has told each peer. If the peer has seen more, the node has forgotten promises.
+//! Each reply of a replica announces the *end* of its log: the position up to which it is synced.
+//! So a peer that relies on a vote or an entry knows an end that includes it, and echoes that
+//! end in every message. Each node remembers what it has announced to each peer. If a peer echoes a
+//! later end, the node has lost writes that it had acknowledged.
 //!
-//! A peer learns a new position only after it has been heard. Otherwise a log that went back in time
-//! could grow beyond the position that the peer knows, before the peer has had its say.
+//! A node announces its end to a peer only after it has heard from that peer. Otherwise a log that
+//! was rolled back could grow past the end that the peer knows, and the rollback would be missed.
 
 use std::{
     collections::BTreeMap,
@@ -29,8 +30,9 @@ pub(super) struct LogEnds {
 struct State {
     /// The last known end of each other node's log.
     peers: BTreeMap<NodeId, LogEnd>,
-    /// The furthest end of this log that this process may have told each node that it has heard.
-    told: BTreeMap<NodeId, LogEnd>,
+    /// The latest end of this log that this process may have announced to each node. Only nodes
+    /// that have been heard from are listed.
+    announced: BTreeMap<NodeId, LogEnd>,
     /// The ends that the file contains.
     stored: BTreeMap<NodeId, LogEnd>,
     /// The groups have shut down, and the log may have been opened again.
@@ -45,39 +47,41 @@ impl LogEnds {
         Self { node, own, state: Mutex::new(state) }
     }
 
-    /// Returns the log positions to send with a request. This node's own is the one that it had when
+    /// Returns the log ends to send with a request. This node's own is the one that it had when
     /// it last heard the receiver.
-    pub(super) fn tell(&self, to: NodeId) -> Option<wire::LogEnds> {
+    pub(super) fn for_request(&self, to: NodeId) -> Option<wire::LogEnds> {
         let state = self.state();
-        let own = state.told.get(&to).copied().map(to_wire);
+        let own = state.announced.get(&to).copied().map(to_wire);
         let yours = state.peers.get(&to).copied().map(to_wire);
         Some(wire::LogEnds { node: self.node, own, yours })
     }
 
     /// Returns the log positions to send with an answer. They include what the answer acknowledges.
-    pub(super) fn answer(&self, to: NodeId) -> Option<wire::LogEnds> {
-        self.state().told.entry(to).and_modify(|told| *told = self.own.now());
-        self.tell(to)
+    pub(super) fn for_reply(&self, to: NodeId) -> Option<wire::LogEnds> {
+        self.state().announced.entry(to).and_modify(|end| *end = self.own.now());
+        self.for_request(to)
     }
 
-    /// Notes what another node has told. `None`: its program is older and tells nothing.
+    /// Notes the ends in a message from another node. Older releases send none.
     ///
     /// # Errors
     /// `OldCopy` if the node knows more of this log than there is. The log has ended then.
-    pub(super) fn heard(&self, told: Option<&wire::LogEnds>) -> Result<(), LogError> {
-        let Some(told) = told.filter(|told| told.node != self.node) else { return Ok(()) };
+    pub(super) fn receive(&self, ends: Option<&wire::LogEnds>) -> Result<(), LogError> {
+        let Some(ends) = ends.filter(|ends| ends.node != self.node) else { return Ok(()) };
         let mut state = self.state();
         if state.is_closed {
             return Ok(());
         }
-        let most = state.told.get(&told.node).copied().unwrap_or_else(|| self.own.opened());
-        if told.yours.is_some_and(|seen| seen.log == most.log && seen.at > most.at) {
+
+        let latest = state.announced.get(&ends.node).copied().unwrap_or_else(|| self.own.opened());
+        if ends.yours.is_some_and(|seen| seen.log == latest.log && seen.at > latest.at) {
             drop(state);
-            return Err(self.own.disown(told.node));
+            return Err(self.own.disown(ends.node));
         }
-        state.told.insert(told.node, self.own.now());
-        if let Some(own) = told.own.map(from_wire) {
-            let known = state.peers.entry(told.node).or_default();
+
+        state.announced.insert(ends.node, self.own.now());
+        if let Some(own) = ends.own.map(from_wire) {
+            let known = state.peers.entry(ends.node).or_default();
             // Answers may arrive in another order than they were sent.
             if known.log != own.log || known.at < own.at {
                 *known = own;
@@ -86,12 +90,12 @@ impl LogEnds {
         Ok(())
     }
 
-    /// Whether the sender of a message may be an old copy that does not know it yet: it has not told
-    /// the furthest end that this node has seen of its log.
-    pub(super) fn is_suspect(&self, told: Option<&wire::LogEnds>) -> bool {
-        let Some(told) = told else { return false };
-        let known = self.state().peers.get(&told.node).copied();
-        known.is_some_and(|known| told.own.map(from_wire) != Some(known))
+    /// Whether the sender of a message may be an old copy that does not know it yet: the end that
+    /// it announces differs from the latest that this node has seen of its log.
+    pub(super) fn is_suspect(&self, ends: Option<&wire::LogEnds>) -> bool {
+        let Some(ends) = ends else { return false };
+        let known = self.state().peers.get(&ends.node).copied();
+        known.is_some_and(|known| ends.own.map(from_wire) != Some(known))
     }
 
     /// Ignores what arrives later on connections that are still open.

@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -16,20 +17,20 @@ use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Dial, Group, GroupId, Machine, Timing, background,
-    damage::{Damage, Findings},
+    Dial, Group, GroupId, Machine, Timing, TrimError, background,
+    damage::{Damage, DamageRegistry},
     dispense::dispense_with,
     ends::LogEnds,
-    handle::GroupDeps,
+    handle::{GroupDeps, millis},
     leadership,
     lease::{self, Probation},
     links::Links,
     machine::{Adapter, Raft},
-    network::Factory,
+    network::PeerFactory,
     peers::Peers,
     service::Service,
     sources::{Dispenser, ReplicaParts, Sources},
-    space::Neighbours,
+    space::PeerHeadroom,
     store::Store,
     types,
 };
@@ -59,17 +60,17 @@ struct Inner {
     /// Held until the disk has answered a probe, so that probes of a hanging disk do not pile up.
     probing: Arc<tokio::sync::Mutex<()>>,
     failure: watch::Sender<Option<String>>,
-    neighbours: Arc<Neighbours>,
+    peer_headroom: Arc<PeerHeadroom>,
     peers: Arc<Peers>,
     links: Arc<Links>,
     abstains: Arc<AtomicBool>,
     ends: Arc<LogEnds>,
-    findings: Arc<Findings>,
+    damage_registry: Arc<DamageRegistry>,
     /// Runs from the first group on.
     background: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The groups of a node, if somebody else still uses them.
+/// A handle to the groups that does not keep them alive.
 pub(super) struct WeakGroups(Weak<Inner>);
 
 impl WeakGroups {
@@ -89,12 +90,10 @@ impl Groups {
         timing: Timing,
     ) -> Self {
         let (failure, _) = watch::channel(None);
-        let tell = failure.clone();
-        log.on_failure(Box::new(move |why| fail(&tell, why)));
-        let groups = Mutex::default();
-        let changing = tokio::sync::Mutex::new(());
+        let failure_sender = failure.clone();
+        log.on_failure(Box::new(move |why| fail(&failure_sender, why)));
+
         let catch_up = RateLimit::new(clock.clone(), CATCH_UP_BYTES_PER_SECOND);
-        let (neighbours, peers) = (Arc::default(), Arc::default());
         let ends = Arc::new(LogEnds::new(node, &log));
         let inner = Inner {
             node,
@@ -103,16 +102,16 @@ impl Groups {
             dial,
             timing,
             catch_up: Arc::new(catch_up),
-            groups,
-            changing,
+            groups: Mutex::default(),
+            changing: tokio::sync::Mutex::new(()),
             probing: Arc::default(),
             failure,
-            neighbours,
-            peers,
+            peer_headroom: Arc::default(),
+            peers: Arc::default(),
             links: Arc::default(),
             abstains: Arc::default(),
             ends,
-            findings: Arc::default(),
+            damage_registry: Arc::default(),
             background: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -127,8 +126,9 @@ impl Groups {
         id: GroupId,
         machine: Arc<dyn Machine>,
     ) -> BoxFuture<'_, Result<Group, LogError>> {
-        // A future is compiled in the crate that polls or boxes it, and this one brings all of openraft along. Without the box,
-        // each caller would get its own copy, with the caller's optimisation level.
+        // A future is compiled in the crate that polls or boxes it, and this one brings all of
+        // openraft along. Without the box, each caller would get its own copy, with the caller's
+        // optimisation level.
         Box::pin(self.start_replica(id, machine))
     }
 
@@ -137,11 +137,12 @@ impl Groups {
         id: GroupId,
         machine: Arc<dyn Machine>,
     ) -> Result<Group, LogError> {
-        let _one = self.inner.changing.lock().await;
+        let _guard = self.inner.changing.lock().await;
         if let Some(group) = self.get(id) {
             return Ok(group);
         }
         self.start_background();
+
         let inner = &self.inner;
         let replica = ReplicaParts {
             node: inner.node,
@@ -149,39 +150,22 @@ impl Groups {
             machine: machine.clone(),
             dispenser: self.dispenser(id),
         };
-        let sources = Sources::new(replica, inner.findings.clone());
+        let sources = Sources::new(replica, inner.damage_registry.clone());
         let store = Store::new(inner.log.clone(), id).with(sources);
         let probation = Probation::new(store.has_vote(), inner.clock.instant(), inner.timing);
         let adapter = Adapter::new(machine.clone(), store.clone())?;
         let store = store.restored_upto(adapter.applied_index());
-        if let Some(awaited) = inner.findings.awaited(id) {
+        if let Some(awaited) = inner.damage_registry.awaited(id) {
             // openraft would read the whole log again before it came to this entry.
             store.read_at_start(awaited.index).await?;
         }
+
         let config = Arc::new(config(id, inner.timing)?);
-        let factory = Factory {
-            dial: inner.dial.clone(),
-            store: store.clone(),
-            clock: inner.clock.clone(),
-            neighbours: inner.neighbours.clone(),
-            peers: inner.peers.clone(),
-            links: inner.links.clone(),
-            abstains: inner.abstains.clone(),
-            catch_up: inner.catch_up.clone(),
-            ends: inner.ends.clone(),
-            promises: Arc::default(),
-            lease: lease::length(inner.timing),
-            delays_notifications: machine.may_delay_notifications(),
-        };
+        let factory = self.peer_factory(&store, &*machine);
         let peers = factory.clone();
         let raft = Raft::build(inner.node, config, factory, store.clone(), adapter.clone())
             .await
-            .map_err(|e| {
-            let started = || LogError::Disk(format!("group {id} cannot start: {e}"));
-            let awaited =
-                inner.findings.awaited(id).map(|it| LogError::AwaitsEntry(it.to_string()));
-            inner.log.failure().or(awaited).unwrap_or_else(started)
-        })?;
+            .map_err(|error| self.start_error(id, &error))?;
         let group = Group::new(GroupDeps {
             node: inner.node,
             id,
@@ -192,9 +176,10 @@ impl Groups {
             clock: inner.clock.clone(),
             timing: inner.timing,
             probation,
-            neighbours: inner.neighbours.clone(),
+            peer_headroom: inner.peer_headroom.clone(),
         });
         self.run(&group, probation);
+
         let failure = inner.failure.clone();
         let watcher = leadership::watch(group.clone(), machine, move |why| {
             fail(&failure, format!("group {id}: {why}"));
@@ -202,6 +187,36 @@ impl Groups {
         group.set_watcher(watcher);
         self.groups().insert(id, group.clone());
         Ok(group)
+    }
+
+    fn peer_factory(&self, store: &Store, machine: &dyn Machine) -> PeerFactory {
+        let inner = &self.inner;
+        PeerFactory {
+            dial: inner.dial.clone(),
+            store: store.clone(),
+            clock: inner.clock.clone(),
+            peer_headroom: inner.peer_headroom.clone(),
+            peers: inner.peers.clone(),
+            links: inner.links.clone(),
+            abstains: inner.abstains.clone(),
+            catch_up: inner.catch_up.clone(),
+            ends: inner.ends.clone(),
+            promises: Arc::default(),
+            lease: lease::length(inner.timing),
+            delays_notifications: machine.may_delay_notifications(),
+        }
+    }
+
+    /// Finds the cause of an error with which openraft has refused to start a replica.
+    fn start_error(&self, id: GroupId, error: &dyn std::fmt::Display) -> LogError {
+        let awaited = self.awaited(id);
+        if let Some(failure) = self.inner.log.failure() {
+            return failure;
+        }
+        match awaited {
+            Some(damage) => LogError::AwaitsEntry(damage.to_string()),
+            None => LogError::Disk(format!("group {id} cannot start: {error}")),
+        }
     }
 
     /// A group that runs here.
@@ -215,14 +230,14 @@ impl Groups {
     ///
     /// # Errors
     /// The reason why the leader could not be asked.
-    pub async fn ask_trim(&self, id: GroupId, upto: u64) -> Result<(), String> {
-        let group = self.get(id).ok_or_else(|| format!("group {id} does not run here"))?;
+    pub async fn ask_trim(&self, id: GroupId, upto: u64) -> Result<(), TrimError> {
+        let group = self.get(id).ok_or(TrimError::NotRunning(id))?;
         if group.leads() {
             group.want_trim(upto);
             return Ok(());
         }
         let leader = group.leader().filter(|leader| *leader != self.inner.node);
-        let leader = leader.ok_or_else(|| format!("group {id} has no known leader"))?;
+        let leader = leader.ok_or(TrimError::NoLeader(id))?;
         super::network::ask_trim(&*self.inner.dial, leader, id, upto).await
     }
 
@@ -231,14 +246,14 @@ impl Groups {
     /// # Errors
     /// Those of the log.
     pub async fn close(&self, id: GroupId) -> Result<(), LogError> {
-        let _one = self.inner.changing.lock().await;
+        let _guard = self.inner.changing.lock().await;
         self.stop_replica(id).await;
         Store::written(|done| self.inner.log.forget(id, done)).await
     }
 
     /// Stops this node's replica of a group, and keeps its records.
     pub async fn suspend(&self, id: GroupId) {
-        let _one = self.inner.changing.lock().await;
+        let _guard = self.inner.changing.lock().await;
         self.stop_replica(id).await;
     }
 
@@ -248,7 +263,7 @@ impl Groups {
         if let Some(group) = group {
             group.stop().await;
         }
-        self.inner.findings.forget_group(id);
+        self.inner.damage_registry.forget_group(id);
     }
 
     /// Copies the records of a group that does not run into a directory beside the log
@@ -272,22 +287,24 @@ impl Groups {
         extension: String,
     ) -> Result<PathBuf, LogError> {
         let id = group.id();
-        let has_not = || LogError::Misuse(format!("group {id} has not diverged"));
-        let leader = group.diverged_from().ok_or_else(has_not)?;
-        let _one = self.inner.changing.lock().await;
+        let Some(leader) = group.diverged_from() else {
+            return Err(LogError::Misuse(format!("group {id} has not diverged")));
+        };
+        let _guard = self.inner.changing.lock().await;
         self.stop_replica(id).await;
-        let kept = self.keep_copy(id, extension).await?;
+        let copy_dir = self.keep_copy(id, extension).await?;
+
         // With a vote, the replica can neither vote twice in a term nor be initialised again.
         let own = group.store().ballot().ok().flatten().filter(|own| own.term > leader.term);
         let vote = own.unwrap_or(leader).encode_to_vec().into();
         let empty =
             Succession { group: id, forgets: true, vote, entries: Vec::new(), checkpoint: None };
         Store::written(|done| self.inner.log.succeed(vec![empty], done)).await?;
-        Ok(kept)
+        Ok(copy_dir)
     }
 
-    /// Whether the log can store entries: writes and syncs a record. This never returns while the disk
-    /// hangs, so the caller sets a time limit.
+    /// Tests whether the log can store entries, by writing and syncing a record. This never returns
+    /// while the disk hangs, so the caller sets a time limit.
     pub async fn probe_disk(&self) -> bool {
         let log = &self.inner.log;
         if !log.takes_entries() {
@@ -304,7 +321,8 @@ impl Groups {
         written.await.is_ok()
     }
 
-    /// Whether the link to a peer has carried large packets with entries since a moment, in either direction.
+    /// Whether large packets with entries have crossed the link to a peer, in either direction,
+    /// since the given time.
     #[must_use]
     pub fn has_carried_since(&self, peer: NodeId, since: std::time::Instant) -> bool {
         self.inner.links.has_carried_since(peer, since)
@@ -314,9 +332,10 @@ impl Groups {
         self.inner.links.note(peer, bytes, || self.inner.clock.instant());
     }
 
-    /// Stops or resumes all requests of this node's replicas, so that the others elect new leaders. The
-    /// replicas still vote and store entries. Unlike a transfer, this needs no successor that has all
-    /// entries, and it can be taken back.
+    /// Stops or resumes all requests of this node's replicas, so that the others elect new leaders.
+    ///
+    /// The replicas still vote and store entries. Unlike a transfer, this needs no successor that
+    /// has all entries, and it can be taken back.
     pub fn abstain(&self, abstains: bool) {
         self.inner.abstains.store(abstains, Ordering::Relaxed);
     }
@@ -354,19 +373,19 @@ impl Groups {
     /// Returns the damaged entries that were found and are not repaired, by group and index.
     #[must_use]
     pub fn damage(&self) -> Vec<Damage> {
-        self.inner.findings.list(&self.inner.log)
+        self.inner.damage_registry.list(&self.inner.log)
     }
 
     /// Returns the damaged entry without which a replica cannot start or apply anything further.
     pub(super) fn awaited(&self, id: GroupId) -> Option<Damage> {
-        self.inner.findings.awaited(id)
+        self.inner.damage_registry.awaited(id)
     }
 
     /// Reads the whole log once per `period`, in the background.
     ///
     /// # Errors
     /// See [`Log::start_scrub`].
-    pub fn start_scrub(&self, period: std::time::Duration) -> Result<(), LogError> {
+    pub fn start_scrub(&self, period: Duration) -> Result<(), LogError> {
         self.inner.log.start_scrub(self.inner.clock.clone(), period)
     }
 
@@ -383,7 +402,9 @@ impl Groups {
             group.stop().await;
         }
         self.ends().close();
-        // The commit positions would otherwise be written a second later, if the process lived that long.
+
+        // The commit positions would otherwise be written a second later, when the process may
+        // already have ended.
         let flushed = Store::written(|done| self.log().probe(done));
         if !matches!(tokio::time::timeout(limits::LOG_CONFIRM_AFTER, flushed).await, Ok(Ok(()))) {
             tracing::warn!("cannot store the commit positions");
@@ -448,7 +469,9 @@ impl Groups {
         raft.runtime_config().elect(left.is_none());
         raft.run();
         let Some(left) = left else { return };
-        let (node, spread) = (self.inner.node, self.inner.timing.election_min);
+
+        let node = self.inner.node;
+        let spread = self.inner.timing.election_min;
         let group = group.clone();
         tokio::spawn(async move {
             let alone = raft.with_raft_state(move |state| {
@@ -479,21 +502,20 @@ fn fail(failure: &watch::Sender<Option<String>>, why: String) {
 }
 
 fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, LogError> {
-    let ms = |d: std::time::Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: format!("group-{id}"),
-        heartbeat_interval: ms(timing.heartbeat),
+        heartbeat_interval: millis(timing.heartbeat),
         // Heartbeats are always sent, because the lease depends on them (`lease.rs`).
         heartbeat_min_interval: Some(0),
-        election_timeout_min: ms(timing.election_min),
-        election_timeout_max: ms(timing.election_max),
+        election_timeout_min: millis(timing.election_min),
+        election_timeout_max: millis(timing.election_max),
         enable_pre_vote: Some(true),
         // openraft's documentation forbids this with a volatile state machine.
         enable_leader_restore: Some(false),
         // A leader whose heartbeats arrive, but who receives no answers, would keep its followers
         // from electing another. So without a majority it sends no heartbeats for longer than a
         // lease and the longest election timeout together.
-        quorum_loss_probe_interval: Some(3 * ms(timing.election_max)),
+        quorum_loss_probe_interval: Some(3 * millis(timing.election_max)),
         // Checkpoints are taken when the machine can release entries, not after a number of them.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,

@@ -22,12 +22,12 @@ use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use super::{
     ChangeError, Checkpoint, GroupId, GroupStatus, Position, ProposeError, Reply, Timing,
-    batches::{Batches, Failed},
+    batches::{BatchError, Batches},
     commit_time::CommitTime,
     lease::{self, Claim, Probation},
     machine::{Adapter, Raft},
-    network::{Factory, Peer},
-    space::{self, Neighbours},
+    network::{Peer, PeerFactory},
+    space::{self, PeerHeadroom},
     stopping::Stopping,
     store::Store,
     types::{Proposal, TypeConfig, position, proposal_of},
@@ -45,13 +45,13 @@ pub(super) struct GroupDeps {
     pub(super) node: NodeId,
     pub(super) id: GroupId,
     pub(super) raft: Raft,
-    pub(super) peers: Factory,
+    pub(super) peers: PeerFactory,
     pub(super) store: Store,
     pub(super) adapter: Adapter,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timing: Timing,
     pub(super) probation: Probation,
-    pub(super) neighbours: Arc<Neighbours>,
+    pub(super) peer_headroom: Arc<PeerHeadroom>,
 }
 
 struct Inner {
@@ -120,7 +120,7 @@ impl Group {
         self.propose_within(payload, Duration::ZERO, deadline).boxed().await
     }
 
-    /// Like `propose`, for an entry that no client waits for. `max_delay`: how long it may wait to
+    /// Like `propose`, for an entry that no client waits for. It may wait up to `max_delay` to
     /// share a batch with others.
     ///
     /// # Errors
@@ -138,6 +138,7 @@ impl Group {
                 limits::PROPOSAL_BYTES_MAX
             )));
         }
+
         let clock = &self.inner.parts.clock;
         let began = clock.instant();
         let proposal = Proposal::new(&payload);
@@ -147,17 +148,17 @@ impl Group {
                 // Waiting for a batch says nothing about the speed of the group.
                 if max_delay.is_zero() {
                     metrics::histogram!("ppsw_raft_commit_seconds").record(took.as_secs_f64());
-                    self.inner.commit_time.took(clock.instant(), took);
+                    self.inner.commit_time.record(clock.instant(), took);
                 }
                 Ok(reply)
             }
-            Ok(Err(Failed::Write(error))) => {
+            Ok(Err(BatchError::Write(error))) => {
                 let after = clock.instant().saturating_duration_since(began);
                 Err(propose_error(RaftError::APIError(error), after))
             }
-            Ok(Err(Failed::Stopped(why))) => Err(ProposeError::Stopped(why)),
+            Ok(Err(BatchError::Stopped(why))) => Err(ProposeError::Stopped(why)),
             Err(_) => {
-                self.inner.commit_time.took(clock.instant(), deadline);
+                self.inner.commit_time.record(clock.instant(), deadline);
                 Err(ProposeError::Timeout(deadline))
             }
         }
@@ -173,7 +174,7 @@ impl Group {
     /// seconds.
     #[must_use]
     pub fn commit_time(&self) -> Duration {
-        self.inner.commit_time.now(self.inner.parts.clock.instant())
+        self.inner.commit_time.average(self.inner.parts.clock.instant())
     }
 
     /// Proposes an entry through the leader that this replica knows, which may be itself. Only for
@@ -207,14 +208,16 @@ impl Group {
     }
 
     /// Whether this replica has the lease, or has waited for its renewal for less than
-    /// [`limits::LEASE_GAP_MAX`]. Work may then go on, but nothing that another leader could repeat.
+    /// [`limits::LEASE_GAP_MAX`]. Work may then go on, up to any step that must not be repeated by
+    /// another leader.
     #[must_use]
     pub fn expects_lease(&self) -> bool {
         self.has_lease_with(limits::LEASE_GAP_MAX)
     }
 
     fn has_lease_with(&self, gap: Duration) -> bool {
-        let (inner, promises) = (&self.inner, &self.inner.parts.peers.promises);
+        let inner = &self.inner;
+        let promises = &inner.parts.peers.promises;
         let claim = Claim {
             led_term: inner.led_term.load(Ordering::Acquire),
             handed_over: inner.handed_over.load(Ordering::Acquire),
@@ -235,8 +238,7 @@ impl Group {
         led != 0 && !self.is_stopping() && self.inner.metrics.borrow_watched().current_term == led
     }
 
-    /// On the leader: time since the newest request that a majority has answered was sent. `None` if
-    /// this replica does not lead.
+    /// The age of the newest request that a majority has answered, if this replica leads.
     #[must_use]
     pub fn majority_age(&self) -> Option<Duration> {
         if !self.leads() {
@@ -250,8 +252,8 @@ impl Group {
         metrics.last_quorum_acked.map(|at| at.elapsed())
     }
 
-    /// Whether the group has a leader with a majority, as far as this replica knows. Otherwise it is
-    /// unknown which of the last entries are committed.
+    /// Whether the group has a leader with a majority, as far as this replica knows. Without one,
+    /// it is unknown which of the last entries are committed.
     #[must_use]
     pub fn is_led(&self) -> bool {
         let silent = if self.leads() {
@@ -308,15 +310,20 @@ impl Group {
         if own.short {
             return 0;
         }
+
         let now = parts.clock.instant();
-        let of = |node: &NodeId| match *node {
-            node if node == parts.node => own.headroom(),
-            node => parts.neighbours.headroom(node, now),
-        };
         let metrics = self.inner.metrics.borrow_watched();
         let configurations = metrics.membership_config.membership().get_joint_config();
-        let each = configurations.iter().map(|voters| space::of_majority(voters.iter().map(of)));
-        each.min().unwrap_or(0)
+        let headrooms = configurations.iter().map(|voters| {
+            space::of_majority(voters.iter().map(|&node| {
+                if node == parts.node {
+                    own.headroom()
+                } else {
+                    parts.peer_headroom.headroom(node, now)
+                }
+            }))
+        });
+        headrooms.min().unwrap_or(0)
     }
 
     /// Whether this node's own disk is low.
@@ -331,7 +338,6 @@ impl Group {
         let metrics = self.inner.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let replication = metrics.replication.as_ref();
-        let millis = |age: Duration| u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let configurations = membership.get_joint_config();
         let joint = if configurations.len() > 1 { configurations.as_slice() } else { &[] };
         let age = metrics.last_quorum_acked.map(|at| millis(at.elapsed()));
@@ -367,7 +373,7 @@ impl Group {
     /// # Errors
     /// `Propose(Stopped)`; `NotNow` if it is not saved within [`limits::CHECKPOINT_TAKE_MAX`].
     pub async fn checkpoint(&self) -> Result<(), ChangeError> {
-        let _one = self.inner.checkpointing.lock().await;
+        let _guard = self.inner.checkpointing.lock().await;
         let mut taken = self.inner.parts.adapter.taken();
         let work = async {
             loop {
@@ -559,6 +565,10 @@ impl Group {
             let _ = watcher.await;
         }
     }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(super) fn propose_error(

@@ -23,16 +23,20 @@ use tokio::{
 
 use super::types::{LogId, TypeConfig};
 
-type Outcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type HeartbeatResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The heartbeats to one follower whose outcome openraft has not been told, each with the time at
-/// which it ended. Their number is bounded, because each ends within `RPC_ANSWER_MAX`.
+/// The heartbeats to one follower whose results have not been passed to openraft yet. Each yields
+/// the time at which it ended. Their number is bounded, because each ends within `RPC_ANSWER_MAX`.
 #[derive(Default)]
-pub(super) struct Heartbeats(JoinSet<(Instant, Outcome)>);
+pub(super) struct Heartbeats(JoinSet<(Instant, HeartbeatResult)>);
 
 impl Heartbeats {
     /// Starts a heartbeat after a delay, and leaves its outcome to [`Self::send`].
-    pub(super) fn start(&mut self, delay: Duration, heartbeat: BoxFuture<'static, Outcome>) {
+    pub(super) fn start(
+        &mut self,
+        delay: Duration,
+        heartbeat: BoxFuture<'static, HeartbeatResult>,
+    ) {
         self.0.spawn(async move {
             if !delay.is_zero() {
                 sleep(delay).await;
@@ -46,10 +50,10 @@ impl Heartbeats {
     /// heartbeat, or an error if there is none within `interval`.
     pub(super) async fn send(
         &mut self,
-        heartbeat: BoxFuture<'static, Outcome>,
+        heartbeat: BoxFuture<'static, HeartbeatResult>,
         previous: Option<LogId>,
         interval: Duration,
-    ) -> Outcome {
+    ) -> HeartbeatResult {
         let now = Instant::now();
         let mut outcome = None;
         while let Some(ended) = self.0.try_join_next() {
@@ -60,12 +64,14 @@ impl Heartbeats {
                 outcome = Some(earlier);
             }
         }
+
         self.start(Duration::ZERO, heartbeat);
         if outcome.is_none()
             && let Ok(Some(Ok((_, next)))) = timeout_at(now + interval, self.0.join_next()).await
         {
             outcome = Some(next);
         }
+
         match outcome {
             // openraft would apply this conflict to the entry of the newest heartbeat.
             Some(Ok(Err(AppendError::Conflict { log_id, .. }))) if Some(log_id) != previous => {
@@ -84,7 +90,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_millis(150);
 
-    fn after(ms: u64, result: AppendResult<TypeConfig>) -> BoxFuture<'static, Outcome> {
+    fn after(ms: u64, result: AppendResult<TypeConfig>) -> BoxFuture<'static, HeartbeatResult> {
         Box::pin(async move {
             sleep(Duration::from_millis(ms)).await;
             Ok(result)

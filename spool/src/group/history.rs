@@ -13,9 +13,11 @@ use crate::{
 pub(super) fn lineage(log: &Log, group: GroupId) -> Lineage {
     let present = log.lineage(group);
     let Some(begin) = present.terms().first() else { return present };
+
     let stored = log.state(group).checkpoint;
     let stored = stored.and_then(|stored| wire::StoredCheckpoint::decode(stored).ok());
-    // There is a gap while a checkpoint from the leader is being installed.
+    // While a checkpoint from the leader is being installed, the stored one may end before the
+    // log begins. The terms in between are unknown, so it cannot be used.
     let adjoining =
         stored.filter(|stored| stored.last.is_some_and(|last| last.index >= begin.index));
     let earlier = adjoining.map(|stored| from_wire(&stored.terms)).unwrap_or_default();

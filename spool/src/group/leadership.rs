@@ -11,42 +11,44 @@ use ppsw_base::NodeId;
 
 use super::{Group, Leadership, Machine, types::TypeConfig};
 
-/// Follows a group until it ends. Calls `failed` if anything but [`Group::stop`] ended it.
+/// Follows a group until it ends. Calls `on_failure` if anything but [`Group::stop`] ended it.
 pub(super) fn watch(
     group: Group,
     machine: Arc<dyn Machine>,
-    failed: impl FnOnce(String) + Send + 'static,
+    on_failure: impl FnOnce(String) + Send + 'static,
 ) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let mut server = group.raft().server_metrics();
         let mut data = group.raft().data_metrics();
-        let mut herald = LeadershipNotifier::new(group.clone(), machine);
+        let mut notifier = LeadershipNotifier::new(group.clone(), machine);
         loop {
             // openraft publishes applied entries before the leader, so what is read here is never
             // behind.
             let (change, awaits_entry) = {
                 let server = server.borrow_watched();
-                herald.term.set(server.vote.leader_id.term as f64);
+                notifier.term.set(server.vote.leader_id.term as f64);
                 leadership(&server, &data.borrow_watched())
             };
-            herald.tell(change);
-            let goes_on = tokio::select! {
+            notifier.notify(change);
+            let can_continue = tokio::select! {
                 changed = server.changed() => changed.is_ok(),
                 // Changes with each commit, so it is watched only until the first entry of a new
                 // term is applied.
                 changed = data.changed(), if awaits_entry => changed.is_ok(),
             };
-            if !goes_on {
+            if !can_continue {
                 break;
             }
         }
-        herald.tell(Leadership::Following { leader: None });
-        herald.leave();
+
+        notifier.notify(Leadership::Following { leader: None });
+        notifier.clear_metrics();
         if !group.is_stopping() {
-            let ended = group.raft().metrics().borrow_watched().running_state.clone();
-            failed(
-                ended.map_or_else(|fatal| fatal.to_string(), |()| "its task has panicked".into()),
-            );
+            let running_state = group.raft().metrics().borrow_watched().running_state.clone();
+            match running_state {
+                Err(fatal) => on_failure(fatal.to_string()),
+                Ok(()) => on_failure("its task has panicked".into()),
+            }
         }
     })
 }
@@ -58,22 +60,23 @@ fn leadership(
 ) -> (Leadership, bool) {
     let term = server.vote.leader_id.term;
     let leads = server.state.is_leader() && server.current_leader == Some(server.id);
-    let applied = data.last_applied.as_ref().is_some_and(|id| *id.leader_id == term);
-    match (leads, applied) {
-        (true, true) => (Leadership::Leading { term }, false),
-        (true, false) => (Leadership::Following { leader: None }, true),
-        (false, _) => {
-            let leader = server.current_leader.filter(|leader| *leader != server.id);
-            (Leadership::Following { leader }, false)
-        }
+    if !leads {
+        let leader = server.current_leader.filter(|leader| *leader != server.id);
+        return (Leadership::Following { leader }, false);
+    }
+
+    if data.last_applied.as_ref().is_some_and(|id| *id.leader_id == term) {
+        (Leadership::Leading { term }, false)
+    } else {
+        (Leadership::Following { leader: None }, true)
     }
 }
 
-/// The leadership notifier. Remembers what it told the machine last.
+/// Passes each change of leadership to the machine once, and updates the metrics.
 struct LeadershipNotifier {
     group: Group,
     machine: Arc<dyn Machine>,
-    told: Option<Leadership>,
+    last_reported: Option<Leadership>,
     leader: Option<NodeId>,
     term: metrics::Gauge,
     leading: metrics::Gauge,
@@ -86,7 +89,7 @@ impl LeadershipNotifier {
         Self {
             group,
             machine,
-            told: None,
+            last_reported: None,
             leader: None,
             term: metrics::gauge!("ppsw_raft_term", "group" => label.clone()),
             leading: metrics::gauge!("ppsw_raft_leading", "group" => label.clone()),
@@ -94,12 +97,12 @@ impl LeadershipNotifier {
         }
     }
 
-    fn tell(&mut self, change: Leadership) {
-        if self.told == Some(change) {
+    fn notify(&mut self, change: Leadership) {
+        if self.last_reported == Some(change) {
             return;
         }
-        if let (Some(Leadership::Leading { .. }), Leadership::Leading { .. }) = (self.told, change)
-        {
+        let was_leading = matches!(self.last_reported, Some(Leadership::Leading { .. }));
+        if was_leading && matches!(change, Leadership::Leading { .. }) {
             // This replica was deposed and elected again between two checks. The work of the old
             // term must end all the same.
             self.deliver(Leadership::Following { leader: None });
@@ -109,7 +112,7 @@ impl LeadershipNotifier {
 
     /// Clears the metrics, because the group no longer runs here. 0 would mean that this node
     /// follows another leader.
-    fn leave(&self) {
+    fn clear_metrics(&self) {
         self.leading.set(f64::NAN);
         self.term.set(f64::NAN);
     }
@@ -135,6 +138,6 @@ impl LeadershipNotifier {
             self.leader = leader;
             self.changes.increment(1);
         }
-        self.told = Some(change);
+        self.last_reported = Some(change);
     }
 }

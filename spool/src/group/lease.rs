@@ -46,6 +46,7 @@ pub(super) fn holds(
     if !leads || claim.led_term == 0 || claim.handed_over >= claim.led_term {
         return false;
     }
+
     // During a change of voters, there are two sets, and each needs a majority.
     let sets = metrics.membership_config.membership().get_joint_config();
     // openraft begins a transfer by itself once the leader is no longer a member.
@@ -56,9 +57,10 @@ pub(super) fn holds(
         // Nobody else can be elected, and there is nobody to answer.
         return true;
     }
+
     // The leader is part of the majority, and refuses to vote only while openraft's own record is
-    // recent. `None`: no answer yet in this term. openraft's clock measures the age, because it
-    // also made the time stamp.
+    // recent. There is no record before the first answer in this term. openraft's clock measures
+    // the age, because it also made the time stamp.
     metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease)
         && sets.iter().all(|voters| promises.of_majority(voters, metrics.id, claim.led_term, lease))
 }
@@ -71,15 +73,15 @@ pub(super) struct Probation {
 }
 
 impl Probation {
-    /// `has_voted`: the log of the replica holds a vote.
+    /// Starts the probation. A replica whose log holds no vote needs none.
     pub(super) fn new(has_voted: bool, now: StdInstant, timing: Timing) -> Self {
-        Self { until: has_voted.then(|| now + timing.election_max) }
+        Self { until: if has_voted { Some(now + timing.election_max) } else { None } }
     }
 
     /// The time that is left, if any.
     pub(super) fn left(self, now: StdInstant) -> Option<Duration> {
         let left = self.until?.saturating_duration_since(now);
-        (!left.is_zero()).then_some(left)
+        if left.is_zero() { None } else { Some(left) }
     }
 }
 

@@ -1,5 +1,8 @@
-//! What this node has seen of its links to the others: their round trips, and when they last carried entries. A link that
-//! carries entries works, however long a probe has to wait behind them.
+//! Statistics of the network links to other nodes: their round-trip times, and when they last
+//! carried entries.
+//!
+//! Timeouts grow with the round-trip time. A link that carries entries is known to work, however
+//! long a probe has to wait behind them.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +22,9 @@ pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
 
 #[derive(Debug, Default)]
 struct Link {
-    carried: Option<Instant>,
+    /// When a request of at least [`LARGE_BYTES`] last arrived, in either direction.
+    last_carried: Option<Instant>,
+    /// The smoothed round-trip time of heartbeats.
     round_trip: Option<Duration>,
     /// Bytes of all groups that were sent to the peer, and are not answered yet.
     unanswered: usize,
@@ -43,12 +48,12 @@ impl Links {
     /// Notes that entries of this size have arrived, either from the peer or at the peer.
     pub(super) fn note(&self, peer: NodeId, bytes: usize, now: impl FnOnce() -> Instant) {
         if bytes >= LARGE_BYTES {
-            self.0.locked().entry(peer).or_default().carried = Some(now());
+            self.0.locked().entry(peer).or_default().last_carried = Some(now());
         }
     }
 
     pub(super) fn has_carried_since(&self, peer: NodeId, since: Instant) -> bool {
-        self.0.locked().get(&peer).is_some_and(|link| link.carried >= Some(since))
+        self.0.locked().get(&peer).is_some_and(|link| link.last_carried >= Some(since))
     }
 
     /// Notes how long a peer took to answer a heartbeat.
@@ -71,8 +76,8 @@ impl Links {
         Unanswered { links: Arc::clone(self), peer, bytes }
     }
 
-    /// The time that TCP may need for all unanswered bytes, if the link loses packets. The groups share one connection, so
-    /// a short request may have to wait for all of them.
+    /// The time that TCP may need for all unanswered bytes, if the link loses packets. The groups
+    /// share one connection, so a short request may have to wait for all of them.
     pub(super) fn time_to_send(&self, peer: NodeId) -> Duration {
         let links = self.0.locked();
         let Some(link) = links.get(&peer) else { return Duration::ZERO };

@@ -19,8 +19,25 @@ use super::{
 /// Version of the format: the one that is written, and the only one that is read.
 const VERSION: u32 = 1;
 
+/// Why a local checkpoint must not be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoteError {
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("its note has format {0}, this program reads format {VERSION}")]
+    Version(u32),
+    #[error("it is of group {found}, not {expected}")]
+    OtherGroup { found: GroupId, expected: GroupId },
+    #[error("it does not say what it contains")]
+    NoPosition,
+    #[error("it ends at entry {0}, before the log's checkpoint")]
+    TooOld(u64),
+    #[error("it ends at {applied:?}, the log has {found:?} there")]
+    NotInLog { applied: Position, found: Option<Position> },
+}
+
 /// A decoded note.
-pub(crate) struct Local {
+pub(crate) struct LocalNote {
     /// The last entry that the machine's state contains.
     pub(crate) applied: Position,
     /// First applied index of each term since the replica's checkpoint.
@@ -29,7 +46,7 @@ pub(crate) struct Local {
     pub(crate) memberships: BTreeMap<u64, StoredMembership>,
 }
 
-impl Local {
+impl LocalNote {
     /// Encodes a note for the state after `at`. `None` if the membership of that time is no longer
     /// known.
     pub(crate) fn write(
@@ -44,6 +61,7 @@ impl Local {
         if terms.last().is_none_or(|last| last.term != at.term) {
             terms.push(wire::LogId { term: at.term, index: at.index });
         }
+
         let known: Vec<_> = memberships.range(..=at.index).collect();
         if known.is_empty() && !memberships.is_empty() {
             return None;
@@ -64,30 +82,26 @@ impl Local {
 
     /// Decodes a note and checks that the log contains the last entry of the state. By log
     /// matching, all entries before it are the same too. Also checks that none of the entries after
-    /// it can have been purged. `begin`: the end of the replica's checkpoint.
-    ///
-    /// # Errors
-    /// The reason why the state must not be used.
-    pub(crate) fn read(note: &Bytes, begin: Option<u64>, store: &Store) -> Result<Self, String> {
-        let note = wire::LocalState::decode(note.clone()).map_err(|error| error.to_string())?;
+    /// it can have been purged: `begin` is the end of the replica's Raft checkpoint.
+    pub(crate) fn read(note: &Bytes, begin: Option<u64>, store: &Store) -> Result<Self, NoteError> {
+        let note = wire::LocalState::decode(note.clone())?;
         if note.version != VERSION {
-            return Err(format!(
-                "its note has format {}, this program reads format {VERSION}",
-                note.version
-            ));
+            return Err(NoteError::Version(note.version));
         }
         if note.group != store.group() {
-            return Err(format!("it is of group {}, not {}", note.group, store.group()));
+            return Err(NoteError::OtherGroup { found: note.group, expected: store.group() });
         }
-        let applied = note.applied.ok_or("it does not say what it contains")?;
+
+        let applied = note.applied.ok_or(NoteError::NoPosition)?;
         let applied = Position { term: applied.term, index: applied.index };
         if begin.is_some_and(|begin| applied.index < begin) {
-            return Err(format!("it ends at entry {}, before the log's checkpoint", applied.index));
+            return Err(NoteError::TooOld(applied.index));
         }
         let found = store.log().position(store.group(), applied.index);
         if found != Some(applied) {
-            return Err(format!("it ends at {applied:?}, the log has {found:?} there"));
+            return Err(NoteError::NotInLog { applied, found });
         }
+
         let terms = note.terms.iter().map(|id| (id.index, id.term)).collect();
         let memberships = note.memberships.iter().map(|known| {
             let stored = known.membership.clone().unwrap_or_default();
@@ -136,33 +150,34 @@ mod tests {
         let terms = BTreeMap::from([(0, 1), (5, 2)]);
         let memberships = BTreeMap::from([(0, membership(0, 1)), (6, membership(6, 3))]);
         let at = |term, index| Position { term, index };
-        let write = |at| Local::write(7, at, &terms, &memberships).unwrap();
+        let write = |at| LocalNote::write(7, at, &terms, &memberships).unwrap();
 
-        let note = Local::read(&write(at(2, 5)), Some(3), &store).ok().unwrap();
+        let note = LocalNote::read(&write(at(2, 5)), Some(3), &store).ok().unwrap();
         assert_eq!((note.applied, note.terms.len()), (at(2, 5), 2));
         assert_eq!(note.memberships, BTreeMap::from([(0, membership(0, 1))]));
-        let note = Local::read(&write(at(2, 6)), None, &store).ok().unwrap();
+        let note = LocalNote::read(&write(at(2, 6)), None, &store).ok().unwrap();
         assert_eq!(note.memberships, memberships);
 
-        let refused = |note: &Bytes, begin| Local::read(note, begin, &store).err().unwrap();
+        let refused =
+            |note: &Bytes, begin| LocalNote::read(note, begin, &store).err().unwrap().to_string();
         assert!(refused(&write(at(2, 5)), Some(6)).contains("before the log's checkpoint"));
         assert!(refused(&write(at(1, 5)), None).contains("the log has Some"), "another term");
         assert!(refused(&write(at(2, 10)), None).contains("the log has None"), "ahead of the log");
-        let other = Local::write(8, at(2, 5), &terms, &memberships).unwrap();
+        let other = LocalNote::write(8, at(2, 5), &terms, &memberships).unwrap();
         assert!(refused(&other, None).contains("of group 8"));
         let mut newer = wire::LocalState::decode(write(at(2, 5))).unwrap();
         newer.version = 2;
         assert!(refused(&newer.encode_to_vec().into(), None).contains("format 2"));
-        assert!(Local::read(&Bytes::from_static(b"\xff\xff"), None, &store).is_err());
+        assert!(LocalNote::read(&Bytes::from_static(b"\xff\xff"), None, &store).is_err());
 
         let later = BTreeMap::from([(6, membership(6, 3))]);
-        assert_eq!(Local::write(7, at(2, 5), &terms, &later), None, "forgotten");
+        assert_eq!(LocalNote::write(7, at(2, 5), &terms, &later), None, "forgotten");
     }
 
     #[test]
     fn machine_may_be_one_entry_ahead() {
         let terms = BTreeMap::from([(0, 1)]);
-        let note = Local::write(7, Position { term: 2, index: 5 }, &terms, &BTreeMap::new());
+        let note = LocalNote::write(7, Position { term: 2, index: 5 }, &terms, &BTreeMap::new());
         let note = wire::LocalState::decode(note.unwrap()).unwrap();
         assert_eq!(note.terms.last(), Some(&wire::LogId { term: 2, index: 5 }));
     }

@@ -20,8 +20,8 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{
-    Checkpoint, Lineage, Machine, Position, Reply, history,
-    local::Local,
+    Checkpoint, GroupId, Lineage, Machine, Position, Reply, history,
+    local::LocalNote,
     store::{Read, Store},
     types::{self, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig},
 };
@@ -58,7 +58,7 @@ struct State {
     /// First applied index of each term: a checkpoint must contain the term of its last entry.
     terms: BTreeMap<u64, u64>,
     /// The last checkpoint that was saved.
-    saved: Option<Saved>,
+    saved: Option<SavedCheckpoint>,
     /// The history of the last checkpoint that has replaced a damaged entry.
     adopted: Lineage,
 }
@@ -73,19 +73,19 @@ enum Saving {
 }
 
 #[derive(Clone)]
-struct Saved {
+struct SavedCheckpoint {
     meta: SnapshotMeta,
     state: Bytes,
 }
 
-impl Saved {
+impl SavedCheckpoint {
     fn index(&self) -> Option<u64> {
         self.meta.last_log_id.as_ref().map(|id| id.index)
     }
 }
 
-impl From<Saved> for Snapshot {
-    fn from(saved: Saved) -> Self {
+impl From<SavedCheckpoint> for Snapshot {
+    fn from(saved: SavedCheckpoint) -> Self {
         Self { meta: saved.meta, snapshot: saved.state }
     }
 }
@@ -106,30 +106,32 @@ impl Adapter {
             taken: watch::Sender::new(0),
         };
         if let Some(bytes) = adapter.store.log().state(adapter.store.group()).checkpoint {
-            let group = adapter.store.group();
-            let damaged = |what: String| LogError::Damaged {
-                file: "log".to_owned(),
-                offset: 0,
-                what: format!("checkpoint of group {group}: {what}"),
-            };
-            let stored =
-                wire::StoredCheckpoint::decode(bytes).map_err(|e| damaged(e.to_string()))?;
-            if stored.version > types::CHECKPOINT_VERSION {
-                return Err(LogError::Version {
-                    file: format!("the checkpoint of group {group}"),
-                    found: stored.version,
-                    supported: types::CHECKPOINT_VERSION,
-                });
-            }
-            let (meta, state) =
-                types::checkpoint_from_wire(stored).map_err(|e| damaged(e.to_string()))?;
-            adapter.take_over(Saved { meta, state });
-            if let Some(why) = adapter.machine.outdated() {
-                return Err(LogError::Misuse(format!("the checkpoint of group {group}: {why}")));
-            }
+            adapter.load_checkpoint(bytes)?;
         }
         adapter.recall();
         Ok(adapter)
+    }
+
+    /// Restores the machine from a checkpoint as the log stores it.
+    fn load_checkpoint(&self, bytes: Bytes) -> Result<(), LogError> {
+        let group = self.store.group();
+        let stored =
+            wire::StoredCheckpoint::decode(bytes).map_err(|e| damaged_checkpoint(group, e))?;
+        if stored.version > types::CHECKPOINT_VERSION {
+            return Err(LogError::Version {
+                file: format!("the checkpoint of group {group}"),
+                found: stored.version,
+                supported: types::CHECKPOINT_VERSION,
+            });
+        }
+
+        let (meta, state) =
+            types::checkpoint_from_wire(stored).map_err(|e| damaged_checkpoint(group, e))?;
+        self.take_over(SavedCheckpoint { meta, state });
+        match self.machine.outdated() {
+            Some(why) => Err(LogError::Misuse(format!("the checkpoint of group {group}: {why}"))),
+            None => Ok(()),
+        }
     }
 
     /// Changes when a request for a checkpoint is finished.
@@ -144,35 +146,48 @@ impl Adapter {
 
     /// Loads the machine's local checkpoint, if it fits this group's log.
     fn recall(&self) {
-        let mut known = None;
-        let fits = &mut |note: &Bytes| {
-            let begin = self.state().saved.as_ref().and_then(Saved::index);
-            let checked = Local::read(note, begin, &self.store);
-            if let Err(why) = &checked {
-                let group = self.store.group();
-                tracing::warn!(group, "cannot use the saved state; replaying the log: {why}");
-            }
-            known = checked.ok();
-            known.is_some()
-        };
-        if !self.machine.recall(fits) {
-            return;
-        }
-        if let Some(local) = known {
+        let mut accepted = None;
+        let is_loaded = self.machine.recall(&mut |note| {
+            accepted = self.check_note(note);
+            accepted.is_some()
+        });
+
+        if is_loaded && let Some(local) = accepted {
             let mut state = self.state();
             state.applied = Some(types::log_id(local.applied));
             self.store.sources().set_applied(Some(local.applied.index));
             if let Some((_, membership)) = local.memberships.last_key_value() {
                 state.membership = membership.clone();
             }
-            (state.terms, state.memberships) = (local.terms, local.memberships);
+            state.terms = local.terms;
+            state.memberships = local.memberships;
+        }
+    }
+
+    /// Decodes the note of a local checkpoint, or logs why the checkpoint cannot be used.
+    fn check_note(&self, note: &Bytes) -> Option<LocalNote> {
+        match LocalNote::read(note, self.saved_index(), &self.store) {
+            Ok(local) => Some(local),
+            Err(why) => {
+                let group = self.store.group();
+                tracing::warn!(group, "cannot use the saved state; replaying the log: {why}");
+                None
+            }
+        }
+    }
+
+    /// Fails if the machine was given data that only a newer program understands.
+    fn require_up_to_date(&self) -> io::Result<()> {
+        match self.machine.outdated() {
+            Some(why) => Err(io::Error::other(why)),
+            None => Ok(()),
         }
     }
 
     /// See [`super::Group::note`].
     pub(crate) fn note(&self, at: Position) -> Option<Bytes> {
         let state = self.state();
-        Local::write(self.store.group(), at, &state.terms, &state.memberships)
+        LocalNote::write(self.store.group(), at, &state.terms, &state.memberships)
     }
 
     /// The last saved checkpoint; empty if there is none.
@@ -186,7 +201,7 @@ impl Adapter {
 
     /// The end of the last saved checkpoint.
     pub(crate) fn saved_index(&self) -> Option<u64> {
-        self.state().saved.as_ref().and_then(Saved::index)
+        self.state().saved.as_ref().and_then(SavedCheckpoint::index)
     }
 
     /// The last entry that the machine contains.
@@ -199,20 +214,22 @@ impl Adapter {
     }
 
     /// Replaces the whole state by that of a checkpoint.
-    fn take_over(&self, saved: Saved) {
+    fn take_over(&self, saved: SavedCheckpoint) {
         self.restore(&saved);
         let mut state = self.state();
         state.applied = saved.meta.last_log_id;
         state.saved = Some(saved);
     }
 
-    /// Goes on from another node's checkpoint, which covers a damaged entry. openraft takes no checkpoint for entries
-    /// that it knows to be committed, so it still passes them on, and they are ignored. Nothing is written: after a
-    /// restart, the replica would ask again.
+    /// Continues from another node's checkpoint, which covers a damaged entry.
+    ///
+    /// openraft installs no checkpoint over entries that it knows to be committed, so it still
+    /// passes them on, and they are skipped. Nothing is written: after a restart, the replica would
+    /// ask again.
     fn adopt(&self, checkpoint: wire::StoredCheckpoint) -> io::Result<()> {
         let lineage = history::of_checkpoint(&checkpoint);
         let (meta, state) = types::checkpoint_from_wire(checkpoint).map_err(io::Error::other)?;
-        let adopted = Saved { meta, state };
+        let adopted = SavedCheckpoint { meta, state };
         tracing::warn!(
             group = self.store.group(),
             upto = adopted.index(),
@@ -220,14 +237,14 @@ impl Adapter {
         );
         self.restore(&adopted);
         self.state().adopted = lineage;
-        self.machine.outdated().map_or(Ok(()), |why| Err(io::Error::other(why)))
+        self.require_up_to_date()
     }
 
     /// Counts an entry as applied that an adopted checkpoint contains.
     ///
     /// # Errors
     /// If the checkpoint turns out to belong to another history.
-    fn pass(&self, id: LogId) -> io::Result<()> {
+    fn skip_covered(&self, id: LogId) -> io::Result<()> {
         let mut state = self.state();
         if !state.adopted.admits(types::position(&id)) {
             let group = self.store.group();
@@ -239,7 +256,7 @@ impl Adapter {
     }
 
     /// Gives the machine the state of a checkpoint.
-    fn restore(&self, saved: &Saved) {
+    fn restore(&self, saved: &SavedCheckpoint) {
         let upto = saved.index();
         self.machine.restore(&Checkpoint { upto, state: saved.state.clone() });
         self.store.sources().set_applied(upto);
@@ -254,15 +271,15 @@ impl Adapter {
         }
     }
 
-    /// Returns a committed entry, or `None` if a checkpoint had to replace it. If `read_ahead` is empty, fills it
-    /// with some of the `following` ones.
+    /// Returns a committed entry, or `None` if a checkpoint had to replace it. If `read_ahead` is
+    /// empty, fills it with some of the `following` ones.
     async fn read(
         &self,
         id: LogId,
         following: usize,
         read_ahead: &mut VecDeque<types::Entry>,
     ) -> io::Result<Option<types::Entry>> {
-        // Entries that had no placeholder were read ahead in vain.
+        // Discard the entries that openraft has passed in full, instead of as placeholders.
         while read_ahead.pop_front_if(|entry| entry.log_id.index < id.index).is_some() {}
         if read_ahead.is_empty() {
             let end = id.index + 1 + following.min(APPLY_ENTRIES_MAX) as u64;
@@ -271,10 +288,14 @@ impl Adapter {
                 Read::Covered(checkpoint) => return self.adopt(checkpoint).map(|()| None),
             }
         }
-        read_ahead.pop_front().filter(|entry| entry.log_id == id).map(Some).ok_or_else(|| {
-            let group = self.store.group();
-            io::Error::other(format!("committed entry {} of group {group} was replaced", id.index))
-        })
+
+        if let Some(entry) = read_ahead.pop_front()
+            && entry.log_id == id
+        {
+            return Ok(Some(entry));
+        }
+        let group = self.store.group();
+        Err(io::Error::other(format!("committed entry {} of group {group} was replaced", id.index)))
     }
 
     /// Applies an entry.
@@ -297,6 +318,7 @@ impl Adapter {
             let text = format!("entry {} of group {group} was not applied: {why}", position.index);
             return Err(io::Error::other(text));
         }
+
         let mut state = self.state();
         if state.terms.values().next_back() != Some(&position.term) {
             state.terms.insert(position.index, position.term);
@@ -314,7 +336,7 @@ impl Adapter {
     /// The checkpoint that the machine offers now, or `None` if it is not later than the last one.
     /// Must not run while entries are applied: the machine's state would be newer than the end of
     /// the checkpoint.
-    fn offer(&self) -> Option<Saved> {
+    fn offer(&self) -> Option<SavedCheckpoint> {
         let applied = self.state().applied?;
         if self.store.sources().has_applied(applied.index + 1) {
             // The machine has adopted a later checkpoint.
@@ -333,8 +355,10 @@ impl Adapter {
             );
             return None;
         }
+
         let state = self.state();
-        if state.saved.as_ref().and_then(Saved::index).is_some_and(|index| index >= upto) {
+        if state.saved.as_ref().and_then(SavedCheckpoint::index).is_some_and(|index| index >= upto)
+        {
             return None;
         }
         let (_, term) = state.terms.range(..=upto).next_back()?;
@@ -343,11 +367,11 @@ impl Adapter {
             last_log_id: Some(types::log_id(Position { term: *term, index: upto })),
             last_membership: in_force.map(|(_, m)| m.clone()).unwrap_or_default(),
         };
-        Some(Saved { meta, state: checkpoint.state })
+        Some(SavedCheckpoint { meta, state: checkpoint.state })
     }
 
-    /// Saves a checkpoint durably, unless the saved one is as late.
-    async fn save(&self, new: Saved) -> io::Result<()> {
+    /// Saves a checkpoint durably, unless it is no newer than the saved one.
+    async fn save(&self, new: SavedCheckpoint) -> io::Result<()> {
         let saving = self.saving.lock().await;
         if *saving == Saving::Closed {
             return Err(io::Error::other("the group has stopped"));
@@ -355,8 +379,10 @@ impl Adapter {
         if self.state().saved.as_ref().is_some_and(|old| old.index() >= new.index()) {
             return Ok(());
         }
+
         let mut stored = types::checkpoint_to_wire(&new.meta, new.state.clone());
-        let (log, group) = (self.store.log(), self.store.group());
+        let log = self.store.log();
+        let group = self.store.group();
         // The terms of this log do not lead up to a checkpoint that the leader has sent.
         if let Some(last) = new.meta.last_log_id.as_ref().map(types::position)
             && log.position(group, last.index) == Some(last)
@@ -365,6 +391,7 @@ impl Adapter {
             stored.terms = history::to_wire(&lineage.up_to(last.index, usize::MAX));
         }
         self.store.save_checkpoint(&stored).await?;
+
         let mut state = self.state();
         if let Some(id) = &new.meta.last_log_id {
             let Position { term, index } = types::position(id);
@@ -380,12 +407,12 @@ impl Adapter {
 
 /// Saves the checkpoint that the machine offered when this was made. Meanwhile, more entries may be
 /// applied.
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     adapter: Adapter,
-    offered: Option<Saved>,
+    offered: Option<SavedCheckpoint>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
@@ -400,6 +427,14 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
+fn damaged_checkpoint(group: GroupId, error: impl std::fmt::Display) -> LogError {
+    LogError::Damaged {
+        file: "log".to_owned(),
+        offset: 0,
+        what: format!("checkpoint of group {group}: {error}"),
+    }
+}
+
 fn empty() -> Snapshot {
     let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
     Snapshot { meta, snapshot: Bytes::new() }
@@ -407,7 +442,7 @@ fn empty() -> Snapshot {
 
 impl RaftStateMachine<TypeConfig> for Adapter {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let state = self.state();
@@ -430,9 +465,9 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             } else {
                 Some(entry)
             };
-            // Without a reply, the proposer takes the result for unknown, which it is here.
+            // A skipped entry gets no reply, which tells its proposer that the result is unknown.
             let Some(entry) = entry else {
-                self.pass(id)?;
+                self.skip_covered(id)?;
                 continue;
             };
             let reply = self.apply_one(&entry)?;
@@ -445,8 +480,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 
     // openraft calls this in the task that applies entries, so the offer matches exactly what has
     // been applied.
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { adapter: self.clone(), offered: self.offer() }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { adapter: self.clone(), offered: self.offer() }
     }
 
     async fn install_snapshot(
@@ -454,13 +489,13 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         meta: &SnapshotMeta,
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
-        let new = Saved { meta: meta.clone(), state: snapshot };
+        let new = SavedCheckpoint { meta: meta.clone(), state: snapshot };
         if self.state().saved.as_ref().is_some_and(|old| old.index() > new.index()) {
             return Ok(());
         }
         self.save(new.clone()).await?;
         self.take_over(new);
-        self.machine.outdated().map_or(Ok(()), |why| Err(io::Error::other(why)))
+        self.require_up_to_date()
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {

@@ -1,7 +1,7 @@
 //! Changes of a group's voters.
 //!
 //! A change adds or removes one voter, which takes a single entry. Leaders of ppswitch 0.4.0 and
-//! older take two steps: a joint configuration, in which the voters before and after the change each
+//! older take two steps: a joint configuration, where the voters before and after the change each
 //! need a majority, and then the new voters alone. If such a leader fails in between, the group
 //! stays joint until somebody finishes the change.
 
@@ -24,8 +24,7 @@ impl Group {
     /// initialised. Does nothing if this replica already has a log or a vote.
     pub async fn initialise(&self, voters: &[NodeId]) -> Result<(), ChangeError> {
         let raft = self.raft();
-        let stopped = |e: &dyn std::fmt::Display| ProposeError::Stopped(e.to_string());
-        if raft.is_initialized().await.map_err(|e| stopped(&e))? {
+        if raft.is_initialized().await.map_err(|e| ProposeError::Stopped(e.to_string()))? {
             return Ok(());
         }
         let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
@@ -38,7 +37,7 @@ impl Group {
         self.add(node, self.caught_up(node), deadline).await
     }
 
-    /// Adds a voter that is down, and so does not wait until it has caught up. The other voters must
+    /// Adds a voter that is down, without waiting until it has caught up. The other voters must
     /// be a majority without it.
     pub async fn add_absent_voter(
         &self,
@@ -60,6 +59,7 @@ impl Group {
         if is_voter && status.joint.is_empty() {
             return Ok(());
         }
+
         let work = async {
             if !is_voter {
                 if !status.learners.contains(&node) {
@@ -75,6 +75,7 @@ impl Group {
             changed.map_err(|e| change_error(e, deadline))?;
             Ok(())
         };
+
         timeout(deadline, work).await.unwrap_or_else(|_| {
             let status = self.status();
             let matched = status.matched.get(&node).copied().flatten();
@@ -93,6 +94,7 @@ impl Group {
             let why = "it asks for its own removal; hand leadership over first".to_owned();
             return Err(ChangeError::Unfit { node, why });
         }
+
         let status = self.status();
         let nodes = BTreeSet::from([node]);
         let change = if status.voters.contains(&node) {
@@ -127,8 +129,9 @@ impl Group {
             let why = "it would remove itself; hand leadership over first".to_owned();
             return Err(ChangeError::Unfit { node, why });
         }
-        let now = self.raft().metrics().borrow_watched().membership_config.clone();
-        let sets = now.membership().get_joint_config();
+
+        let current = self.raft().metrics().borrow_watched().membership_config.clone();
+        let sets = current.membership().get_joint_config();
         if sets.len() < 2 {
             return Ok(());
         }
@@ -136,8 +139,10 @@ impl Group {
             let why = format!("{voters:?} are not the voters before or after the change: {sets:?}");
             return Err(ChangeError::NotNow(why));
         }
+
         // If somebody else has finished the change meanwhile, this must not begin a new one.
-        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *now.log_id() };
+        let unchanged =
+            Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
         let change = ChangeMembers::ReplaceAllVoters(voters);
         match timeout(deadline, self.raft().change_membership_if(change, false, [unchanged])).await
         {
@@ -157,11 +162,12 @@ impl Group {
         voters: &[NodeId],
         deadline: Duration,
     ) -> Result<(), ChangeError> {
-        let now = self.raft().metrics().borrow_watched().membership_config.clone();
-        let sets = vec![now.voter_ids().collect(), voters.iter().copied().collect()];
-        let nodes = now.membership().nodes().map(|(node, _)| *node);
+        let current = self.raft().metrics().borrow_watched().membership_config.clone();
+        let sets = vec![current.voter_ids().collect(), voters.iter().copied().collect()];
+        let nodes = current.membership().nodes().map(|(node, _)| *node);
         let joint = super::types::Membership::new_with_defaults(sets, nodes);
-        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *now.log_id() };
+        let unchanged =
+            Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
         let appended =
             self.raft().append_membership(joint, openraft::EntryPayload::Blank, [unchanged]);
         let appended = timeout(deadline, appended).await;

@@ -1,4 +1,8 @@
-//! Raft groups on the node's log. The only module that knows openraft.
+//! Raft groups on the node's log. This is the only module that uses openraft.
+//!
+//! [`Groups`] runs the replicas of a node, and [`Group`] is a handle to one of them. The user of a
+//! group supplies its state machine ([`Machine`]). What Raft calls a snapshot is a [`Checkpoint`]
+//! here.
 
 mod background;
 mod batches;
@@ -60,11 +64,14 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies one committed entry. Must not block and must not fail: an entry that does not fit
     /// the state is refused the same way on every replica.
     fn apply(&self, at: Position, payload: &Bytes) -> Reply;
+
     /// The point where the replay of a new replica must begin, given that everything up to
     /// `applied` has been applied here.
     fn checkpoint(&self, applied: Position) -> Checkpoint;
+
     /// Replaces all state by that of a checkpoint (at start, or when the leader sends one).
     fn restore(&self, checkpoint: &Checkpoint);
+
     /// Loads the local checkpoint of this node and returns true. Returns false if there is none, or
     /// if `fits` rejects the note that was stored with it ([`Group::note`]). Called once at start,
     /// after `restore`. `fits` has no effect unless this returns true.
@@ -73,24 +80,27 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
-    /// The messages that would be affected if this damaged entry were lost. `is_applied`: the state is past it.
+    /// The messages that would be affected if this damaged entry were lost. `is_applied` says
+    /// whether the entry has already been applied.
     fn stake(&self, index: u64, is_applied: bool) -> Stake {
         let _ = (index, is_applied);
         Stake::Nothing
     }
 
     /// The reason why this program is too old, if a newer one wrote an entry or a checkpoint that
-    /// it was given. The replica then stops before it applies any later entry: it would lose what
-    /// the other replicas apply and it skips.
+    /// it was given. The replica then stops before it applies any later entry, because its state
+    /// would differ from that of the replicas which understand the entry.
     fn outdated(&self) -> Option<String> {
         None
     }
+
     /// Whether followers may learn of commits a little later than possible
-    /// ([`crate::limits::NOTIFICATION_MAX_DELAY`]). False if somebody may ask another node about what this
-    /// one has just confirmed.
+    /// ([`crate::limits::NOTIFICATION_MAX_DELAY`]). False if somebody may ask another node about
+    /// what this one has just confirmed.
     fn may_delay_notifications(&self) -> bool {
         false
     }
+
     /// Reports a change of leadership, as this replica sees it. `Leading` is reported only after an
     /// entry of the new term has been applied.
     fn leadership(&self, change: Leadership);
@@ -99,7 +109,7 @@ pub trait Machine: Send + Sync + 'static {
 /// A starting point for replay. It contains no messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last index that a new replica does not need. `None`: it needs all entries.
+    /// The last index that a new replica does not need, or `None` if it needs all entries.
     pub upto: Option<u64>,
     /// The state as of `upto`, small. Empty for a partition.
     pub state: Bytes,
@@ -154,6 +164,21 @@ pub enum ChangeError {
     Unfit { node: NodeId, why: String },
 }
 
+/// Why the leader of a group could not be asked to trim its log.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TrimError {
+    #[error("group {0} does not run here")]
+    NotRunning(GroupId),
+    #[error("group {0} has no known leader")]
+    NoLeader(GroupId),
+    #[error("node {0} has no known address")]
+    NoAddress(NodeId),
+    #[error("node {0} does not answer")]
+    Timeout(NodeId),
+    #[error("{}: {}", .0.code(), .0.message())]
+    Refused(tonic::Status),
+}
+
 /// The two connections to a peer: bulk must not delay heartbeats and votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerChannel {
@@ -191,7 +216,7 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// Measured: fails over in about 2 s, and is not disturbed by slow syncs.
+    /// These values were measured to fail over in about 2 s, and to tolerate slow syncs.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(300),
@@ -221,9 +246,9 @@ pub struct GroupStatus {
     pub checkpoint_index: Option<u64>,
     /// On the leader: the last index known to be on each other replica.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// On the leader: milliseconds since each other replica last answered a heartbeat; `None`: not
-    /// since this replica leads.
+    /// On the leader: milliseconds since each other replica last answered a heartbeat, if it has
+    /// answered this leader at all.
     pub heard_ms: BTreeMap<NodeId, Option<u64>>,
-    /// On the leader: milliseconds since a majority last answered; `None`: never, or not leading.
+    /// On the leader: milliseconds since a majority last answered, if one has.
     pub quorum_age_ms: Option<u64>,
 }

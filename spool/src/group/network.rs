@@ -30,7 +30,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tonic::transport::Channel;
 
 use super::{
-    Dial, GroupId, PeerChannel, ProposeError, Reply,
+    Dial, GroupId, PeerChannel, ProposeError, Reply, TrimError,
     catch_up::{self, Piece},
     ends::LogEnds,
     heartbeats::Heartbeats,
@@ -39,7 +39,7 @@ use super::{
     notifications,
     peers::Peers,
     promises::{Promises, Sent},
-    space::Neighbours,
+    space::PeerHeadroom,
     store::Store,
     types::{
         self, PROTOCOL_VERSION, Snapshot, TypeConfig, Vote, append_to_wire, log_id_from_wire,
@@ -54,11 +54,11 @@ use crate::{
 
 /// Makes [`Peer`]s.
 #[derive(Clone)]
-pub(crate) struct Factory {
+pub(crate) struct PeerFactory {
     pub(super) dial: Arc<dyn Dial>,
     pub(super) store: Store,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) neighbours: Arc<Neighbours>,
+    pub(super) peer_headroom: Arc<PeerHeadroom>,
     pub(super) peers: Arc<Peers>,
     pub(super) links: Arc<Links>,
     /// See [`super::Groups::abstain`].
@@ -72,29 +72,36 @@ pub(crate) struct Factory {
     pub(super) delays_notifications: bool,
 }
 
-impl Factory {
+impl PeerFactory {
     /// A client for this group's replica on a node.
     pub(super) fn peer(&self, node: NodeId) -> Peer {
-        Peer { of: self.clone(), node, heartbeats: None }
+        Peer { shared: self.clone(), node, heartbeats: None }
     }
 
     /// Notes the promise, the free space and the end of the log that a reply reports.
     fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
         self.promises.note(node, sent, reply);
-        self.neighbours.note(node, reply.headroom, self.clock.instant());
-        // If this node's data is an old copy, its log has ended, and the process is about to.
-        let _ = self.ends.heard(reply.ends.as_ref());
+        self.peer_headroom.note(node, reply.headroom, self.clock.instant());
+        // An error means that this node's log is an old copy. The log has then failed, which stops
+        // the node.
+        let _ = self.ends.receive(reply.ends.as_ref());
     }
 
     /// Notes whether a node has answered, and logs it if that has changed.
-    fn ended<T>(&self, node: NodeId, which: PeerChannel, answer: Answer<T>) -> Answer<T> {
-        let (what, now) = ((self.store.group(), which), self.clock.instant());
+    fn track_result<T>(
+        &self,
+        node: NodeId,
+        which: PeerChannel,
+        answer: RpcResult<T>,
+    ) -> RpcResult<T> {
+        let key = (self.store.group(), which);
+        let now = self.clock.instant();
         let (event, why) = match &answer {
-            Ok(_) => (self.peers.answered(node, what, now), None),
-            Err(error) => (self.peers.failed(node, what, now), Some(error)),
+            Ok(_) => (self.peers.answered(node, key, now), None),
+            Err(error) => (self.peers.failed(node, key, now), Some(error)),
         };
         if let Some(event) = event {
-            event.tell(node, &why.map(ToString::to_string).unwrap_or_default());
+            event.log(node, &why.map(ToString::to_string).unwrap_or_default());
         }
         answer
     }
@@ -102,14 +109,14 @@ impl Factory {
 
 /// A client for one group's replica on one node.
 pub(crate) struct Peer {
-    of: Factory,
+    shared: PeerFactory,
     node: NodeId,
-    /// Set if this sends heartbeats. They are single calls, because openraft would open a stream for
-    /// each of them.
+    /// Set if this client sends heartbeats. They are single calls, because openraft would open a
+    /// stream for each of them.
     heartbeats: Option<Heartbeats>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Factory {
+impl RaftNetworkFactory<TypeConfig> for PeerFactory {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, _: &openraft::EmptyNode) -> Peer {
@@ -121,16 +128,16 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     }
 }
 
-type Answer<T> = Result<T, RPCError<TypeConfig>>;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Peer {
-    fn client(&self, which: PeerChannel) -> Answer<RaftClient<Channel>> {
-        if self.of.abstains.load(Ordering::Relaxed) {
+    fn client(&self, which: PeerChannel) -> RpcResult<RaftClient<Channel>> {
+        if self.shared.abstains.load(Ordering::Relaxed) {
             return Err(unreachable("this node leaves the leadership to others".to_owned()));
         }
-        let Some(channel) = self.of.dial.channel(self.node, which) else {
+        let Some(channel) = self.shared.dial.channel(self.node, which) else {
             let unknown = unreachable(format!("node {} has no known address", self.node));
-            return self.of.ended(self.node, which, Err(unknown));
+            return self.shared.track_result(self.node, which, Err(unknown));
         };
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(limits::RPC_BYTES_MAX)
@@ -138,25 +145,25 @@ impl Peer {
     }
 
     fn target(&self) -> Option<wire::Target> {
-        let group = self.of.store.group();
+        let group = self.shared.store.group();
         Some(wire::Target { version: PROTOCOL_VERSION, node: self.node, group })
     }
 
     /// Waits a limited time for an answer, and notes the result.
-    async fn answer<T>(
+    async fn call<T>(
         &self,
         which: PeerChannel,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Answer<T> {
-        let answer = self.in_time(limits::RPC_ANSWER_MAX, call).await;
-        self.of.ended(self.node, which, answer)
+    ) -> RpcResult<T> {
+        let answer = self.with_timeout(limits::RPC_ANSWER_MAX, call).await;
+        self.shared.track_result(self.node, which, answer)
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         match timeout(limit, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(refused(&status)),
@@ -168,19 +175,20 @@ impl Peer {
     async fn heartbeat(
         self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Answer<AppendResult<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let mut client = self.client(PeerChannel::Control)?;
         let sent = Sent::now(&rpc);
-        let request = append_to_wire(self.target(), rpc, self.of.ends.tell(self.node));
-        let reply = self.answer(PeerChannel::Control, client.heartbeat(request)).await?;
+        let request = append_to_wire(self.target(), rpc, self.shared.ends.for_request(self.node));
+        let reply = self.call(PeerChannel::Control, client.heartbeat(request)).await?;
+
         let took = sent.at.elapsed();
-        self.of.links.note_round_trip(self.node, took);
-        // Such answers never give a lease. If they counted, a leader that is too far away would keep
+        self.shared.links.note_round_trip(self.node, took);
+        // Late answers never give a lease. If they counted, a very distant leader would keep
         // its group without being able to take any mail.
-        if took >= self.of.lease {
+        if took >= self.shared.lease {
             return Err(unreachable(format!("node {} has answered after {took:.1?}", self.node)));
         }
-        self.of.note(self.node, sent, &reply);
+        self.shared.note(self.node, sent, &reply);
         reply_from_wire(&reply)
     }
 
@@ -188,20 +196,24 @@ impl Peer {
         &self,
         rpc: VoteRequest<TypeConfig>,
         pre_vote: bool,
-    ) -> Answer<VoteResponse<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         let request = wire::VoteRequest {
             target: self.target(),
             vote: Some(vote_to_wire(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(log_id_to_wire),
             leadership_transfer: rpc.leadership_transfer_from.is_some(),
             pre_vote,
-            ends: self.of.ends.tell(self.node),
+            ends: self.shared.ends.for_request(self.node),
         };
         let mut client = self.client(PeerChannel::Control)?;
-        let reply = self.answer(PeerChannel::Control, client.vote(request)).await?;
+        let reply = self.call(PeerChannel::Control, client.vote(request)).await?;
+
         // A candidate that has forgotten its own votes must not win.
-        self.of.ends.heard(reply.ends.as_ref()).map_err(|old| unreachable(old.to_string()))?;
-        let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(nonsense)?;
+        self.shared
+            .ends
+            .receive(reply.ends.as_ref())
+            .map_err(|old| unreachable(old.to_string()))?;
+        let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_reply)?;
         Ok(VoteResponse::new(vote, reply.last.as_ref().map(log_id_from_wire), reply.granted))
     }
 
@@ -217,9 +229,11 @@ impl Peer {
             deadline_ms: u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX),
         };
         // From here on, the request may have arrived, so an error leaves the result unknown.
-        let open = || ProposeError::Timeout(deadline);
-        let mut client = self.client(PeerChannel::Control).map_err(|_| open())?;
-        let reply = client.propose(request).await.map_err(|_| open())?.into_inner();
+        let mut client =
+            self.client(PeerChannel::Control).map_err(|_| ProposeError::Timeout(deadline))?;
+        let response =
+            client.propose(request).await.map_err(|_| ProposeError::Timeout(deadline))?;
+        let reply = response.into_inner();
         match reply.kind() {
             wire::propose_reply::Kind::Done => Ok(Reply::Done),
             wire::propose_reply::Kind::Value => Ok(Reply::Value(reply.value)),
@@ -227,14 +241,15 @@ impl Peer {
             wire::propose_reply::Kind::NotLeader => Err(ProposeError::NotLeader {
                 leader: Some(reply.leader).filter(|node| *node != 0),
             }),
-            wire::propose_reply::Kind::Unknown => Err(open()),
+            wire::propose_reply::Kind::Unknown => Err(ProposeError::Timeout(deadline)),
         }
     }
 
+    /// Sends append requests on one stream, and returns the stream of their results.
     async fn stream<'s, S>(
         &'s self,
         mut input: S,
-    ) -> Answer<BoxStream<'s, Answer<AppendResult<TypeConfig>>>>
+    ) -> RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>
     where
         S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>>
             + OptionalSend
@@ -244,105 +259,128 @@ impl Peer {
         // Wait for the first request before connecting, because `input` waits out openraft's
         // back-off. Otherwise a connection that fails would be tried again at once, for ever.
         let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
-        // openraft turns to the checkpoint only after a stream has failed. So a stream ends before a
+        // openraft sends the checkpoint only after a stream has failed. So a stream ends before a
         // damaged entry that the checkpoint has replaced, and the next one fails.
-        if needs_checkpoint(&self.of.store, &first) {
+        if needs_checkpoint(&self.shared.store, &first) {
             return Err(unreachable(format!("node {} needs the checkpoint", self.node)));
         }
-        let store = self.of.store.clone();
+        let store = self.shared.store.clone();
         let input = input.take_while(move |request| ready(!needs_checkpoint(&store, request)));
         if faults::active(Fault::OneVoterMajority) && !first.entries.is_empty() {
-            return Ok(self.believe(first));
+            return Ok(self.pretend_replicated(first));
         }
-        // As long as openraft's own list of the requests that are not answered yet.
-        let (sending, sent) = mpsc::unbounded_channel();
-        let target = self.target();
-        let (limit, follower) = (self.of.catch_up.clone(), Arc::new(Mutex::default()));
-        let (ends, node) = (self.of.ends.clone(), self.node);
-        let input = notifications::delayed(input, self.of.delays_notifications);
-        let store = self.of.store.clone();
-        let links = Arc::clone(&self.of.links);
+
+        // The channel grows no longer than openraft's own list of unanswered requests.
+        let (in_flight, sent) = mpsc::unbounded_channel();
+        let encoder = Arc::new(RequestEncoder {
+            shared: self.shared.clone(),
+            node: self.node,
+            target: self.target(),
+            follower: Mutex::default(),
+            in_flight,
+        });
+        let input = notifications::delayed(input, self.shared.delays_notifications);
         let mut last_sent = None;
         let requests = stream::iter([first]).chain(input).then(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
             let continues = last_sent.replace(last) == Some(request.prev_log_id);
-            let store = (!continues).then(|| store.clone());
-            let (limit, follower, sending) =
-                (limit.clone(), Arc::clone(&follower), sending.clone());
-            let ends = ends.clone();
-            let links = Arc::clone(&links);
-            async move {
-                let piece = piece(&request);
-                let bytes = piece.bytes;
-                catch_up::admit(&limit, &follower, piece).await;
-                // Fails if nobody reads the replies any longer.
-                let _ = sending.send((Sent::now(&request), links.send(node, bytes)));
-                let mut request = append_to_wire(target, request, ends.tell(node));
-                if let Some(store) = store {
-                    add_history(&store, &mut request).await;
-                }
-                request
-            }
+            Arc::clone(&encoder).encode(request, continues)
         });
+
         let mut client = self.client(PeerChannel::Bulk)?;
         // An open stream does not answer an entry yet, so only a failure counts here.
-        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node);
-        let replies = match self.in_time(limit, client.append(requests)).await {
-            Err(error) => return self.of.ended(self.node, PeerChannel::Bulk, Err(error)),
+        let limit = limits::RPC_ANSWER_MAX + self.shared.links.time_to_send(self.node);
+        let replies = match self.with_timeout(limit, client.append(requests)).await {
+            Err(error) => {
+                return self.shared.track_result(self.node, PeerChannel::Bulk, Err(error));
+            }
             Ok(replies) => replies,
         };
-        let exchange = Exchange { of: self.of.clone(), node: self.node, replies, sent };
-        let answers = stream::unfold(Some(exchange), |exchange| async {
-            let mut exchange = exchange?;
-            let answer = exchange.next().await?;
+
+        let reader = ReplyReader { shared: self.shared.clone(), node: self.node, replies, sent };
+        let answers = stream::unfold(Some(reader), |reader| async {
+            let mut reader = reader?;
+            let answer = reader.next().await?;
             // After an error, a conflict or a higher vote, the remaining replies are useless.
-            let goes_on =
-                matches!(answer, Ok(Ok(_))) && !exchange.of.abstains.load(Ordering::Relaxed);
-            Some((answer, goes_on.then_some(exchange)))
+            let can_continue =
+                matches!(answer, Ok(Ok(_))) && !reader.shared.abstains.load(Ordering::Relaxed);
+            Some((answer, if can_continue { Some(reader) } else { None }))
         });
         Ok(Box::pin(answers))
     }
-}
 
-impl Peer {
     /// The deliberate bug `one-voter-majority`: the entries count as replicated, whatever happens
     /// to them.
-    fn believe(
+    fn pretend_replicated(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxStream<'static, Answer<AppendResult<TypeConfig>>> {
+    ) -> BoxStream<'static, RpcResult<AppendResult<TypeConfig>>> {
         let last = request.entries.last().map(|e| e.log_id);
         if let Ok(mut client) = self.client(PeerChannel::Control) {
-            let request = append_to_wire(self.target(), request, self.of.ends.tell(self.node));
+            let request =
+                append_to_wire(self.target(), request, self.shared.ends.for_request(self.node));
             tokio::spawn(async move { client.heartbeat(request).await });
         }
         Box::pin(stream::iter([Ok(Ok(last))]))
     }
 }
 
+/// The sending half of one stream of append requests.
+struct RequestEncoder {
+    shared: PeerFactory,
+    node: NodeId,
+    target: Option<wire::Target>,
+    follower: Mutex<catch_up::Follower>,
+    /// Tells the receiving half which requests await a reply.
+    in_flight: mpsc::UnboundedSender<(Sent, Unanswered)>,
+}
+
+impl RequestEncoder {
+    /// Waits until a request may be sent, and encodes it. Unless it `continues` the previous
+    /// request, it also carries the leader's history.
+    async fn encode(
+        self: Arc<Self>,
+        request: AppendEntriesRequest<TypeConfig>,
+        continues: bool,
+    ) -> wire::AppendRequest {
+        let PeerFactory { catch_up: rate_limit, links, ends, store, .. } = &self.shared;
+        let piece = piece(&request);
+        catch_up::admit(rate_limit, &self.follower, piece).await;
+
+        // Fails if nobody reads the replies any longer.
+        let _ = self.in_flight.send((Sent::now(&request), links.send(self.node, piece.bytes)));
+        let mut request = append_to_wire(self.target, request, ends.for_request(self.node));
+        if !continues {
+            add_history(store, &mut request).await;
+        }
+        request
+    }
+}
+
 /// The receiving half of one stream of append requests.
-struct Exchange {
-    of: Factory,
+struct ReplyReader {
+    shared: PeerFactory,
     node: NodeId,
     replies: tonic::Streaming<wire::AppendReply>,
-    /// The requests that are not answered yet, with the size of their entries. The peer answers each of them, in order.
+    /// The requests that are not answered yet, with the size of their entries. The peer answers
+    /// each of them, in order.
     sent: mpsc::UnboundedReceiver<(Sent, Unanswered)>,
 }
 
-impl Exchange {
+impl ReplyReader {
     /// The next reply, or an error if a request has waited too long for it. `None` if the peer has
     /// ended the stream.
-    async fn next(&mut self) -> Option<Answer<AppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         let reply = self.reply().await?;
-        let reply = self.of.ended(self.node, PeerChannel::Bulk, reply);
+        let reply = self.shared.track_result(self.node, PeerChannel::Bulk, reply);
         Some(reply.and_then(|reply| reply_from_wire(&reply)))
     }
 
-    async fn reply(&mut self) -> Option<Answer<wire::AppendReply>> {
+    async fn reply(&mut self) -> Option<RpcResult<wire::AppendReply>> {
         let mut waiting = std::pin::pin!(self.replies.message());
         let mut oldest = self.sent.try_recv().ok();
         let message = loop {
-            let limit = limits::APPEND_IDLE_MAX + self.of.links.time_to_send(self.node);
+            let limit = limits::APPEND_IDLE_MAX + self.shared.links.time_to_send(self.node);
             match timeout(limit, &mut waiting).await {
                 Ok(message) => break message,
                 // A request that was sent during this wait has not waited long enough.
@@ -357,10 +395,10 @@ impl Exchange {
             Err(status) => return Some(Err(refused(&status))),
         };
         let Some((sent, unanswered)) = oldest.or_else(|| self.sent.try_recv().ok()) else {
-            return Some(Err(nonsense()));
+            return Some(Err(incomplete_reply()));
         };
-        self.of.links.note(self.node, unanswered.bytes, || self.of.clock.instant());
-        self.of.note(self.node, sent, &reply);
+        self.shared.links.note(self.node, unanswered.bytes, || self.shared.clock.instant());
+        self.shared.note(self.node, sent, &reply);
         Some(Ok(reply))
     }
 }
@@ -372,16 +410,17 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Answer<AppendResult<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let previous = rpc.prev_log_id;
-        let is_far = self.of.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
-        let copy = is_far.then(|| rpc.clone());
+        let is_far = self.shared.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
+        // A distant follower gets a second heartbeat in the middle of each interval.
+        let copy = if is_far { Some(rpc.clone()) } else { None };
         // Boxed, because moving so large a future into its task costs more than the allocation.
-        let heartbeat = Box::pin(self.of.peer(self.node).heartbeat(rpc));
+        let heartbeat = Box::pin(self.shared.peer(self.node).heartbeat(rpc));
         let Some(heartbeats) = &mut self.heartbeats else { return heartbeat.await };
         let interval = option.hard_ttl();
         if let Some(copy) = copy {
-            heartbeats.start(interval / 2, Box::pin(self.of.peer(self.node).heartbeat(copy)));
+            heartbeats.start(interval / 2, Box::pin(self.shared.peer(self.node).heartbeat(copy)));
         }
         heartbeats.send(heartbeat, previous, interval).await
     }
@@ -390,7 +429,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<AppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>>
             + OptionalSend
@@ -407,7 +446,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Answer<VoteResponse<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ask_for_vote(rpc, false).await
     }
 
@@ -415,7 +454,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Answer<VoteResponse<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.ask_for_vote(rpc, true).await
     }
 
@@ -426,7 +465,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let store = &self.of.store;
+        let store = &self.shared.store;
         let bytes = snapshot.snapshot.len();
         let mut checkpoint = types::checkpoint_to_wire(&snapshot.meta, snapshot.snapshot);
         checkpoint.terms = history::to_wire(&history::lineage(store.log(), store.group()));
@@ -435,20 +474,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             vote: Some(vote_to_wire(&vote)),
             checkpoint: Some(checkpoint),
         };
-        let _unanswered = self.of.links.send(self.node, bytes);
-        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node);
+        let _unanswered = self.shared.links.send(self.node, bytes);
+        let limit = limits::RPC_ANSWER_MAX + self.shared.links.time_to_send(self.node);
         let mut client = self.client(PeerChannel::Bulk)?;
-        let answer = self.in_time(limit, client.checkpoint(request)).await;
-        let reply = self.of.ended(self.node, PeerChannel::Bulk, answer)?;
+        let answer = self.with_timeout(limit, client.checkpoint(request)).await;
+        let reply = self.shared.track_result(self.node, PeerChannel::Bulk, answer)?;
         let vote = reply.vote.as_ref().map(vote_from_wire);
-        Ok(SnapshotResponse::new(vote.ok_or_else(nonsense)?))
+        Ok(SnapshotResponse::new(vote.ok_or_else(incomplete_reply)?))
     }
 
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Answer<TransferLeaderResponse<TypeConfig>> {
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let request = wire::TransferRequest {
             target: self.target(),
             from: Some(vote_to_wire(req.from_leader())),
@@ -456,18 +495,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             last: req.last_log_id().map(log_id_to_wire),
         };
         let mut client = self.client(PeerChannel::Control)?;
-        let reply = self.answer(PeerChannel::Control, client.transfer(request)).await?;
+        let reply = self.call(PeerChannel::Control, client.transfer(request)).await?;
         Ok(match reply.kind() {
             wire::transfer_reply::Kind::Accepted => Ok(()),
             wire::transfer_reply::Kind::VoteChanged => Err(TransferLeaderError::VoteChanged {
                 expected: *req.from_leader(),
-                actual: reply.actual_vote.as_ref().map(vote_from_wire).ok_or_else(nonsense)?,
+                actual: reply
+                    .actual_vote
+                    .as_ref()
+                    .map(vote_from_wire)
+                    .ok_or_else(incomplete_reply)?,
             }),
             wire::transfer_reply::Kind::LogNotFlushed => Err(TransferLeaderError::LogNotFlushed {
                 expected: req.last_log_id().cloned(),
                 actual: reply.actual_log.as_ref().map(log_id_from_wire),
             }),
-            wire::transfer_reply::Kind::Unknown => return Err(nonsense()),
+            wire::transfer_reply::Kind::Unknown => return Err(incomplete_reply()),
         })
     }
 }
@@ -478,16 +521,15 @@ pub(super) async fn ask_trim(
     leader: NodeId,
     group: GroupId,
     upto: u64,
-) -> Result<(), String> {
-    let channel = dial.channel(leader, PeerChannel::Control);
-    let channel = channel.ok_or_else(|| format!("node {leader} has no known address"))?;
+) -> Result<(), TrimError> {
+    let channel = dial.channel(leader, PeerChannel::Control).ok_or(TrimError::NoAddress(leader))?;
     let target = Some(wire::Target { version: PROTOCOL_VERSION, node: leader, group });
     let mut client = RaftClient::new(channel);
     let asked = client.trim(wire::TrimRequest { target, upto });
     match timeout(limits::RPC_ANSWER_MAX, asked).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(status)) => Err(format!("{}: {}", status.code(), status.message())),
-        Err(_) => Err(format!("node {leader} does not answer")),
+        Ok(Err(status)) => Err(TrimError::Refused(status)),
+        Err(_) => Err(TrimError::Timeout(leader)),
     }
 }
 
@@ -506,27 +548,26 @@ fn piece(request: &AppendEntriesRequest<TypeConfig>) -> Piece {
     }
 }
 
-fn reply_from_wire(reply: &wire::AppendReply) -> Answer<AppendResult<TypeConfig>> {
+fn reply_from_wire(reply: &wire::AppendReply) -> RpcResult<AppendResult<TypeConfig>> {
     let log_id = reply.log_id.as_ref().map(log_id_from_wire);
     match reply.kind() {
         wire::append_reply::Kind::Matched => Ok(Ok(log_id)),
-        wire::append_reply::Kind::Conflict => {
-            Ok(Err(AppendError::Conflict { log_id: log_id.ok_or_else(nonsense)?, hint: None }))
-        }
+        wire::append_reply::Kind::Conflict => Ok(Err(AppendError::Conflict {
+            log_id: log_id.ok_or_else(incomplete_reply)?,
+            hint: None,
+        })),
         wire::append_reply::Kind::HigherVote => {
-            let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(nonsense)?;
+            let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_reply)?;
             Ok(Err(AppendError::HigherVote(vote)))
         }
-        wire::append_reply::Kind::Unknown => Err(nonsense()),
+        wire::append_reply::Kind::Unknown => Err(incomplete_reply()),
     }
 }
 
-const NONSENSE: &str = "the answer lacks a part that this version needs";
-
-/// Treated like a silent peer, so that openraft waits: the peer would not answer differently at
-/// once.
-fn nonsense() -> RPCError<TypeConfig> {
-    unreachable(NONSENSE.to_owned())
+/// The error for a reply that lacks a field. It is treated like a silent peer, so that openraft
+/// waits: an immediate retry would get the same reply.
+fn incomplete_reply() -> RPCError<TypeConfig> {
+    unreachable("the answer lacks a part that this version needs".to_owned())
 }
 
 fn unreachable(why: String) -> RPCError<TypeConfig> {

@@ -1,7 +1,7 @@
 //! Delays commit notifications, so that they travel with entries. openraft sends a separate request
 //! for each commit, as soon as a majority has the entries of the last request. On a busy node, that
 //! is every other request between the nodes. A follower needs the notification to apply its
-//! entries, and for a queue nobody waits for that.
+//! entries, but no client waits for a follower of a queue partition.
 
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
@@ -16,29 +16,24 @@ type Request = AppendEntriesRequest<TypeConfig>;
 /// without entries is held back for up to [`NOTIFICATION_MAX_DELAY`]. If another request arrives
 /// meanwhile, it replaces the first, because it contains the same information or more.
 ///
-/// openraft takes an answer as one to all requests up to the entry that it names, so it does not
-/// miss the dropped ones.
+/// openraft treats a reply as the reply to all requests up to the entry that it names, so it does
+/// not wait for the dropped ones.
 pub(super) fn delayed<S>(requests: S, delays: bool) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,
 {
-    stream::unfold((requests.fuse(), None), move |(mut requests, mut kept)| async move {
-        loop {
-            let next = match &kept {
-                None => requests.next().await,
-                Some((_, until)) => timeout_at(*until, requests.next()).await.unwrap_or_default(),
-            };
-            match next {
-                Some(notification) if delays && notification.entries.is_empty() => {
-                    let until =
-                        kept.map_or_else(|| Instant::now() + NOTIFICATION_MAX_DELAY, |(_, at)| at);
-                    kept = Some((notification, until));
-                }
-                Some(entries) => return Some((entries, (requests, None))),
-                // The time has passed, or the stream has ended.
-                None => return kept.map(|(notification, _)| (notification, (requests, None))),
+    stream::unfold(requests.fuse(), move |mut requests| async move {
+        let mut request = requests.next().await?;
+        let mut deadline = None;
+        while delays && request.entries.is_empty() {
+            let until = *deadline.get_or_insert_with(|| Instant::now() + NOTIFICATION_MAX_DELAY);
+            match timeout_at(until, requests.next()).await {
+                Ok(Some(newer)) => request = newer,
+                // The stream has ended, or the time has passed.
+                Ok(None) | Err(_) => break,
             }
         }
+        Some((request, requests))
     })
 }
 

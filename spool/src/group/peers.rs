@@ -24,7 +24,7 @@ use super::{GroupId, PeerChannel};
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
 /// Time between two lines about a peer that stays lost.
-const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(600);
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(600);
 
 /// A request that fails is repeated in less than three seconds, including its timeout and
 /// openraft's back-off. An older failure belongs to a group that this replica no longer leads.
@@ -44,7 +44,8 @@ struct Silence {
     since: Instant,
     /// Failures by group and connection: a peer may refuse entries while it answers heartbeats.
     failing: BTreeMap<(GroupId, PeerChannel), Failing>,
-    told: Option<Instant>,
+    /// When the peer was last logged as lost.
+    logged_at: Option<Instant>,
 }
 
 /// A series of failed requests, without a success in between.
@@ -67,35 +68,32 @@ impl Peers {
     pub(super) fn failed(
         &self,
         node: NodeId,
-        what: (GroupId, PeerChannel),
+        key: (GroupId, PeerChannel),
         now: Instant,
     ) -> Option<PeerEvent> {
         let mut silences = self.silences.locked();
         self.any.store(true, Ordering::Relaxed);
-        let new = || Silence { since: now, failing: BTreeMap::new(), told: None };
-        let silence = silences.entry(node).or_insert_with(new);
+        let silence = silences.entry(node).or_insert_with(|| Silence::new(now));
         silence.forget(now);
-        if silence.failing.is_empty() && silence.told.is_none() {
+        if silence.failing.is_empty() && silence.logged_at.is_none() {
             silence.since = now;
         }
-        let failing = silence.failing.entry(what).or_insert(Failing { first: now, last: now });
+
+        let failing = silence.failing.entry(key).or_insert(Failing { first: now, last: now });
         failing.last = now;
-        let lasts = now.saturating_duration_since(failing.first);
+        let failing_for = now.saturating_duration_since(failing.first);
         let silent = now.saturating_duration_since(silence.since);
-        let groups = || {
-            let mut groups: Vec<GroupId> =
-                silence.failing.keys().map(|(group, _)| *group).collect();
-            groups.dedup();
-            groups
-        };
-        let event = match silence.told {
-            None if lasts >= LOST_AFTER => PeerEvent::Lost { silent, groups: groups() },
-            Some(told) if now.saturating_duration_since(told) >= TOLD_AGAIN_AFTER => {
-                PeerEvent::StillLost { silent, groups: groups() }
+
+        let event = match silence.logged_at {
+            None if failing_for >= LOST_AFTER => {
+                PeerEvent::Lost { silent, groups: silence.groups() }
+            }
+            Some(logged_at) if now.saturating_duration_since(logged_at) >= LOG_AGAIN_AFTER => {
+                PeerEvent::StillLost { silent, groups: silence.groups() }
             }
             _ => return None,
         };
-        silence.told = Some(now);
+        silence.logged_at = Some(now);
         Some(event)
     }
 
@@ -103,7 +101,7 @@ impl Peers {
     pub(super) fn answered(
         &self,
         node: NodeId,
-        what: (GroupId, PeerChannel),
+        key: (GroupId, PeerChannel),
         now: Instant,
     ) -> Option<PeerEvent> {
         if !self.any.load(Ordering::Relaxed) {
@@ -111,20 +109,33 @@ impl Peers {
         }
         let mut silences = self.silences.locked();
         let silence = silences.get_mut(&node)?;
-        silence.failing.remove(&what);
+        silence.failing.remove(&key);
         silence.forget(now);
         if !silence.failing.is_empty() {
             return None;
         }
+
         let silent = now.saturating_duration_since(silence.since);
-        let told = silence.told.is_some();
+        let was_logged = silence.logged_at.is_some();
         silences.remove(&node);
         self.any.store(!silences.is_empty(), Ordering::Relaxed);
-        told.then_some(PeerEvent::Back { silent })
+        if was_logged { Some(PeerEvent::Back { silent }) } else { None }
     }
 }
 
 impl Silence {
+    const fn new(since: Instant) -> Self {
+        Self { since, failing: BTreeMap::new(), logged_at: None }
+    }
+
+    /// The groups whose requests fail.
+    fn groups(&self) -> Vec<GroupId> {
+        let mut groups: Vec<GroupId> = self.failing.keys().map(|(group, _)| *group).collect();
+        groups.dedup();
+        groups
+    }
+
+    /// Drops the failures that have not recurred for [`FORGOTTEN_AFTER`].
     fn forget(&mut self, now: Instant) {
         self.failing
             .retain(|_, failing| now.saturating_duration_since(failing.last) < FORGOTTEN_AFTER);
@@ -133,14 +144,16 @@ impl Silence {
 
 impl PeerEvent {
     /// Writes the log line.
-    pub(super) fn tell(&self, node: NodeId, why: &str) {
+    pub(super) fn log(&self, node: NodeId, why: &str) {
         match self {
             Self::Lost { silent, groups } => {
-                let (seconds, groups) = (silent.as_secs(), Names(groups).to_string());
+                let seconds = silent.as_secs();
+                let groups = GroupNames(groups).to_string();
                 tracing::warn!(node, seconds, groups, why, "a node does not answer");
             }
             Self::StillLost { silent, groups } => {
-                let (seconds, groups) = (silent.as_secs(), Names(groups).to_string());
+                let seconds = silent.as_secs();
+                let groups = GroupNames(groups).to_string();
                 tracing::warn!(node, seconds, groups, why, "a node still does not answer");
             }
             Self::Back { silent } => {
@@ -151,9 +164,9 @@ impl PeerEvent {
 }
 
 /// Formats group numbers for the log.
-struct Names<'a>(&'a [GroupId]);
+struct GroupNames<'a>(&'a [GroupId]);
 
-impl fmt::Display for Names<'_> {
+impl fmt::Display for GroupNames<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, group) in self.0.iter().enumerate() {
             let comma = if at == 0 { "" } else { ", " };
@@ -182,7 +195,7 @@ const COMPLAINTS: [(&str, &str); 7] = [
 /// not answered a request. The groups report this themselves, once for each peer.
 #[must_use]
 pub fn is_about_a_silent_peer(module: &str, text: &str) -> bool {
-    COMPLAINTS.iter().any(|(from, says)| module == *from && text.contains(says))
+    COMPLAINTS.iter().any(|(from, fragment)| module == *from && text.contains(fragment))
 }
 
 #[cfg(test)]
@@ -197,20 +210,20 @@ mod tests {
     fn lost_peer_is_reported_once_for_all_groups_and_once_when_it_is_back() {
         let (peers, start) = (Peers::default(), SystemClock.instant());
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let mut told = Vec::new();
+        let mut logged_at = Vec::new();
         for ms in (0..1_300_000).step_by(500) {
-            told.extend(peers.failed(2, (0, HEARTBEAT), at(ms)));
+            logged_at.extend(peers.failed(2, (0, HEARTBEAT), at(ms)));
             // This node takes over a second group a little later.
             if ms >= 2_000 {
-                told.extend(peers.failed(2, (7, HEARTBEAT), at(ms)));
-                told.extend(peers.failed(2, (7, PeerChannel::Bulk), at(ms)));
+                logged_at.extend(peers.failed(2, (7, HEARTBEAT), at(ms)));
+                logged_at.extend(peers.failed(2, (7, PeerChannel::Bulk), at(ms)));
             }
         }
         let silent = Duration::from_secs;
         let lost = |secs| (silent(secs), vec![0, 7]);
         let (first, second, third) = (lost(3), lost(603), lost(1_203));
         assert_eq!(
-            told,
+            logged_at,
             [
                 PeerEvent::Lost { silent: first.0, groups: first.1 },
                 PeerEvent::StillLost { silent: second.0, groups: second.1 },
@@ -245,17 +258,17 @@ mod tests {
     #[test]
     fn refused_entries_are_reported_although_heartbeats_are_answered() {
         let (peers, start) = (Peers::default(), SystemClock.instant());
-        let mut told = Vec::new();
+        let mut logged_at = Vec::new();
         for seconds in 0..10 {
             let now = start + Duration::from_secs(seconds);
-            told.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
-            told.extend(peers.answered(3, (1, HEARTBEAT), now));
+            logged_at.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
+            logged_at.extend(peers.answered(3, (1, HEARTBEAT), now));
         }
-        assert_eq!(told, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
+        assert_eq!(logged_at, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
     }
 
     #[test]
     fn groups_are_named() {
-        assert_eq!(Names(&[0, 1, 12]).to_string(), "control group, partition 1, partition 12");
+        assert_eq!(GroupNames(&[0, 1, 12]).to_string(), "control group, partition 1, partition 12");
     }
 }

@@ -1,7 +1,8 @@
 //! The followers' promises to elect no other leader, on which the lease rests (`lease.rs`).
 //!
-//! openraft keeps such a record too, but we let it count an answer for a later heartbeat than its
-//! own (`heartbeats.rs`). Here, each answer counts for the request that it belongs to.
+//! A follower that accepts a request grants no vote for an election timeout. openraft records such
+//! replies too, but may attribute one to a later heartbeat than the one that it answers
+//! (`heartbeats.rs`). Here, each reply counts only for its own request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +58,14 @@ impl Promises {
     ) -> bool {
         let newest = self.newest.locked();
         let now = Instant::now();
-        let binds = |sent: &Sent| sent.term == term && now < sent.at + age;
-        let bound = |node: &&NodeId| **node == leader || newest.get(node).is_some_and(binds);
-        voters.iter().filter(bound).count() > voters.len() / 2
+        let mut supporters = 0;
+        for node in voters {
+            if *node == leader
+                || newest.get(node).is_some_and(|sent| sent.term == term && now < sent.at + age)
+            {
+                supporters += 1;
+            }
+        }
+        supporters > voters.len() / 2
     }
 }

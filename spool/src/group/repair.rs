@@ -1,4 +1,7 @@
-//! Makes up for damaged entries (docs/internals/consensus.md, "Damaged entries").
+//! Recovers from damaged entries (docs/internals/consensus.md, "Damaged entries").
+//!
+//! A replica first tries to correct an entry by itself, and then asks the other nodes for a copy or
+//! for a checkpoint that covers it. It skips the entry only if no node can help.
 //!
 //! Term and index identify an entry, so any replica's copy will do, even if the entry is not
 //! committed. The log checks that the bytes are those that it wrote.
@@ -12,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     damage::{CONTROL, Damage, Holders, Stage},
     history,
-    sources::{Answer, Dispensable, covers},
+    sources::{Dispensable, PeerAnswer, covers},
     store::Store,
     types,
 };
@@ -51,15 +54,16 @@ pub(super) enum Recovered {
     Skipped(Entry),
 }
 
-/// Ends the report that an entry blocks a follower. The task that waits for it is dropped if the leader is deposed.
-struct Unblocks<'a> {
+/// Clears [`Damage::blocks_follower`] when it is dropped. A guard is needed because the task that
+/// waits for the entry is cancelled if the leader is deposed.
+struct UnblockGuard<'a> {
     store: &'a Store,
     index: u64,
 }
 
-impl Drop for Unblocks<'_> {
+impl Drop for UnblockGuard<'_> {
     fn drop(&mut self) {
-        self.store.sources().findings.unblock(self.store.group(), self.index);
+        self.store.sources().damage_registry.unblock(self.store.group(), self.index);
     }
 }
 
@@ -73,64 +77,71 @@ impl Store {
         let group = self.group();
         let sources = self.sources();
         let Repair::Failed { holders, .. } = &repair else {
-            sources.findings.forget(group, index);
+            sources.damage_registry.forget(group, index);
             return Ok(repair);
         };
+
         let stake = sources.stake(index);
         let is_contained = sources.contains(group, index);
-        let mut is_news = false;
-        let changed = sources.findings.update(group, index, |damage| {
+        let mut holders_changed = false;
+        let changed = sources.damage_registry.update(group, index, |damage| {
             // The stake of a skipped entry was known only at that moment.
             if damage.stage != Stage::Skipped {
-                is_news = damage.holders.as_ref() != Some(holders);
+                holders_changed = damage.holders.as_ref() != Some(holders);
                 damage.holders = Some(holders.clone());
-                (damage.stake, damage.is_contained) = (stake, is_contained);
+                damage.stake = stake;
+                damage.is_contained = is_contained;
             }
         });
-        if let Some(damage) = changed.filter(|_| is_news) {
+        if holders_changed && let Some(damage) = changed {
             tracing::warn!(group, index, "this node {damage}");
         }
         Ok(repair)
     }
 
+    /// Looks for an intact copy of an entry, first here and then on the other nodes, and restores
+    /// the entry from it.
     async fn search(&self, index: u64) -> Result<Repair, LogError> {
         if self.correct(index, false).await? {
             return Ok(Repair::Done);
         }
         let group = self.group();
         let Some(position) = self.log().position(group, index) else { return Ok(Repair::Done) };
+
         let mut holders = Holders::default();
         let mut checkpoint = None;
         let mut answers = self.sources().ask_all(group, position);
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                // This node was sent a blank entry, because the real one was given up.
-                Answer::Found(payload) if payload == types::blank() => {}
-                Answer::Found(payload) => {
+                // That node has only a blank stand-in, because the real entry was given up.
+                PeerAnswer::Found(payload) if payload == types::blank() => {}
+                PeerAnswer::Found(payload) => {
                     if self.restore(Entry { position, payload }).await? {
                         tracing::warn!(group, index, node, "got a damaged entry from another node");
                         return Ok(Repair::Done);
                     }
-                    // Nothing shows that the copy is the right one, but nothing may be given up beside it.
+                    // The copy cannot be verified, but while it exists, the entry is not skipped.
                     holders.complete.push(node);
                 }
-                Answer::Checkpoint(sent) if self.is_continued_by(position, &sent) => {
+                PeerAnswer::Checkpoint(sent) if self.is_continued_by(position, &sent) => {
                     checkpoint = Some(sent);
                     holders.complete.push(node);
                     // A replica that waits should not also wait for nodes that are silent.
-                    if self.sources().findings.stage(group, index) == Stage::Awaited {
+                    if self.sources().damage_registry.stage(group, index) == Stage::Awaited {
                         break;
                     }
                 }
-                Answer::Checkpoint(_) | Answer::Lacking => {}
-                Answer::Complete => holders.complete.push(node),
-                Answer::Old => holders.old.push(node),
-                // The removal of a lost node cannot finish while this group waits for it. If the log had to end
-                // instead, the other groups would lose votes that they need for that removal.
-                Answer::Silent if self.sources().is_lost(node) && self.is_skippable(index) => {}
-                Answer::Silent => holders.silent.push(node),
+                PeerAnswer::Checkpoint(_) | PeerAnswer::Lacking => {}
+                PeerAnswer::Complete => holders.complete.push(node),
+                PeerAnswer::Old => holders.old.push(node),
+                // The removal of a lost node cannot finish while this group waits for it. But
+                // giving up an entry that cannot be skipped would end the log, and cost the other
+                // groups votes that they need for that removal.
+                PeerAnswer::Silent if self.sources().is_lost(node) && self.is_skippable(index) => {}
+                PeerAnswer::Silent => holders.silent.push(node),
             }
         }
+
         if self.correct(index, true).await? {
             return Ok(Repair::Done);
         }
@@ -141,49 +152,54 @@ impl Store {
         Ok(Repair::Failed { holders, checkpoint })
     }
 
-    /// Whether a checkpoint covers an entry, and belongs to the history that this replica knows to be committed.
+    /// Whether a checkpoint covers an entry, and belongs to the history that this replica knows to
+    /// be committed.
     fn is_continued_by(&self, entry: Position, checkpoint: &wire::StoredCheckpoint) -> bool {
-        let Some(last) = checkpoint.last.filter(|_| covers(checkpoint, entry.index)) else {
+        let Some(last) = checkpoint.last else { return false };
+        if !covers(checkpoint, entry.index) {
             return false;
-        };
+        }
+
         let committed = self.log().committed(self.group()).map(|it| it.index.min(last.index));
         let shared = committed.and_then(|index| self.log().position(self.group(), index));
         let lineage = history::of_checkpoint(checkpoint);
         shared.into_iter().chain([entry]).all(|position| lineage.admits(position))
     }
 
-    /// Makes up for a damaged entry that the group cannot go on without. Waits for the nodes that may
+    /// Recovers from a damaged entry without which the group is stuck. Waits for the nodes that may
     /// help, however long that takes.
     ///
     /// # Errors
-    /// The log has ended. This ends it if the entry is lost, and may be more than a part of one message.
+    /// The log has ended. This call ends it if the entry is lost and cannot be skipped.
     pub(super) async fn recover(&self, index: u64, need: Need) -> Result<Recovered, LogError> {
         let began = Instant::now();
-        if need == Need::Own {
-            self.set_stage(index, Stage::Awaited);
-        }
-        let _unblocks = (need == Need::Follower).then(|| Unblocks { store: self, index });
+        let _unblock = match need {
+            Need::Own => {
+                self.set_stage(index, Stage::Awaited);
+                None
+            }
+            Need::Follower => Some(UnblockGuard { store: self, index }),
+        };
+
         loop {
             let (holders, checkpoint) = match self.unless_stopped(self.repair(index)).await? {
                 Repair::Done => return Ok(Recovered::Repaired),
                 Repair::Failed { holders, checkpoint } => (holders, checkpoint),
             };
-            let dispensable = match (need, checkpoint) {
-                (Need::Own, Some(checkpoint)) => {
-                    self.set_stage(index, Stage::Latent);
-                    return Ok(Recovered::Covered(*checkpoint));
-                }
-                (Need::Own, None) => Dispensable::No,
-                (Need::Follower, _) => {
-                    self.unless_stopped(self.dispense_with(index).map(Ok)).await?
-                }
-            };
-            if need == Need::Follower {
-                self.set_blocks_follower(
-                    index,
-                    matches!(dispensable, Dispensable::NotYet | Dispensable::No),
-                );
+            if need == Need::Own
+                && let Some(checkpoint) = checkpoint
+            {
+                self.set_stage(index, Stage::Latent);
+                return Ok(Recovered::Covered(*checkpoint));
             }
+
+            let mut dispensable = Dispensable::No;
+            if need == Need::Follower {
+                dispensable = self.unless_stopped(self.dispense_with(index).map(Ok)).await?;
+                let blocks = matches!(dispensable, Dispensable::NotYet | Dispensable::No);
+                self.set_blocks_follower(index, blocks);
+            }
+
             let is_needed = match dispensable {
                 Dispensable::Replaced | Dispensable::NoFollowers => return Ok(Recovered::Withheld),
                 // To catch up, the leader may need the very follower that waits for this entry.
@@ -207,13 +223,15 @@ impl Store {
         if !self.is_skippable(index) {
             return Err(self.log().give_up(group, index));
         }
-        let reported = self.sources().findings.update(group, index, |damage| match need {
+
+        let reported = self.sources().damage_registry.update(group, index, |damage| match need {
             Need::Own => damage.stage = Stage::Skipped,
             Need::Follower => damage.blocks_follower = false,
         });
-        // A leader that has not applied the entry yet says more when it gets there.
+        // A leader that has not applied the entry yet logs the loss when it gets there, because it
+        // then knows which messages are affected.
         let is_final = need == Need::Own || self.sources().has_applied(index);
-        if let Some(damage) = reported.filter(|_| is_final) {
+        if is_final && let Some(damage) = reported {
             metrics::counter!("ppsw_log_lost_entries_total").increment(1);
             tracing::error!(
                 group,
@@ -225,8 +243,9 @@ impl Store {
         Ok(Recovered::Skipped(Entry { position, payload: types::blank() }))
     }
 
-    /// Tries once to make up for a damaged entry that may be a change of voters, without which the replica cannot
-    /// start. Returns an entry that tells openraft the right voters, or `None` if the entry was repaired.
+    /// Tries once to recover a damaged entry that may be a change of voters, without which the
+    /// replica cannot start. Returns a stand-in that tells openraft the right voters, or `None` if
+    /// the entry was repaired.
     ///
     /// # Errors
     /// `AwaitsEntry` if another node may help later. Otherwise the log has ended.
@@ -239,12 +258,12 @@ impl Store {
         if let Some(checkpoint) = checkpoint {
             self.set_stage(index, Stage::Latent);
             let payload = types::voters_since(&checkpoint, index);
-            return Ok(self
-                .log()
-                .position(group, index)
-                .map(|position| Entry { position, payload }));
+            let position = self.log().position(group, index);
+            return Ok(position.map(|position| Entry { position, payload }));
         }
-        // An older node sends its checkpoint only to a replica that runs, so this node has to rejoin.
+
+        // Nodes of older releases cannot help: they send their checkpoint only to a replica that
+        // runs. This node then has to rejoin.
         if holders.silent.is_empty() && holders.complete.is_empty() {
             return Err(self.log().give_up(group, index));
         }
@@ -261,12 +280,12 @@ impl Store {
 
     fn set_blocks_follower(&self, index: u64, blocks: bool) {
         self.sources()
-            .findings
+            .damage_registry
             .update(self.group(), index, |damage| damage.blocks_follower = blocks);
     }
 
     fn set_stage(&self, index: u64, stage: Stage) {
-        self.sources().findings.update(self.group(), index, |damage| damage.stage = stage);
+        self.sources().damage_registry.update(self.group(), index, |damage| damage.stage = stage);
     }
 
     /// Lets the replica replace an entry by a checkpoint, and notes it if that succeeds.
@@ -284,12 +303,13 @@ impl Store {
             && self.log().state(self.group()).first.is_some_and(|first| first <= next)
     }
 
-    /// Repairs a damaged entry for somebody who can try again later.
+    /// Tries for at most `max_wait` to repair a damaged entry. The caller learns whether it has
+    /// worked by reading the entry again.
     pub(super) async fn repair_soon(&self, index: u64, max_wait: Duration) -> Result<(), LogError> {
-        // Afterwards, the entry is read again, and that tells whether it is repaired.
-        timeout(max_wait, self.unless_stopped(self.repair(index)))
-            .await
-            .map_or(Ok(()), |done| done.map(drop))
+        match timeout(max_wait, self.unless_stopped(self.repair(index))).await {
+            Ok(Err(error)) => Err(error),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
     }
 
     async fn unless_stopped<T>(
@@ -303,9 +323,9 @@ impl Store {
     }
 
     /// Restores a damaged entry without other nodes, if that is possible.
-    async fn correct(&self, index: u64, alone: bool) -> Result<bool, LogError> {
+    async fn correct(&self, index: u64, is_last_copy: bool) -> Result<bool, LogError> {
         let group = self.group();
-        match self.blocking(move |log| log.correct(group, index, alone)).await {
+        match self.blocking(move |log| log.correct(group, index, is_last_copy)).await {
             Ok(Some(entry)) => self.restore(entry).await,
             Ok(None) => self.restore_blank(index).await,
             Err(LogError::Missing { .. }) => Ok(true),

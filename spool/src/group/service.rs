@@ -16,6 +16,8 @@ use openraft::raft::{
 };
 use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_server};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -26,6 +28,9 @@ use super::{
     },
 };
 use crate::limits;
+
+/// Replies are small, and the client reads them as they come.
+const REPLIES_WAITING_MAX: usize = 64;
 
 /// Serves the groups of this node.
 #[derive(Clone)]
@@ -61,8 +66,9 @@ impl Service {
     /// The replica that a request is for.
     fn replica(&self, target: Option<wire::Target>) -> Result<Group, Status> {
         let id = self.group(target)?;
-        let absent = || Status::unavailable(format!("group {id} does not run here"));
-        let group = self.groups.get(id).ok_or_else(absent)?;
+        let Some(group) = self.groups.get(id) else {
+            return Err(Status::unavailable(format!("group {id} does not run here")));
+        };
         divergence::require_agreement(&group)?;
         Ok(group)
     }
@@ -75,15 +81,16 @@ impl Service {
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
         self.groups.note_arrival(caller(request.ends.as_ref()), bytes);
-        self.hear(request.ends.as_ref())?;
+        self.check_ends(request.ends.as_ref())?;
         divergence::check(group, self.groups.ends(), request).await?;
         append_from_wire(request)
             .inspect_err(|error| tracing::warn!(%error, "cannot decode replicated entries"))
     }
 
-    /// Returns a conflict with the request of an older leader that has purged an entry which this replica waits
-    /// for. That leader cannot be asked for its checkpoint, but sends it to a replica that seems to lack its entries.
-    fn plea(
+    /// Returns a pretended conflict if the leader runs an older release, and has purged a damaged
+    /// entry that this replica waits for. Such a leader cannot be asked for its checkpoint, but
+    /// sends it to a replica that seems to lack its entries.
+    fn provoke_checkpoint(
         &self,
         group: &Group,
         request: &wire::AppendRequest,
@@ -92,11 +99,14 @@ impl Service {
         let has_purged = awaited.holders?.old.contains(&request.vote?.node);
         let has_sent = group.store().sources().offered(awaited.index).is_some();
         let log_id = log_id_from_wire(&request.previous?);
-        (has_purged && !has_sent).then_some(Err(AppendError::Conflict { log_id, hint: None }))
+        if !has_purged || has_sent {
+            return None;
+        }
+        Some(Err(AppendError::Conflict { log_id, hint: None }))
     }
 
-    /// Whether this node's state may have the effect of an entry. Until a replica has started, nobody knows how far
-    /// its local checkpoint reaches.
+    /// Whether this node's state may have the effect of an entry. Until a replica has started,
+    /// nobody knows how far its local checkpoint reaches.
     fn may_contain(&self, group: GroupId, index: u64) -> bool {
         match self.groups.get(group) {
             Some(replica) => replica.store().sources().contains(group, index),
@@ -104,16 +114,99 @@ impl Service {
         }
     }
 
-    /// Notes what a caller tells of logs. Call this before anything is promised to it.
-    fn hear(&self, ends: Option<&wire::LogEnds>) -> Result<(), Status> {
-        self.groups.ends().heard(ends).map_err(unavailable)
+    /// Checks the log ends in a request, which may reveal that this node is an old copy. Call this
+    /// before anything is promised to the caller.
+    fn check_ends(&self, ends: Option<&wire::LogEnds>) -> Result<(), Status> {
+        self.groups.ends().receive(ends).map_err(unavailable)
     }
 
     /// Adds the state of this node's disk and log to a reply.
-    fn complete(&self, to: NodeId, mut reply: wire::AppendReply) -> wire::AppendReply {
+    fn add_node_state(&self, to: NodeId, mut reply: wire::AppendReply) -> wire::AppendReply {
         reply.headroom = Some(self.groups.log().space().headroom());
-        reply.ends = self.groups.ends().answer(to);
+        reply.ends = self.groups.ends().for_reply(to);
         reply
+    }
+
+    /// Serves one stream of append requests, until it ends or nobody reads the replies any longer.
+    async fn serve_appends(
+        self,
+        mut requests: Streaming<wire::AppendRequest>,
+        replies: mpsc::Sender<Result<wire::AppendReply, Status>>,
+    ) {
+        let Ok(Some(first)) = requests.message().await else { return };
+        let leader = caller(first.ends.as_ref());
+        let checked = self.check_ends(first.ends.as_ref());
+        let group = match checked.and_then(|()| self.replica(first.target)) {
+            Ok(group) => group,
+            Err(status) => {
+                let _ = replies.send(Err(status)).await;
+                return;
+            }
+        };
+        if let Some(conflict) = self.provoke_checkpoint(&group, &first) {
+            let _ = replies.send(Ok(self.add_node_state(leader, reply_to_wire(conflict)))).await;
+            return;
+        }
+
+        let is_full = Arc::new(AtomicBool::new(false));
+        let admitted = self.admit_stream(&group, first, requests, Arc::clone(&is_full));
+        let results = group.raft().stream_append(Box::pin(admitted));
+        let mut results = Box::pin(results.take_until(group.stopping().clone().begun()));
+        while let Some(result) = results.next().await {
+            let reply = match result {
+                Ok(result) => Ok(self.add_node_state(leader, reply_to_wire(result))),
+                Err(fatal) => Err(Status::unavailable(fatal.to_string())),
+            };
+            let is_fatal = reply.is_err();
+            if replies.send(reply).await.is_err() || is_fatal {
+                return;
+            }
+        }
+
+        if group.is_stopping() {
+            let _ = replies.send(Err(stopping_status())).await;
+        } else if let Err(status) = divergence::require_agreement(&group) {
+            let _ = replies.send(Err(status)).await;
+        } else if is_full.load(Ordering::Relaxed) {
+            // The leader waits before it tries again.
+            let why = "the disk is full: the remaining space is reserved for votes and purges";
+            let _ = replies.send(Err(Status::resource_exhausted(why))).await;
+        }
+    }
+
+    /// Checks and decodes a stream of requests. The first one that is refused ends the stream, and
+    /// the peer begins a new one. Sets `is_full` if the reason is a full disk.
+    fn admit_stream(
+        &self,
+        group: &Group,
+        first: wire::AppendRequest,
+        rest: Streaming<wire::AppendRequest>,
+        is_full: Arc<AtomicBool>,
+    ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + use<> {
+        let target = first.target;
+        let requests = futures::stream::iter([Ok(first)]).chain(rest);
+
+        let log = self.groups.log().clone();
+        let storable = requests.take_while(move |request: &Result<wire::AppendRequest, Status>| {
+            let has_entries = request.as_ref().is_ok_and(|r| !r.entries.is_empty());
+            let refused = has_entries && !log.takes_entries();
+            is_full.store(refused, Ordering::Relaxed);
+            futures::future::ready(!refused)
+        });
+
+        let receiver = Arc::new((self.clone(), group.clone()));
+        let admitted = storable.then(move |request: Result<wire::AppendRequest, Status>| {
+            let receiver = Arc::clone(&receiver);
+            async move {
+                let (service, group) = &*receiver;
+                let request = request.ok().filter(|request| request.target == target)?;
+                service.admit(group, &request).await.ok()
+            }
+        });
+        admitted
+            .take_while(|request| futures::future::ready(request.is_some()))
+            .filter_map(futures::future::ready)
+            .take_until(group.stopping().clone().begun())
     }
 }
 
@@ -127,71 +220,10 @@ impl raft_server::Raft for Service {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Replies>, Status> {
-        let mut requests = request.into_inner();
-        let this = self.clone();
         // Answer the call at once: the client waits for this before it reads replies.
-        let replies = async_stream(move |replies| async move {
-            let Ok(Some(first)) = requests.message().await else { return };
-            let target = first.target;
-            let leader = caller(first.ends.as_ref());
-            let heard = this.hear(first.ends.as_ref());
-            let group = match heard.and_then(|()| this.replica(target)) {
-                Ok(group) => group,
-                Err(status) => {
-                    let _ = replies.send(Err(status)).await;
-                    return;
-                }
-            };
-            if let Some(conflict) = this.plea(&group, &first) {
-                let _ = replies.send(Ok(this.complete(leader, reply_to_wire(conflict)))).await;
-                return;
-            }
-            let full = Arc::new(AtomicBool::new(false));
-            let (turned_away, log) = (full.clone(), this.groups.log().clone());
-            let receiver = Arc::new((this.clone(), group.clone()));
-            let entries = futures::stream::iter([Ok(first)])
-                .chain(requests)
-                .take_while(move |request: &Result<wire::AppendRequest, Status>| {
-                    let is_entries = request.as_ref().is_ok_and(|r| !r.entries.is_empty());
-                    let refused = is_entries && !log.takes_entries();
-                    turned_away.store(refused, Ordering::Relaxed);
-                    futures::future::ready(!refused)
-                })
-                // A request that is refused ends the stream; the peer begins a new one.
-                .then(move |request: Result<wire::AppendRequest, Status>| {
-                    let receiver = Arc::clone(&receiver);
-                    async move {
-                        let (service, group) = &*receiver;
-                        let request = request.ok().filter(|request| request.target == target)?;
-                        service.admit(group, &request).await.ok()
-                    }
-                })
-                .take_while(|request| futures::future::ready(request.is_some()))
-                .filter_map(futures::future::ready)
-                .take_until(group.stopping().clone().begun());
-            let results = group.raft().stream_append(Box::pin(entries));
-            let mut results = Box::pin(results.take_until(group.stopping().clone().begun()));
-            while let Some(result) = results.next().await {
-                let reply = match result {
-                    Ok(result) => Ok(this.complete(leader, reply_to_wire(result))),
-                    Err(fatal) => Err(Status::unavailable(fatal.to_string())),
-                };
-                let ends = reply.is_err();
-                if replies.send(reply).await.is_err() || ends {
-                    return;
-                }
-            }
-            if group.is_stopping() {
-                let _ = replies.send(Err(stops())).await;
-            } else if let Err(status) = divergence::require_agreement(&group) {
-                let _ = replies.send(Err(status)).await;
-            } else if full.load(Ordering::Relaxed) {
-                // The leader waits before it tries again.
-                let why = "the disk is full: the remaining space is reserved for votes and purges";
-                let _ = replies.send(Err(Status::resource_exhausted(why))).await;
-            }
-        });
-        Ok(Response::new(replies))
+        let (sender, replies) = mpsc::channel(REPLIES_WAITING_MAX);
+        tokio::spawn(self.clone().serve_appends(request.into_inner(), sender));
+        Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
     async fn heartbeat(
@@ -203,7 +235,7 @@ impl raft_server::Raft for Service {
         let raft = group.raft();
         let rpc = self.admit(&group, &request).await?;
         let vote = vote_to_wire(&rpc.vote);
-        let mut answer = ask(&group, raft.append_entries(rpc)).await?;
+        let mut answer = call_raft(&group, raft.append_entries(rpc)).await?;
         match &answer {
             Err(AppendError::HigherVote(own)) => {
                 if !self.groups.ends().is_suspect(request.ends.as_ref()) {
@@ -213,11 +245,11 @@ impl raft_server::Raft for Service {
             _ => {
                 group.hear_leader();
                 require_working_disk(&group)?;
-                answer = self.plea(&group, &request).unwrap_or(answer);
+                answer = self.provoke_checkpoint(&group, &request).unwrap_or(answer);
             }
         }
         let leader = caller(request.ends.as_ref());
-        Ok(Response::new(self.complete(leader, reply_to_wire(answer))))
+        Ok(Response::new(self.add_node_state(leader, reply_to_wire(answer))))
     }
 
     async fn vote(
@@ -225,7 +257,7 @@ impl raft_server::Raft for Service {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
         let request = request.into_inner();
-        self.hear(request.ends.as_ref())?;
+        self.check_ends(request.ends.as_ref())?;
         let group = self.replica(request.target)?;
         let raft = group.raft();
         let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
@@ -238,16 +270,17 @@ impl raft_server::Raft for Service {
                 "just started: a leader may still count on this replica",
             ));
         }
+
         let answer = if request.pre_vote {
-            ask(&group, raft.pre_vote(rpc)).await?
+            call_raft(&group, raft.pre_vote(rpc)).await?
         } else {
-            ask(&group, raft.vote(rpc)).await?
+            call_raft(&group, raft.vote(rpc)).await?
         };
         Ok(Response::new(wire::VoteReply {
             vote: Some(vote_to_wire(&answer.vote)),
             granted: answer.vote_granted,
             last: answer.last_log_id.as_ref().map(log_id_to_wire),
-            ends: self.groups.ends().answer(caller(request.ends.as_ref())),
+            ends: self.groups.ends().for_reply(caller(request.ends.as_ref())),
         }))
     }
 
@@ -261,7 +294,7 @@ impl raft_server::Raft for Service {
         let from = request.from.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let last = request.last.as_ref().map(log_id_from_wire);
         let rpc = TransferLeaderRequest::new(from, request.to, last);
-        let answer = ask(&group, raft.handle_transfer_leader(rpc)).await?;
+        let answer = call_raft(&group, raft.handle_transfer_leader(rpc)).await?;
         let mut reply = wire::TransferReply::default();
         match answer {
             Ok(()) => reply.set_kind(wire::transfer_reply::Kind::Accepted),
@@ -329,11 +362,12 @@ impl raft_server::Raft for Service {
             ..wire::AppendRequest::default()
         };
         divergence::check(&group, self.groups.ends(), &history).await?;
+
         group.store().sources().offer(stored.clone());
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let installed = group.raft().install_full_snapshot(vote, Snapshot { meta, snapshot });
-        let vote = ask(&group, installed).await?.vote;
+        let vote = call_raft(&group, installed).await?.vote;
         Ok(Response::new(wire::CheckpointReply { vote: Some(vote_to_wire(&vote)) }))
     }
 
@@ -358,20 +392,22 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<wire::GreetReply>, Status> {
         let wire::GreetRequest { target, ends } = request.into_inner();
         self.group(target)?;
-        self.hear(ends.as_ref())?;
-        Ok(Response::new(wire::GreetReply { ends: self.groups.ends().tell(caller(ends.as_ref())) }))
+        self.check_ends(ends.as_ref())?;
+        Ok(Response::new(wire::GreetReply {
+            ends: self.groups.ends().for_request(caller(ends.as_ref())),
+        }))
     }
 }
 
 /// Passes a request on to openraft, unless the replica stops.
-async fn ask<T, E: std::fmt::Display>(
+async fn call_raft<T, E: std::fmt::Display>(
     group: &Group,
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Status> {
-    group.stopping().unless(call).await.ok_or_else(stops)?.map_err(unavailable)
+    group.stopping().unless(call).await.ok_or_else(stopping_status)?.map_err(unavailable)
 }
 
-fn stops() -> Status {
+fn stopping_status() -> Status {
     Status::unavailable("the replica stops")
 }
 
@@ -380,9 +416,9 @@ fn stops() -> Status {
 /// The request does not name that leader. But a successor campaigns in the term after the
 /// transfer's, and a term has only one leader.
 async fn predecessor(group: &Group, candidate: &Vote) -> Result<Option<Vote>, Status> {
-    let own = ask(group, group.raft().with_raft_state(|state| *state.vote_ref())).await?;
+    let own = call_raft(group, group.raft().with_raft_state(|state| *state.vote_ref())).await?;
     let is_next_term = own.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
-    Ok((own.committed && is_next_term).then_some(own))
+    Ok(if own.committed && is_next_term { Some(own) } else { None })
 }
 
 /// Refuses a heartbeat while entries of the group are overdue at the disk ([`super::unsynced`]).
@@ -394,23 +430,9 @@ fn require_working_disk(group: &Group) -> Result<(), Status> {
     Err(Status::unavailable(format!("entries have waited {} s for the disk", waited.as_secs())))
 }
 
-/// The node that sent a request; 0 if its program does not say it.
+/// The node that sent a request, or 0 if it runs an older release that does not identify itself.
 fn caller(ends: Option<&wire::LogEnds>) -> NodeId {
     ends.map_or(0, |ends| ends.node)
-}
-
-/// Makes a stream of the replies that a task produces. The task ends when nobody reads any longer.
-fn async_stream<F>(
-    produce: impl FnOnce(tokio::sync::mpsc::Sender<Result<wire::AppendReply, Status>>) -> F,
-) -> Replies
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    /// Replies are small, and the client reads them as they come.
-    const REPLIES_WAITING_MAX: usize = 64;
-    let (tell, replies) = tokio::sync::mpsc::channel(REPLIES_WAITING_MAX);
-    tokio::spawn(produce(tell));
-    Box::pin(tokio_stream::wrappers::ReceiverStream::new(replies))
 }
 
 pub(super) fn append_from_wire(

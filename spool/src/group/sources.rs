@@ -1,4 +1,5 @@
-//! The places from which a replica can make up for a damaged entry: other nodes, its leader's checkpoint, and its own state.
+//! The sources from which a replica can recover a damaged entry: other nodes, a checkpoint from its
+//! leader, and its own state machine. [`super::repair`] decides which of them to use.
 
 use std::{
     fmt,
@@ -18,7 +19,7 @@ use tonic::Code;
 
 use super::{
     Dial, GroupId, Machine, PeerChannel, Position,
-    damage::{Findings, Stage, Stake},
+    damage::{DamageRegistry, Stage, Stake},
     types::{PROTOCOL_VERSION, position_to_wire},
 };
 use crate::{
@@ -31,12 +32,13 @@ use crate::{
 pub(crate) struct Sources {
     /// `None` for the records of a group that does not run.
     replica: Option<ReplicaParts>,
-    pub(super) findings: Arc<Findings>,
+    pub(super) damage_registry: Arc<DamageRegistry>,
     /// The index after the last entry whose effect the machine contains.
     applied_end: AtomicU64,
     /// The index after the last damaged entry that a checkpoint has replaced for followers.
     pub(super) replaced_end: AtomicU64,
-    /// The last checkpoint from a leader. openraft installs it only after the entries before it are applied.
+    /// The last checkpoint from a leader. It is stored here because openraft installs it only after
+    /// the entries before it are applied.
     offered: Mutex<Option<wire::StoredCheckpoint>>,
     /// Whether the replica was stopped. Then nobody waits for an entry any longer.
     stopped: watch::Sender<bool>,
@@ -57,10 +59,11 @@ pub(super) enum Dispensable {
     Replaced,
     /// The replica does not lead.
     NoFollowers,
-    /// That may change in a moment, because the replica has not caught up with its log.
+    /// Not now, but this may change in a moment, when the replica has caught up with its log.
     NotYet,
     /// A checkpoint is going to replace it.
     Soon,
+    /// The followers need the entry.
     No,
 }
 
@@ -68,21 +71,24 @@ pub(super) enum Dispensable {
 pub(super) type Dispenser = Box<dyn Fn(u64) -> BoxFuture<'static, Dispensable> + Send + Sync>;
 
 /// The answer of a node that was asked for an entry.
-pub(super) enum Answer {
+pub(super) enum PeerAnswer {
+    /// It has sent the entry's payload.
     Found(Bytes),
+    /// It has sent a checkpoint that covers the entry.
     Checkpoint(wire::StoredCheckpoint),
     /// Its copy is damaged too, but it may have applied the entry before.
     Complete,
     /// It has neither the entry nor its effect.
     Lacking,
-    /// It has no copy, and is too old to say why.
+    /// It has no copy, and runs a release that does not say why.
     Old,
+    /// It has given no usable answer.
     Silent,
 }
 
 impl Sources {
-    pub(super) fn new(replica: ReplicaParts, findings: Arc<Findings>) -> Self {
-        Self { replica: Some(replica), findings, ..Self::default() }
+    pub(super) fn new(replica: ReplicaParts, damage_registry: Arc<DamageRegistry>) -> Self {
+        Self { replica: Some(replica), damage_registry, ..Self::default() }
     }
 
     pub(crate) fn stop(&self) {
@@ -117,6 +123,7 @@ impl Sources {
         index < self.applied_end.load(Ordering::Acquire)
     }
 
+    /// The messages that would be affected if an entry were lost.
     pub(super) fn stake(&self, index: u64) -> Stake {
         let Some(replica) = &self.replica else { return Stake::Nothing };
         let applied_end = self.applied_end.load(Ordering::Acquire);
@@ -126,10 +133,11 @@ impl Sources {
         }
     }
 
-    /// Whether the machine has all that an entry has brought, so that a checkpoint can replace the entry.
+    /// Whether the machine contains the whole effect of an entry, so that a checkpoint can replace
+    /// the entry.
     pub(super) fn contains(&self, group: GroupId, index: u64) -> bool {
         self.has_applied(index)
-            && self.findings.stage(group, index) != Stage::Skipped
+            && self.damage_registry.stage(group, index) != Stage::Skipped
             && self.stake(index) == Stake::Nothing
     }
 
@@ -148,7 +156,7 @@ impl Sources {
         &self,
         group: GroupId,
         position: Position,
-    ) -> impl Stream<Item = (NodeId, Answer)> + Unpin {
+    ) -> impl Stream<Item = (NodeId, PeerAnswer)> + Unpin {
         let questions = FuturesUnordered::new();
         let Some(ReplicaParts { node: own, dial, .. }) = &self.replica else { return questions };
         for node in dial.nodes().into_iter().filter(|node| node != own) {
@@ -169,28 +177,29 @@ pub(super) fn covers(checkpoint: &wire::StoredCheckpoint, index: u64) -> bool {
     checkpoint.last.is_some_and(|last| last.index >= index)
 }
 
-async fn ask(dial: &dyn Dial, node: NodeId, group: GroupId, position: Position) -> Answer {
+async fn ask(dial: &dyn Dial, node: NodeId, group: GroupId, position: Position) -> PeerAnswer {
     // A node that was removed meanwhile has no address.
-    let Some(channel) = dial.channel(node, PeerChannel::Bulk) else { return Answer::Lacking };
+    let Some(channel) = dial.channel(node, PeerChannel::Bulk) else { return PeerAnswer::Lacking };
     let mut client = RaftClient::new(channel).max_decoding_message_size(limits::RPC_BYTES_MAX);
     let request = wire::ReadRequest {
         target: Some(wire::Target { version: PROTOCOL_VERSION, node, group }),
         log_id: Some(position_to_wire(position)),
         feature_level: FEATURE_LEVEL,
     };
+
     let reply = match timeout(limits::REPAIR_ANSWER_MAX, client.read(request)).await {
         Ok(Ok(reply)) => reply.into_inner(),
         // The first release cannot send entries, but may have this one.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => return Answer::Complete,
-        Ok(Err(_)) | Err(_) => return Answer::Silent,
+        Ok(Err(status)) if status.code() == Code::Unimplemented => return PeerAnswer::Complete,
+        Ok(Err(_)) | Err(_) => return PeerAnswer::Silent,
     };
     match reply.kind() {
-        Kind::Found => Answer::Found(reply.payload),
-        Kind::Checkpoint if faults::active(Fault::SkipPurged) => Answer::Lacking,
-        Kind::Checkpoint => reply.checkpoint.map_or(Answer::Silent, Answer::Checkpoint),
-        Kind::Damaged => Answer::Complete,
-        Kind::Lacking => Answer::Lacking,
-        Kind::Absent => Answer::Old,
-        Kind::Unknown => Answer::Silent,
+        Kind::Found => PeerAnswer::Found(reply.payload),
+        Kind::Checkpoint if faults::active(Fault::SkipPurged) => PeerAnswer::Lacking,
+        Kind::Checkpoint => reply.checkpoint.map_or(PeerAnswer::Silent, PeerAnswer::Checkpoint),
+        Kind::Damaged => PeerAnswer::Complete,
+        Kind::Lacking => PeerAnswer::Lacking,
+        Kind::Absent => PeerAnswer::Old,
+        Kind::Unknown => PeerAnswer::Silent,
     }
 }

@@ -16,38 +16,40 @@ use crate::limits::SPACE_KNOWN_MAX;
 
 /// The last reports of other nodes. All groups of a node share them.
 #[derive(Debug, Default)]
-pub(super) struct Neighbours {
-    heard: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
+pub(super) struct PeerHeadroom {
+    reports: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
 }
 
-impl Neighbours {
-    /// Notes the headroom that a node has reported. `None`: its version does not report any, so it
-    /// counts as unlimited.
+impl PeerHeadroom {
+    /// Notes the headroom that a node has reported. Older releases report none, which counts as
+    /// unlimited.
     pub(super) fn note(&self, node: NodeId, headroom: Option<u64>, now: Instant) {
-        self.heard().insert(node, (headroom.unwrap_or(u64::MAX), now));
+        self.reports().insert(node, (headroom.unwrap_or(u64::MAX), now));
     }
 
     /// The headroom of a node; 0 if it has not reported any lately.
     pub(super) fn headroom(&self, node: NodeId, now: Instant) -> u64 {
-        let known = |at| now.saturating_duration_since(at) < SPACE_KNOWN_MAX;
-        match self.heard().get(&node) {
-            Some(&(headroom, at)) if known(at) => headroom,
+        match self.reports().get(&node) {
+            Some(&(headroom, at)) if now.saturating_duration_since(at) < SPACE_KNOWN_MAX => {
+                headroom
+            }
             _ => 0,
         }
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Instant)>> {
-        self.heard.locked()
+    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Instant)>> {
+        self.reports.locked()
     }
 }
 
-/// The bytes that a majority of these voters can take.
-pub(super) fn of_majority(voters: impl Iterator<Item = u64>) -> u64 {
-    let mut voters: Vec<u64> = voters.collect();
-    voters.sort_unstable_by(|a, b| b.cmp(a));
-    voters.get(voters.len() / 2).copied().unwrap_or(u64::MAX)
+/// The bytes that a majority of the voters can take, given the headroom of each.
+pub(super) fn of_majority(headrooms: impl Iterator<Item = u64>) -> u64 {
+    let mut headrooms: Vec<u64> = headrooms.collect();
+    headrooms.sort_unstable_by(|a, b| b.cmp(a));
+    headrooms.get(headrooms.len() / 2).copied().unwrap_or(u64::MAX)
 }
 
+// A report must stay valid for longer than a lease.
 const _: () = assert!(SPACE_KNOWN_MAX.as_millis() > Duration::from_secs(1).as_millis());
 
 #[cfg(test)]
@@ -66,12 +68,12 @@ mod tests {
         assert_eq!(of_majority([0, 0, 3, 4, 5].into_iter()), 3);
 
         let now = SystemClock.instant();
-        let neighbours = Neighbours::default();
-        assert_eq!(neighbours.headroom(2, now), 0);
-        neighbours.note(2, Some(9), now);
-        assert_eq!(neighbours.headroom(2, now), 9);
-        assert_eq!(neighbours.headroom(2, now + SPACE_KNOWN_MAX), 0);
-        neighbours.note(2, None, now);
-        assert_eq!(neighbours.headroom(2, now), u64::MAX);
+        let peer_headroom = PeerHeadroom::default();
+        assert_eq!(peer_headroom.headroom(2, now), 0);
+        peer_headroom.note(2, Some(9), now);
+        assert_eq!(peer_headroom.headroom(2, now), 9);
+        assert_eq!(peer_headroom.headroom(2, now + SPACE_KNOWN_MAX), 0);
+        peer_headroom.note(2, None, now);
+        assert_eq!(peer_headroom.headroom(2, now), u64::MAX);
     }
 }

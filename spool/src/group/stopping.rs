@@ -1,5 +1,5 @@
-//! Ends the calls into a replica before the replica itself stops. openraft logs an error for each call
-//! that reaches it after its shutdown, or that it leaves unanswered.
+//! Cancels the calls into a replica before the replica itself stops. openraft would log an error
+//! for each call that reaches it after its shutdown, or that it leaves unanswered.
 
 use std::sync::{
     Arc,
@@ -8,7 +8,7 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
-/// Tells that a replica stops. Clones share it.
+/// Signals that a replica is stopping. Clones share the signal.
 #[derive(Clone, Default)]
 pub(super) struct Stopping {
     inner: Arc<Inner>,
@@ -32,14 +32,15 @@ impl Stopping {
 
     /// Waits until the stop begins.
     pub(super) async fn begun(self) {
-        // It is created first, so that it cannot miss the notification.
+        // The future is created before the check, so that it cannot miss the notification.
         let notified = self.inner.waiters.notified();
         if !self.has_begun() {
             notified.await;
         }
     }
 
-    /// Runs a call into openraft. `None`: the replica stops, and the call may or may not have taken effect.
+    /// Runs a call into openraft. Returns `None` if the replica stops first, in which case the call
+    /// may or may not have taken effect.
     pub(super) async fn unless<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;

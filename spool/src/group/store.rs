@@ -40,7 +40,7 @@ pub(crate) struct Store {
     restored: Option<u64>,
     unsynced: Arc<Unsynced>,
     /// The changes of membership that were appended and are not applied yet, by index. openraft
-    /// answers such a change with the entry that `entries_stream` yields, so it gets no placeholder.
+    /// answers such a change with the entry from `entries_stream`, so it gets no placeholder.
     memberships: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
@@ -154,9 +154,11 @@ impl Store {
         }
     }
 
-    /// Reads an entry while the group starts. openraft then looks for the members of the group, and
-    /// applies nothing, so a damaged proposal can stay empty. The node that has it may be waiting for
-    /// this one. Of an entry that the machine contains already, openraft needs only the term.
+    /// Reads an entry while the group starts.
+    ///
+    /// At this stage openraft only looks for the members of the group, and applies nothing. So a
+    /// blank entry can stand in for a damaged proposal, or for any entry that the machine already
+    /// contains. Waiting for a copy could deadlock: its holder may be waiting for this node.
     pub(super) async fn read_at_start(&self, index: u64) -> Result<Vec<log::Entry>, LogError> {
         let read = self.read(index, index.saturating_add(1), 1).await;
         if !matches!(read, Err(LogError::DamagedEntry { .. })) {
@@ -209,24 +211,24 @@ impl Store {
 
     /// Like [`Self::durable`], with the log's own error.
     pub(crate) async fn written(write: impl FnOnce(Done)) -> Result<(), LogError> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         write(Box::new(move |result| {
             // Fails if nobody waits any longer, because the group was stopped.
-            let _ = tell.send(result);
+            let _ = sender.send(result);
         }));
-        told.await.unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
+        receiver.await.unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
     }
 
     /// Passes a write to the log and does not wait for the disk. Otherwise openraft's core would
     /// stand still for a sync that nothing depends on. The log keeps its order, so later writes
     /// become durable only together with this one. If the disk fails later, the process ends.
     fn queued(&self, write: impl FnOnce(Done)) -> io::Result<()> {
-        let (tell, mut told) = oneshot::channel();
+        let (sender, mut receiver) = oneshot::channel();
         write(Box::new(move |result| {
             // Usually fails, because nobody waits for the result.
-            let _ = tell.send(result);
+            let _ = sender.send(result);
         }));
-        match told.try_recv() {
+        match receiver.try_recv() {
             Ok(Err(refused)) => Err(io::Error::other(refused)),
             Ok(Ok(())) | Err(_) => Ok(()),
         }
@@ -279,7 +281,7 @@ impl Store {
         }
     }
 
-    /// The checksum of an entry, if the log has it intact and it is a proposal. Other entries are not
+    /// The checksum of an entry, if it is an intact proposal in this log. Other entries are not
     /// compared, because a blank one may stand in for a damaged one.
     pub(super) async fn checksum(&self, id: wire::LogId) -> Option<u32> {
         let position = types::position_from_wire(id);
@@ -288,21 +290,21 @@ impl Store {
         }
         let entry = self.read(id.index, id.index.saturating_add(1), 0).await.ok()?.pop()?;
         let is_comparable = entry.position == position && types::is_proposal(&entry.payload);
-        is_comparable.then(|| crc32c::crc32c(&entry.payload))
+        if is_comparable { Some(crc32c::crc32c(&entry.payload)) } else { None }
     }
 }
 
 /// The first requested index after the entries that are present.
-fn first_missing(present: &Range<u64>, asked: &impl RangeBounds<u64>) -> Option<u64> {
-    let start = match asked.start_bound() {
+fn first_missing(present: &Range<u64>, requested: &impl RangeBounds<u64>) -> Option<u64> {
+    let start = match requested.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(start) => start.saturating_add(1),
         Bound::Unbounded => 0,
     };
-    let behind = start.max(present.end);
+    let next = start.max(present.end);
     // A range without an end asks only for the entries that exist.
-    let ends = !matches!(asked.end_bound(), Bound::Unbounded);
-    (ends && asked.contains(&behind)).then_some(behind)
+    let is_bounded = !matches!(requested.end_bound(), Bound::Unbounded);
+    if is_bounded && requested.contains(&next) { Some(next) } else { None }
 }
 
 impl RaftLogReader<TypeConfig> for Store {
@@ -345,12 +347,14 @@ impl RaftLogReader<TypeConfig> for Store {
             Some(index) => self.failure_at(index).await,
             None => None,
         };
+
         let store = self.clone();
         let mut memberships: BTreeMap<u64, Entry> =
             self.memberships.locked().extract_if(..present.end, |_, _| true).collect();
         let placeholders = present.map(move |index| {
-            let missing = || io::Error::other(LogError::Missing { group: store.group, index });
-            let position = store.log.position(store.group, index).ok_or_else(missing)?;
+            let Some(position) = store.log.position(store.group, index) else {
+                return Err(io::Error::other(LogError::Missing { group: store.group, index }));
+            };
             let membership = memberships.remove(&index);
             let membership = membership.filter(|entry| types::position(&entry.log_id) == position);
             Ok(membership.unwrap_or_else(|| types::placeholder(position)))
@@ -415,6 +419,7 @@ impl RaftLogStorage<TypeConfig> for Store {
                 self.memberships.locked().insert(position.index, entry);
             }
         }
+
         let unsynced = Arc::clone(&self.unsynced);
         unsynced.begin();
         let done: Done = Box::new(move |result| {

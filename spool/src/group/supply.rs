@@ -7,8 +7,10 @@ use prost::Message as _;
 use super::{GroupId, Position, history, sources::covers, store::Store};
 use crate::log::{Log, LogError};
 
-/// Returns the entry, or else what this node can do instead. `level` is the feature level of the node that asks.
-/// `may_contain` tells whether this node's state may have the effect of the entry.
+/// Returns the entry, or else a checkpoint that covers it, or else why this node has neither.
+///
+/// `level` is the feature level of the node that asks. `may_contain` returns whether this node's
+/// state may have the effect of the entry.
 ///
 /// # Errors
 /// The log has ended.
@@ -33,9 +35,11 @@ pub(super) async fn entry(
         Err(error) => return Err(error),
     };
     if level < REPAIR_LEVEL {
+        // Older nodes understand none of the replies below.
         return Ok(reply(kind));
     }
-    // It is saved before anything is purged, so it must be read after the entry.
+
+    // The checkpoint is saved before anything is purged, so it must be read after the entry.
     if let Some(checkpoint) = checkpoint(log, group).filter(|it| covers(it, index)) {
         return Ok(wire::ReadReply { checkpoint: Some(checkpoint), ..reply(Kind::Checkpoint) });
     }

@@ -10,7 +10,7 @@ use super::{ChangeError, Group, ProposeError};
 use crate::limits;
 
 impl Group {
-    /// Hands leadership over to `to`, after a check that it is fit. Once the transfer has begun, this
+    /// Hands leadership over to `to`, if that node is fit. Once the transfer has begun, this
     /// replica has no lease in this term, even if leadership does not move. If the successor does
     /// not take over within an election timeout, this replica campaigns itself.
     ///
@@ -19,7 +19,7 @@ impl Group {
     /// `NotNow` if leadership did not move in time or another transfer is under way; `Propose` if
     /// this replica does not lead.
     pub async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        let Ok(_one) = self.transferring().try_lock() else {
+        let Ok(_guard) = self.transferring().try_lock() else {
             return Err(ChangeError::NotNow("another transfer is under way".to_owned()));
         };
         if to == self.node() && self.leads() {
@@ -27,12 +27,17 @@ impl Group {
         }
         self.check_successor(to)?;
         self.await_entries_at(to).await?;
+
         let term = self.status().term;
         self.give_up_lease(term);
         let asked = self.raft().trigger().transfer_leader(to).await;
         asked.map_err(|error| ProposeError::Stopped(error.to_string()))?;
-        let late = |_| ChangeError::NotNow(format!("leadership has not moved within {deadline:?}"));
-        let leader = timeout(deadline, self.leader_after(term)).await.map_err(late)??;
+
+        let Ok(leader) = timeout(deadline, self.leader_after(term)).await else {
+            let why = format!("leadership has not moved within {deadline:?}");
+            return Err(ChangeError::NotNow(why));
+        };
+        let leader = leader?;
         if leader == to {
             return Ok(());
         }
@@ -57,26 +62,27 @@ impl Group {
 
     fn check_successor(&self, to: NodeId) -> Result<(), ChangeError> {
         let status = self.status();
-        let unfit = |why: &str| ChangeError::Unfit { node: to, why: why.to_owned() };
         if status.leader != Some(self.node()) {
             return Err(ProposeError::NotLeader { leader: status.leader }.into());
         }
         if to == self.node() {
-            return Err(unfit("it leads already"));
+            return Err(unfit(to, "it leads already"));
         }
         if !status.voters.contains(&to) {
-            return Err(unfit("it is not a voter of this group"));
+            return Err(unfit(to, "it is not a voter of this group"));
         }
+
         let matched = status.matched.get(&to).copied().flatten();
         let last = status.last_index.unwrap_or(0);
         if matched.is_none_or(|m| m + limits::TRANSFER_LAG_MAX < last) {
-            return Err(unfit("it lags behind; wait until it has caught up"));
+            return Err(unfit(to, "it lags behind; wait until it has caught up"));
         }
+
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&to).copied().flatten());
         if heard.is_none_or(|at| at.elapsed() > self.timing().election_min) {
-            return Err(unfit("it has not answered a heartbeat lately"));
+            return Err(unfit(to, "it has not answered a heartbeat lately"));
         }
         Ok(())
     }
@@ -95,8 +101,7 @@ impl Group {
         };
         let limit = self.timing().election_min + self.round_trip(to);
         if timeout(limit, stored).await.is_err() {
-            let why = "it has not stored the newest entries in time".to_owned();
-            return Err(ChangeError::Unfit { node: to, why });
+            return Err(unfit(to, "it has not stored the newest entries in time"));
         }
         // This replica may have been deposed meanwhile.
         self.check_successor(to)
@@ -108,7 +113,7 @@ impl Group {
         loop {
             let leader = {
                 let now = metrics.borrow_watched();
-                now.current_leader.filter(|_| now.vote.leader_id.term > term)
+                if now.vote.leader_id.term > term { now.current_leader } else { None }
             };
             if let Some(leader) = leader {
                 return Ok(leader);
@@ -118,4 +123,8 @@ impl Group {
             }
         }
     }
+}
+
+fn unfit(node: NodeId, why: &str) -> ChangeError {
+    ChangeError::Unfit { node, why: why.to_owned() }
 }

@@ -81,7 +81,7 @@ pub(super) const PROTOCOL_VERSION: u32 = 1;
 /// Bytes that this version does not understand.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not understood: {0}")]
-pub(crate) struct BadForm(pub(crate) String);
+pub(crate) struct FormatError(pub(crate) String);
 
 /// First byte of an entry's payload in the log: format version 1 in the high half, kind in the low
 /// half.
@@ -103,14 +103,16 @@ pub(crate) fn encode_payload(payload: &EntryPayload<Proposal, Membership>) -> By
 }
 
 /// Reverses [`encode_payload`].
-pub(crate) fn decode_payload(bytes: &Bytes) -> Result<EntryPayload<Proposal, Membership>, BadForm> {
+pub(crate) fn decode_payload(
+    bytes: &Bytes,
+) -> Result<EntryPayload<Proposal, Membership>, FormatError> {
     match bytes.first() {
         Some(&BLANK) => Ok(EntryPayload::Blank),
         Some(&NORMAL) => Ok(EntryPayload::Normal(Proposal(bytes.clone()))),
         Some(&MEMBERSHIP) => wire::Membership::decode(bytes.slice(1..))
             .map(|m| EntryPayload::Membership(membership_from_wire(&m)))
-            .map_err(|e| BadForm(format!("membership: {e}"))),
-        kind => Err(BadForm(format!("entry of kind {kind:?}; a newer version wrote it"))),
+            .map_err(|e| FormatError(format!("membership: {e}"))),
+        kind => Err(FormatError(format!("entry of kind {kind:?}; a newer version wrote it"))),
     }
 }
 
@@ -124,8 +126,9 @@ pub(crate) fn blank() -> Bytes {
     encode_payload(&EntryPayload::Blank)
 }
 
-/// Returns a payload to stand in for an entry that a checkpoint covers. It names the voters of the checkpoint,
-/// unless they were already in force before the entry, which then cannot have changed them.
+/// Returns a payload to stand in for an entry that a checkpoint covers. It names the voters of the
+/// checkpoint. If they were already in force before the entry, the entry cannot have changed them,
+/// and the payload is blank.
 pub(super) fn voters_since(checkpoint: &wire::StoredCheckpoint, index: u64) -> Bytes {
     let stored = stored_membership_from_wire(&checkpoint.membership.clone().unwrap_or_default());
     match stored.log_id() {
@@ -138,7 +141,7 @@ pub(super) fn voters_since(checkpoint: &wire::StoredCheckpoint, index: u64) -> B
 
 /// The proposal in an entry's payload.
 pub(crate) fn proposal_of(bytes: &Bytes) -> Option<Bytes> {
-    is_proposal(bytes).then(|| bytes.slice(1..))
+    if is_proposal(bytes) { Some(bytes.slice(1..)) } else { None }
 }
 
 pub(crate) fn log_id(position: Position) -> LogId {
@@ -151,7 +154,7 @@ pub(crate) fn position(log_id: &LogId) -> Position {
     Position { term: *log_id.leader_id, index: log_id.index }
 }
 
-pub(crate) fn entry(position: Position, payload: &Bytes) -> Result<Entry, BadForm> {
+pub(crate) fn entry(position: Position, payload: &Bytes) -> Result<Entry, FormatError> {
     Ok(Entry { log_id: log_id(position), payload: decode_payload(payload)? })
 }
 
@@ -267,9 +270,9 @@ pub(crate) fn stored_membership_from_wire(stored: &wire::StoredMembership) -> St
 
 pub(crate) fn checkpoint_from_wire(
     stored: wire::StoredCheckpoint,
-) -> Result<(SnapshotMeta, Bytes), BadForm> {
+) -> Result<(SnapshotMeta, Bytes), FormatError> {
     if stored.version != CHECKPOINT_VERSION {
-        return Err(BadForm(format!(
+        return Err(FormatError(format!(
             "checkpoint of version {}; use a newer ppswd",
             stored.version
         )));

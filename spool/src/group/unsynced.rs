@@ -1,4 +1,4 @@
-//! Remembers since when the entries of a group wait for the disk.
+//! Tracks how long the entries of a group have been waiting for the disk.
 //!
 //! openraft answers a heartbeat even if the disk hangs. Leaders take an answer to mean that the
 //! follower works, so a follower with overdue entries must not give one.

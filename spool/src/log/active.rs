@@ -37,13 +37,18 @@ const ENDING: usize = MARKER + HEADER;
 /// release, which frees files when the disk is full.
 const RESERVE: usize = FLUSH_OVERHEAD + ENDING;
 
-/// The bytes of one flush. Reused to keep its buffer.
+/// The bytes of one flush. The writer reuses its frame, so that the buffer stays allocated.
 #[derive(Default)]
 pub(super) struct Frame {
+    /// Copies of the headers, the padding and the short payloads.
     staged: Vec<u8>,
+    /// What to write, in order.
     pieces: Vec<Piece>,
+    /// Total length of the pieces.
     len: usize,
+    /// Number of records.
     count: u32,
+    /// Checksum over the records, for the commit marker.
     check: u32,
 }
 
@@ -57,7 +62,9 @@ impl Frame {
     pub(super) fn clear(&mut self) {
         self.staged.clear();
         self.pieces.clear();
-        (self.len, self.count, self.check) = (0, 0, 0);
+        self.len = 0;
+        self.count = 0;
+        self.check = 0;
     }
 
     /// Adds a record. Returns its offset in the frame.
@@ -99,23 +106,23 @@ impl Frame {
 }
 
 /// Free files that wait for reuse, with their sizes.
-pub(super) type Free = VecDeque<(PathBuf, u64)>;
+pub(super) type FreeFiles = VecDeque<(PathBuf, u64)>;
 
 /// Called when the disk is full: waits, and returns whether to try again.
-pub(super) type Again<'a> = dyn Fn(&io::Error) -> bool + 'a;
+pub(super) type WaitForSpace<'a> = dyn Fn(&io::Error) -> bool + 'a;
 
 /// For callers that do not wait for space.
-pub(super) const NEVER: &Again<'static> = &|_| false;
+pub(super) const NEVER_WAIT: &WaitForSpace<'static> = &|_| false;
 
 /// Source of files for new segments.
-pub(super) struct Supply<'a> {
+pub(super) struct FileSupply<'a> {
     /// Takes a free file or the spare, if there is one.
-    pub(super) waiting: &'a dyn Fn() -> Option<PathBuf>,
-    pub(super) again: &'a Again<'a>,
+    pub(super) take_file: &'a dyn Fn() -> Option<PathBuf>,
+    pub(super) wait_for_space: &'a WaitForSpace<'a>,
 }
 
 /// The segment being written.
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
     pub(super) stamp: Stamp,
@@ -130,7 +137,7 @@ pub(super) struct Active {
 }
 
 /// Content and size of a new segment.
-pub(super) struct Beginning<'a> {
+pub(super) struct SegmentPlan<'a> {
     pub(super) generation: u64,
     /// The oldest generation that is needed; this one if no earlier one is.
     pub(super) released: u64,
@@ -141,10 +148,10 @@ pub(super) struct Beginning<'a> {
     /// Size of the file, unless the records need more.
     pub(super) segment_bytes: u64,
     /// Length of the first record after the head.
-    pub(super) first: usize,
+    pub(super) first_record_bytes: usize,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Begins a segment, in a free file if there is one. When this returns, the segment is valid:
     /// its name was durable before anything was written into it, and its head is synced.
     ///
@@ -153,40 +160,39 @@ impl Active {
     pub(super) fn begin(
         disk: &dyn Disk,
         dir: &Path,
-        supply: &Supply<'_>,
-        beginning: &Beginning<'_>,
+        supply: &FileSupply<'_>,
+        plan: &SegmentPlan<'_>,
     ) -> Result<Self, LogError> {
-        let path = dir.join(name(beginning.generation));
-        let failed = |e| LogError::of(&format!("beginning {}", path.display()), &e);
-        let stamp = Stamp { generation: beginning.generation, salt: rand::random() };
+        let path = dir.join(name(plan.generation));
+        let stamp = Stamp { generation: plan.generation, salt: rand::random() };
         let mut frame = Frame::default();
-        frame.push(stamp, &Record::plain(Kind::Head, beginning.released, beginning.previous_end));
-        for record in beginning.records {
+        frame.push(stamp, &Record::plain(Kind::Head, plan.released, plan.previous_end));
+        for record in plan.records {
             frame.push(stamp, record);
         }
         let head = SEGMENT_HEADER + frame.len + MARKER;
-        let least = (head + FLUSH_OVERHEAD + beginning.first + RESERVE) as u64;
-        let size = beginning.segment_bytes.max(least);
+        let min_size = (head + FLUSH_OVERHEAD + plan.first_record_bytes + RESERVE) as u64;
+        let size = plan.segment_bytes.max(min_size);
 
-        let file = supply.file(disk, &path, size).map_err(failed)?;
-        if file.len().map_err(failed)? < size {
-            retry(supply.again, || file.allocate(size)).map_err(failed)?;
-        }
-        let size = file.len().map_err(failed)?;
+        let file = supply.allocated_file(disk, &path, size).map_err(|e| begin_error(&path, &e))?;
+        let size = file.len().map_err(|e| begin_error(&path, &e))?;
+
         // Sync the name before writing. Otherwise a power cut could undo the rename, and the free
         // file would contain records of this generation, whose number will be used again.
-        disk.sync_dir(dir).map_err(|e| unsynced(dir, &e))?;
-        retry(supply.again, || file.write_at(0, &[&header(stamp)])).map_err(failed)?;
+        disk.sync_dir(dir).map_err(|e| sync_error(dir, &e))?;
+        retry(supply.wait_for_space, || file.write_at(0, &[&header(stamp)]))
+            .map_err(|e| begin_error(&path, &e))?;
+
         let offset = SEGMENT_HEADER as u64;
         let mut active = Self { file, path, stamp, offset, size, flushes: 0, unconfirmed: false };
-        active.write(&mut frame, supply.again)?;
+        active.write(&mut frame, supply.wait_for_space)?;
         // The seal of the previous segment confirms the head, as a later flush does for other
         // flushes.
         active.unconfirmed = false;
         Ok(active)
     }
 
-    /// Bytes that the records of the next flush may have. `None`: not even a release fits.
+    /// How many bytes of records fit into the next flush, or `None` if not even a release fits.
     pub(super) fn space(&self) -> Option<usize> {
         let left = self.size.checked_sub(self.offset)?;
         usize::try_from(left).ok()?.checked_sub(FLUSH_OVERHEAD + RESERVE)
@@ -206,12 +212,16 @@ impl Active {
     ///
     /// # Errors
     /// `Disk`, `NoSpace`. Then the log has ended, and nothing more may be written.
-    pub(super) fn write(&mut self, frame: &mut Frame, again: &Again<'_>) -> Result<u64, LogError> {
+    pub(super) fn write(
+        &mut self,
+        frame: &mut Frame,
+        wait_for_space: &WaitForSpace<'_>,
+    ) -> Result<u64, LogError> {
         let start = self.offset;
         self.unconfirmed = frame.count > 0;
         let end = marker(self.flushes, start, frame.count, frame.check);
         frame.push(self.stamp, &end);
-        self.write_synced(start, &frame.slices(), again)?;
+        self.write_synced(start, &frame.slices(), wait_for_space)?;
         metrics::counter!("ppsw_log_bytes_total").increment(frame.len as u64);
         self.offset += frame.len as u64;
         self.flushes += 1;
@@ -222,9 +232,9 @@ impl Active {
     ///
     /// # Errors
     /// `Disk`, `NoSpace`.
-    pub(super) fn seal(&self, again: &Again<'_>) -> Result<(), LogError> {
+    pub(super) fn seal(&self, wait_for_space: &WaitForSpace<'_>) -> Result<(), LogError> {
         let seal = Record::plain(Kind::Seal, self.stamp.generation + 1, self.offset);
-        self.write_synced(self.offset, &[&seal.header(self.stamp)], again)
+        self.write_synced(self.offset, &[&seal.header(self.stamp)], wait_for_space)
     }
 
     /// Writes the bytes of `range` again, then zeros up to `zero_to`, and syncs. Recovery may have
@@ -240,18 +250,26 @@ impl Active {
     ) -> Result<(), LogError> {
         let zeros = vec![0; zero_to.saturating_sub(range.end)];
         let bytes = image.get(range.clone()).unwrap_or_default();
-        self.write_synced(range.start as u64, &[bytes, &zeros], NEVER)
+        self.write_synced(range.start as u64, &[bytes, &zeros], NEVER_WAIT)
     }
 
     /// A write that failed on a full disk may be repeated: nothing was written behind it, and
     /// nobody was told that it succeeded. A failed sync must not be repeated, because the kernel
     /// may treat pages as clean that never reached the disk.
-    fn write_synced(&self, offset: u64, bufs: &[&[u8]], again: &Again<'_>) -> Result<(), LogError> {
-        let what = || format!("writing {} at {offset}", self.path.display());
-        retry(again, || self.file.write_at(offset, bufs)).map_err(|e| LogError::of(&what(), &e))?;
+    fn write_synced(
+        &self,
+        offset: u64,
+        bufs: &[&[u8]],
+        wait_for_space: &WaitForSpace<'_>,
+    ) -> Result<(), LogError> {
+        if let Err(error) = retry(wait_for_space, || self.file.write_at(offset, bufs)) {
+            let operation = format!("writing {} at {offset}", self.path.display());
+            return Err(LogError::from_io(&operation, &error));
+        }
+
         let begun: Instant = SystemClock.instant();
         if !faults::active(Fault::SkipSync) {
-            self.file.sync_data().map_err(|e| unsynced(&self.path, &e))?;
+            self.file.sync_data().map_err(|e| sync_error(&self.path, &e))?;
         }
         let took = SystemClock.instant().saturating_duration_since(begun);
         metrics::histogram!("ppsw_log_sync_seconds").record(took.as_secs_f64());
@@ -260,17 +278,31 @@ impl Active {
     }
 }
 
-impl Supply<'_> {
+impl FileSupply<'_> {
+    /// Like [`Self::file`], but extends a reused file that is shorter than `bytes`.
+    fn allocated_file(
+        &self,
+        disk: &dyn Disk,
+        path: &Path,
+        bytes: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.file(disk, path, bytes)?;
+        if file.len()? < bytes {
+            retry(self.wait_for_space, || file.allocate(bytes))?;
+        }
+        Ok(file)
+    }
+
     /// Returns a file under its new name: a free file, the spare, or a new file of `bytes`. After
     /// each wait for space it looks for a free file again.
     fn file(&self, disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         loop {
-            if let Some(old) = (self.waiting)() {
-                retry(self.again, || disk.rename(&old, path))?;
+            if let Some(old) = (self.take_file)() {
+                retry(self.wait_for_space, || disk.rename(&old, path))?;
                 return disk.open(path);
             }
             match create(disk, path, bytes) {
-                Err(error) if is_full(&error) && (self.again)(&error) => {}
+                Err(error) if is_full(&error) && (self.wait_for_space)(&error) => {}
                 done => return done,
             }
         }
@@ -290,25 +322,37 @@ pub(super) fn create(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc
     }
 }
 
-/// Repeats `work` while the disk is full and `again` agrees.
-fn retry<T>(again: &Again<'_>, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+/// Repeats `work` while the disk is full and `wait_for_space` agrees.
+fn retry<T>(
+    wait_for_space: &WaitForSpace<'_>,
+    mut work: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     loop {
         match work() {
-            Err(error) if is_full(&error) && again(&error) => {}
+            Err(error) if is_full(&error) && wait_for_space(&error) => {}
             done => return done,
         }
     }
 }
 
+fn begin_error(path: &Path, error: &io::Error) -> LogError {
+    LogError::from_io(&format!("beginning {}", path.display()), error)
+}
+
 /// Error for a failed sync. Whatever the reason, the page cache cannot be trusted any more.
-pub(super) fn unsynced(path: &Path, error: &io::Error) -> LogError {
+pub(super) fn sync_error(path: &Path, error: &io::Error) -> LogError {
     LogError::Disk(format!("syncing {}: {error}", path.display()))
 }
 
 impl LogError {
-    /// Error for any disk operation but a sync.
-    pub(super) fn of(what: &str, error: &io::Error) -> Self {
-        let text = format!("{what}: {error}");
+    /// A failed operation on a file. It is never retried, even if the disk is only full.
+    pub(super) fn disk(operation: &str, path: &Path, error: &io::Error) -> Self {
+        Self::Disk(format!("{operation} {}: {error}", path.display()))
+    }
+
+    /// A failed disk operation other than a sync. A full disk is reported as `NoSpace`.
+    pub(super) fn from_io(operation: &str, error: &io::Error) -> Self {
+        let text = format!("{operation}: {error}");
         if is_full(error) { Self::NoSpace(text) } else { Self::Disk(text) }
     }
 }

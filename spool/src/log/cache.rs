@@ -67,7 +67,10 @@ impl Recent {
 
     /// Ticket of the oldest entry that may be evicted.
     pub(super) fn oldest(&self) -> Option<Ticket> {
-        (self.placed > 0).then(|| self.items.front().map(|(ticket, _)| *ticket)).flatten()
+        if self.placed == 0 {
+            return None;
+        }
+        self.items.front().map(|(ticket, _)| *ticket)
     }
 
     /// Drops the oldest entry if it is on disk.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{Done, Entry, GroupId, Log, LogError, Options};
 use crate::{env::Disk, limits::APPEND_BYTES_MAX};
 
-/// Small, because most copies are.
+/// Segment size of the copy. It is small because most groups have few entries.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Extension of the directory until the copy is complete.
@@ -36,14 +36,13 @@ impl Log {
         let dir = &self.inner.shared.dir;
         let unfinished = dir.with_extension(format!("{UNFINISHED}-{group}"));
         let finished = dir.with_extension(extension);
-        let failed = |e| LogError::Disk(format!("copying to {}: {e}", finished.display()));
-        clear(&**disk, &unfinished).map_err(failed)?;
+
+        clear(&**disk, &unfinished).map_err(|e| LogError::disk("copying to", &finished, &e))?;
         let options =
             Options { dir: unfinished.clone(), segment_bytes: SEGMENT_BYTES, cache_bytes: 0 };
         self.copy_to(&Self::open(Arc::clone(disk), options)?, group, blank)?;
-        disk.rename(&unfinished, &finished).map_err(failed)?;
-        let parent = dir.parent().filter(|parent| *parent != Path::new(""));
-        disk.sync_dir(parent.unwrap_or_else(|| Path::new("."))).map_err(failed)?;
+        rename_durably(&**disk, &unfinished, &finished)
+            .map_err(|e| LogError::disk("copying to", &finished, &e))?;
         Ok(finished)
     }
 
@@ -92,12 +91,19 @@ fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.list(dir)?.iter().try_for_each(|name| disk.remove(&dir.join(name)))
 }
 
+/// Renames a directory within its parent, and syncs the parent.
+fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    disk.rename(from, to)?;
+    let parent = to.parent().filter(|parent| *parent != Path::new(""));
+    disk.sync_dir(parent.unwrap_or_else(|| Path::new(".")))
+}
+
 /// Runs a write and blocks until it is durable.
 fn wait(write: impl FnOnce(Done)) -> Result<(), LogError> {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     write(Box::new(move |result| {
         // The receiver waits below.
-        let _ = tell.send(result);
+        let _ = sender.send(result);
     }));
-    told.recv().unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
+    receiver.recv().unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
 }

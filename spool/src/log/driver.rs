@@ -29,11 +29,12 @@ impl Driver {
     pub async fn run(mut self, mut latency: impl FnMut() -> Duration) {
         self.writer.report();
         loop {
-            let confirm = !self.work_comes().await;
-            if !confirm {
+            let is_idle = !self.wait_for_work().await;
+            if !is_idle {
                 sleep(latency()).await;
             }
-            self.spare.look();
+
+            self.spare.maintain();
             let needed = self.writer.needed();
             let work = {
                 let mut state = self.writer.shared.lock();
@@ -41,14 +42,15 @@ impl Driver {
             };
             let work = match work {
                 Some(work) => work,
-                None if confirm => Work::Confirm,
+                None if is_idle => Work::Confirm,
                 None => continue,
             };
-            let placed = match work {
-                Work::Rotate(_) => self.find_place().await,
+
+            let ready = match work {
+                Work::Rotate(_) => self.wait_for_file().await,
                 _ => Ok(()),
             };
-            match placed.and_then(|()| self.writer.perform(work, needed)) {
+            match ready.and_then(|()| self.writer.perform(work, needed)) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return self.writer.fail(&error),
@@ -58,9 +60,9 @@ impl Driver {
 
     /// Waits until there is a file for the next segment. The writer thread does the same on a full
     /// disk.
-    async fn find_place(&mut self) -> Result<(), LogError> {
+    async fn wait_for_file(&mut self) -> Result<(), LogError> {
         loop {
-            self.spare.look();
+            self.spare.maintain();
             self.writer.release_early()?;
             if self.writer.shared.has_file() || self.writer.shared.lock().closed {
                 return Ok(());
@@ -71,7 +73,7 @@ impl Driver {
 
     /// Waits for work. Returns false if none came for `LOG_CONFIRM_AFTER`, so that the last flush
     /// is due for its confirmation.
-    async fn work_comes(&mut self) -> bool {
+    async fn wait_for_work(&mut self) -> bool {
         let confirm = self.writer.wants_confirmation();
         loop {
             let release = self.writer.needed() > self.writer.released;
@@ -88,7 +90,7 @@ impl Driver {
                 }
             } else if timeout(SPACE_POLL, woken).await.is_err() {
                 // The next measurement of free space is due.
-                self.spare.look();
+                self.spare.maintain();
             }
         }
     }

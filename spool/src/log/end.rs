@@ -1,5 +1,8 @@
-//! How far a log has got. Nodes tell each other, so that a node learns from the others that its data
-//! is an old copy (docs/internals/consensus.md, "Old copies").
+//! The end of a log, which shows how much has been written to it.
+//!
+//! Nodes exchange the ends of their logs. If another node has seen a later end than the one at
+//! which this log was opened, this log is an old copy, such as a restored backup
+//! (docs/internals/consensus.md, "Old copies").
 
 use std::{
     collections::BTreeMap,
@@ -11,11 +14,12 @@ use ppsw_base::NodeId;
 
 use super::{Log, LogError, mark, peers, writer::Shared};
 
-/// The synced end of a log. Of one log, it only grows.
+/// The position up to which a log is synced. It never moves backwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogEnd {
-    /// Number of the log: no other log has it, but a copy has.
+    /// Identifies the log. A copy of the log has the same number.
     pub(crate) log: u64,
+    /// The generation of the last segment and the offset in it, packed into one number.
     pub(crate) at: u64,
 }
 
@@ -43,7 +47,7 @@ impl LogReach {
         LogEnd { log: self.log, at: self.shared.opened }
     }
 
-    /// Ends the log because node `node` has seen it further on. Marks it, so that no later start uses
+    /// Fails the log because `node` has seen a later end, and marks it so that no later start uses
     /// it. Returns the error that ended the log.
     pub(crate) fn disown(&self, node: NodeId) -> LogError {
         let error = LogError::OldCopy { dir: self.shared.dir.display().to_string(), node };
@@ -64,7 +68,7 @@ impl LogReach {
         known.into_iter().map(|(node, (log, at))| (node, LogEnd { log, at })).collect()
     }
 
-    /// Stores them for the next start. Blocks on the disk.
+    /// Stores the ends of other nodes' logs for the next start. Blocks on the disk.
     pub(crate) fn store_peers(&self, ends: &BTreeMap<NodeId, LogEnd>) -> io::Result<()> {
         let known = ends.iter().map(|(node, end)| (*node, (end.log, end.at))).collect();
         peers::write(&*self.shared.disk, &self.shared.dir, &known)

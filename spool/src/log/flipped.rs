@@ -1,16 +1,16 @@
 //! Finds a flipped bit by the checksum of its record.
 //!
 //! CRC32C is linear: a wrong bit changes it by an amount that depends only on the bit's distance
-//! from the end. In data of up to 2^31 bits, no two bits have the same effect, and no two wrong bits
-//! together have the effect of a third.
+//! from the end. In data of up to 2^31 bits, no two bits have the same effect, and no two wrong
+//! bits together have the effect of a third.
 
 use std::ops::Range;
 
 /// The polynomial of CRC32C, with the lowest bit first.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Returns the bit that changes the checksum of some data by `difference`. Bits are counted from the
-/// last one of the data. Looks only at those in `bits`.
+/// Searches `bits` for the one that changes the checksum of some data by `difference`. Bits are
+/// counted backwards from the end of the data.
 pub(super) fn find(difference: u32, bits: Range<usize>) -> Option<usize> {
     let mut effect = POLYNOMIAL;
     for bit in 0..bits.end {

@@ -1,7 +1,7 @@
 //! Feeds arbitrary bytes to the log's decoders, for the fuzz target `log_record` and for tests.
 
 #![allow(unreachable_pub, reason = "the fuzz targets reach it through the feature `fuzzing`")]
-#![allow(clippy::panic, reason = "a panic is how a finding is told")]
+#![allow(clippy::panic, reason = "the fuzzer detects a bug by its panic")]
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,11 @@ use ppsw_base::MutexExt as _;
 
 use super::{
     Options,
-    record::{ALIGN, HEADER, Kind, Record, Stamp, add_check, padded, parse, u32_at},
+    index::Index,
+    record::{
+        ALIGN, FlushSummary, HEADER, Kind, Record, Stamp, field, marker, padded, parse, u32_at,
+        u64_at,
+    },
     recovery::recover,
     segment::{self, SEGMENT_HEADER},
     sidecar,
@@ -40,9 +44,8 @@ pub fn log_record(data: &[u8]) {
     let _ = parse(Stamp { generation: u64::from(plan), salt: 0 }, rest);
     let segments = usize::from(plan & 3).min(SEGMENTS_MAX);
     let disk = Memory::default();
-    for (number, part) in
-        rest.chunks((rest.len() / segments.max(1)).max(1)).take(segments).enumerate()
-    {
+    let part_len = (rest.len() / segments.max(1)).max(1);
+    for (number, part) in rest.chunks(part_len).take(segments).enumerate() {
         let stamp = Stamp { generation: number as u64 + 1, salt: u32::from(plan) };
         let mut bytes = segment::header(stamp).to_vec();
         bytes.extend_from_slice(part);
@@ -58,45 +61,49 @@ pub fn log_record(data: &[u8]) {
         bytes.extend_from_slice(&crc.to_le_bytes());
         disk.put(&sidecar::name(1), bytes);
     }
+
     let options = Options { dir: PathBuf::from(DIR), segment_bytes: 4096, cache_bytes: 0 };
     let Ok(first) = recover(&disk, &options) else { return };
-    let state = |index: &super::index::Index| {
-        let groups = index.groups();
-        groups.into_iter().map(|id| format!("{id} {:?}", index.state(id))).collect::<Vec<_>>()
-    };
     match recover(&disk, &options) {
-        Ok(second) => assert_eq!(state(&second.index), state(&first.index)),
+        Ok(second) => assert_eq!(describe_groups(&second.index), describe_groups(&first.index)),
         Err(error) => panic!("a log that was opened is not opened again: {error}"),
     }
+}
+
+fn describe_groups(index: &Index) -> Vec<String> {
+    index.groups().into_iter().map(|id| format!("{id} {:?}", index.state(id))).collect()
 }
 
 /// Repairs the records: gives each a length inside the segment, the right generation and a valid
 /// checksum, and makes half of the markers match.
 fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
-    let (mut at, mut flushes, mut start, mut count, mut check) =
-        (SEGMENT_HEADER, 0, SEGMENT_HEADER, 0, 0);
+    let mut at = SEGMENT_HEADER;
+    let mut flush = FlushSummary::new(0, at as u64);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEADER) {
         let mut record = Record {
-            kind: Kind::of(rest[16] % 11).unwrap_or(Kind::Entry),
-            flag: rest[17] & 1 != 0,
-            group: u32_at(rest, 20) % 4,
-            term: super::record::u64_at(rest, 24),
-            index: super::record::u64_at(rest, 32),
+            kind: Kind::from_byte(rest[field::KIND] % (Kind::LAST + 1)).unwrap_or(Kind::Entry),
+            flag: rest[field::FLAGS] & 1 != 0,
+            group: u32_at(rest, field::GROUP) % 4,
+            term: u64_at(rest, field::TERM),
+            index: u64_at(rest, field::INDEX),
             payload: bytes::Bytes::new(),
         };
-        let mut len = u32_at(rest, 4) as usize % (rest.len() - HEADER + 1).min(200);
+        let mut len = u32_at(rest, field::LEN) as usize % (rest.len() - HEADER + 1).min(200);
+
         // Half of the markers are right, and half of the other records that contain offsets or
         // generations.
-        let is_right = rest[18] & 1 == 0;
+        let is_right = rest[field::RESERVED] & 1 == 0;
         if record.kind == Kind::Commit && is_right && rest.len() >= HEADER + 8 {
-            record = super::record::marker(flushes, start as u64, count, check);
+            record = marker(flush.number, flush.start, flush.count, flush.check);
             rest[HEADER..HEADER + 8].copy_from_slice(&record.payload);
             len = 8;
         } else if record.kind == Kind::Seal && is_right {
-            (record.term, record.index) = (stamp.generation + 1, at as u64);
+            record.term = stamp.generation + 1;
+            record.index = at as u64;
         } else if record.kind == Kind::Head && is_right {
             record.term = record.term % stamp.generation.max(1) + 1;
         }
+
         let Some(place) = rest.get_mut(..padded(len)) else { return };
         record.payload = bytes::Bytes::copy_from_slice(&place[HEADER..HEADER + len]);
         let header = record.header(stamp);
@@ -104,9 +111,9 @@ fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
         place[HEADER + len..].fill(0);
         at += padded(len);
         if record.kind == Kind::Commit {
-            (flushes, start, count, check) = (flushes + 1, at, 0, 0);
+            flush = FlushSummary::new(flush.number + 1, at as u64);
         } else {
-            (count, check) = (count + 1, add_check(check, &header));
+            flush.add(&header);
         }
     }
 }
@@ -119,19 +126,15 @@ struct Memory(Mutex<BTreeMap<PathBuf, Content>>);
 
 struct MemoryFile(Content);
 
-fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.locked()
-}
-
 impl Memory {
     fn put(&self, name: &str, bytes: Vec<u8>) {
-        locked(&self.0).insert(Path::new(DIR).join(name), Arc::new(Mutex::new(bytes)));
+        self.0.locked().insert(Path::new(DIR).join(name), Arc::new(Mutex::new(bytes)));
     }
 }
 
 impl DiskFile for MemoryFile {
     fn write_at(&self, offset: u64, bufs: &[&[u8]]) -> io::Result<()> {
-        let mut file = locked(&self.0);
+        let mut file = self.0.locked();
         let new = bufs.concat();
         let at = usize::try_from(offset).map_err(io::Error::other)?;
         let len = file.len().max(at + new.len());
@@ -140,7 +143,7 @@ impl DiskFile for MemoryFile {
         Ok(())
     }
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let file = locked(&self.0);
+        let file = self.0.locked();
         let from = usize::try_from(offset).ok().and_then(|at| file.get(at..)?.get(..buf.len()));
         buf.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -149,27 +152,27 @@ impl DiskFile for MemoryFile {
         Ok(())
     }
     fn len(&self) -> io::Result<u64> {
-        Ok(locked(&self.0).len() as u64)
+        Ok(self.0.locked().len() as u64)
     }
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let mut file = locked(&self.0);
+        let mut file = self.0.locked();
         let len = file.len().max(usize::try_from(bytes).map_err(io::Error::other)?);
         file.resize(len, 0);
         Ok(())
     }
     fn shorten(&self, bytes: u64) -> io::Result<()> {
-        locked(&self.0).truncate(usize::try_from(bytes).map_err(io::Error::other)?);
+        self.0.locked().truncate(usize::try_from(bytes).map_err(io::Error::other)?);
         Ok(())
     }
 }
 
 impl Disk for Memory {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = locked(&self.0).get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
+        let file = self.0.locked().get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(MemoryFile(file)))
     }
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut files = locked(&self.0);
+        let mut files = self.0.locked();
         if files.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -177,16 +180,16 @@ impl Disk for Memory {
         Ok(Arc::new(MemoryFile(Arc::clone(file))))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut files = locked(&self.0);
+        let mut files = self.0.locked();
         let file = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.to_owned(), file);
         Ok(())
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
-        locked(&self.0).remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.0.locked().remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
     fn list(&self, _: &Path) -> io::Result<Vec<String>> {
-        let files = locked(&self.0);
+        let files = self.0.locked();
         let names = files.keys().filter_map(|path| path.file_name());
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }

@@ -7,6 +7,8 @@ use crate::env::Disk;
 
 const NAME: &str = "identity";
 const MAGIC: &[u8; 8] = b"ppswlid\n";
+
+// The file contains the magic number, the identity, and a checksum over both.
 const CRC_AT: usize = 24;
 const LEN: usize = CRC_AT + 4;
 
@@ -17,12 +19,14 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> [u8; 16] {
     if let Some(known) = read(disk, &path) {
         return known;
     }
+
     let new: [u8; 16] = rand::random();
     let mut bytes = [0; LEN];
-    bytes[..8].copy_from_slice(MAGIC);
-    bytes[8..CRC_AT].copy_from_slice(&new);
+    bytes[..MAGIC.len()].copy_from_slice(MAGIC);
+    bytes[MAGIC.len()..CRC_AT].copy_from_slice(&new);
     let crc = crc32c::crc32c(&bytes[..CRC_AT]);
     bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+
     // The file may not exist.
     let _ = disk.remove(&path);
     let written = disk.create(&path).and_then(|file| {
@@ -43,7 +47,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Option<[u8; 16]> {
     if !bytes.starts_with(MAGIC) || bytes[CRC_AT..] != crc.to_le_bytes() {
         return None;
     }
-    bytes[8..].first_chunk().copied()
+    bytes[MAGIC.len()..].first_chunk().copied()
 }
 
 #[cfg(test)]

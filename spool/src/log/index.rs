@@ -17,6 +17,28 @@ use super::{
 };
 use crate::env::DiskFile;
 
+/// A change that breaks a rule of the log.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidChange {
+    #[error("group {group}: entry {index} where {next} comes next")]
+    AppendOutOfOrder { group: GroupId, index: u64, next: u64 },
+    #[error("entry {index} stands where {next} comes next")]
+    RecordOutOfOrder { index: u64, next: u64 },
+    #[error("an entry with the last possible index")]
+    LastIndex,
+    #[error("group {0}: truncation into what has been purged")]
+    TruncatesPurged(GroupId),
+    #[error("{bytes} bytes; at most {max} are written in one step")]
+    TooLarge { bytes: usize, max: usize },
+}
+
+/// The entry that a record on disk contains.
+pub(super) struct StoredEntry {
+    pub(super) group: GroupId,
+    pub(super) index: u64,
+    pub(super) payload_len: usize,
+}
+
 /// A segment that has begun.
 pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
@@ -96,13 +118,17 @@ impl Index {
 
     /// Checks that entries may be appended: they must be consecutive and follow the last one. A
     /// group that has neither entries nor a purge may begin at any index.
-    pub(super) fn check_append(&self, group: GroupId, entries: &[Entry]) -> Result<(), String> {
+    pub(super) fn check_append(
+        &self,
+        group: GroupId,
+        entries: &[Entry],
+    ) -> Result<(), InvalidChange> {
         let mut next = self.groups.get(&group).and_then(|g| g.view.next());
         for entry in entries {
             let index = entry.position.index;
             if next.is_some_and(|next| next != index) || index == u64::MAX {
                 let next = next.unwrap_or_default();
-                return Err(format!("group {group}: entry {index} where {next} comes next"));
+                return Err(InvalidChange::AppendOutOfOrder { group, index, next });
             }
             next = Some(index + 1);
         }
@@ -116,7 +142,8 @@ impl Index {
         vote_record(group, vote, view.committed)
     }
 
-    /// Notes that an entry is committed. After a start, older entries are committed once more.
+    /// Notes that an entry is committed. Older entries, which Raft commits again after a start, are
+    /// ignored.
     pub(super) fn commit(&mut self, group: GroupId, entry: Position) {
         let Some(Group { view, .. }) = self.groups.get_mut(&group) else { return };
         if view.committed < Some(entry) {
@@ -128,17 +155,22 @@ impl Index {
     /// Returns a record for each group whose commit position has not been saved yet.
     pub(super) fn save_commits(&mut self) -> impl Iterator<Item = Record> {
         self.groups.iter_mut().filter_map(|(group, Group { view, .. })| {
-            let is_unsaved = std::mem::take(&mut view.is_commit_unsaved);
-            let vote = view.vote.as_ref().filter(|_| is_unsaved)?;
+            if !std::mem::take(&mut view.is_commit_unsaved) {
+                return None;
+            }
+            let vote = view.vote.as_ref()?;
             Some(vote_record(*group, vote.clone(), view.committed))
         })
     }
 
     /// Returns a record that changes nothing. `None` if no group has a vote.
     pub(super) fn repeat_vote(&mut self) -> Option<Record> {
-        let vote_of = |(id, group): (&GroupId, &Group)| Some((*id, group.view.vote.clone()?));
-        let (group, vote) = self.groups.iter().find_map(vote_of)?;
-        Some(self.save_vote(group, vote))
+        for (&id, group) in &self.groups {
+            if let Some(vote) = group.view.vote.clone() {
+                return Some(self.save_vote(id, vote));
+            }
+        }
+        None
     }
 
     pub(super) fn save_checkpoint(&mut self, group: GroupId, checkpoint: Bytes) -> Record {
@@ -146,20 +178,21 @@ impl Index {
         Record { group, payload: checkpoint, ..Record::plain(Kind::Checkpoint, 0, 0) }
     }
 
-    /// Drops the entries after `last`. `None`: there is nothing to drop.
+    /// Drops the entries after `last`. Returns the record to write, unless nothing was dropped.
     pub(super) fn truncate(
         &mut self,
         group: GroupId,
         last: Option<Position>,
-    ) -> Result<Option<Record>, String> {
+    ) -> Result<Option<Record>, InvalidChange> {
         let Some(view) = self.groups.get_mut(&group).map(|g| &mut g.view) else { return Ok(None) };
         let keep = last.map_or(0, |last| last.index.saturating_add(1));
         if view.purged.is_some_and(|purged| keep <= purged.index) {
-            return Err(format!("group {group}: truncation into what has been purged"));
+            return Err(InvalidChange::TruncatesPurged(group));
         }
         if keep >= view.next {
             return Ok(None);
         }
+
         view.recent.drop_from(keep);
         // A checkpoint from the leader replaces the entries that it covers.
         view.committed = view.committed.min(last);
@@ -169,7 +202,7 @@ impl Index {
         Ok(Some(Record { group, flag, ..Record::plain(Kind::Truncate, term, index) }))
     }
 
-    /// Drops the entries up to `upto`. `None`: they were purged already.
+    /// Drops the entries up to `upto`. Returns the record to write, unless they are already purged.
     pub(super) fn purge(&mut self, group: GroupId, upto: Position) -> Option<Record> {
         let view = &mut self.groups.entry(group).or_default().view;
         if view.purged.is_some_and(|purged| purged.index >= upto.index) {
@@ -182,35 +215,39 @@ impl Index {
         Some(Record { group, ..Record::plain(Kind::Purge, upto.term, upto.index) })
     }
 
-    /// Forgets a group. `None`: the group is unknown.
+    /// Forgets a group. Returns the record to write, unless the group is unknown.
     pub(super) fn forget(&mut self, group: GroupId) -> Option<Record> {
         self.groups.get_mut(&group)?.view = View::default();
         Some(Record { group, ..Record::plain(Kind::Forget, 0, 0) })
     }
 
     pub(super) fn state(&self, group: GroupId) -> GroupState {
-        self.groups.get(&group).map_or_else(GroupState::default, |g| GroupState {
-            vote: g.view.vote.clone(),
-            purged: g.view.purged,
-            first: (g.view.first < g.view.next).then_some(g.view.first),
-            last: g.last(),
-            checkpoint: g.view.checkpoint.clone(),
-        })
+        let Some(group) = self.groups.get(&group) else { return GroupState::default() };
+        let view = &group.view;
+        GroupState {
+            vote: view.vote.clone(),
+            purged: view.purged,
+            first: if view.first < view.next { Some(view.first) } else { None },
+            last: group.last(),
+            checkpoint: view.checkpoint.clone(),
+        }
     }
 
-    /// The last entry that is known to be committed. Purged entries are.
+    /// The last entry that is known to be committed. Purged entries count as committed.
     pub(super) fn committed(&self, group: GroupId) -> Option<Position> {
         let view = &self.groups.get(&group)?.view;
         view.committed.max(view.purged)
     }
 
-    /// The first known entry of each of the last `most` terms, oldest first.
-    pub(super) fn terms(&self, group: GroupId, most: usize) -> Vec<Position> {
+    /// The first known entry of each of the last `limit` terms, oldest first.
+    pub(super) fn terms(&self, group: GroupId, limit: usize) -> Vec<Position> {
         let Some(known) = self.groups.get(&group) else { return Vec::new() };
         let oldest = known.view.purged.map_or(known.view.first, |purged| purged.index);
         let mut terms = Vec::new();
         let mut end = known.last();
-        while let Some(Position { term, index }) = end.filter(|_| terms.len() < most) {
+        while let Some(Position { term, index }) = end
+            && terms.len() < limit
+        {
             // Terms never decrease, so a binary search finds the first entry of this one.
             let mut range = oldest..index;
             while !range.is_empty() {
@@ -232,7 +269,7 @@ impl Index {
         self.groups.iter().filter(|(_, g)| g.view.exists()).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the place of an entry. `None`: it is not in the log.
+    /// Returns the place of an entry, if it is in the log.
     pub(super) fn locate(&self, group: GroupId, index: u64) -> Option<Place> {
         let group = self.groups.get(&group)?;
         if !(group.view.first..group.view.next).contains(&index) {
@@ -251,16 +288,18 @@ impl Index {
     pub(super) fn locate_record(&self, group: GroupId, index: u64) -> Option<(Slot, bool)> {
         let Group { view, durable } = self.groups.get(&group)?;
         let slot = durable.slots.get(index)?;
-        let is_live = (view.first..view.next).contains(&index);
-        is_live.then_some((slot, durable.begin == Some(index)))
+        if !(view.first..view.next).contains(&index) {
+            return None;
+        }
+        Some((slot, durable.begin == Some(index)))
     }
 
-    /// The entry whose record begins at this place, and the length of its payload.
-    pub(super) fn entry_at(&self, generation: u64, offset: u64) -> Option<(GroupId, u64, usize)> {
+    /// The entry whose record begins at this place.
+    pub(super) fn entry_at(&self, generation: u64, offset: u64) -> Option<StoredEntry> {
         let offset = u32::try_from(offset).ok()?;
         self.groups.iter().find_map(|(&group, Group { durable, .. })| {
             let (index, len) = durable.slots.find(generation, offset)?;
-            Some((group, index, len as usize))
+            Some(StoredEntry { group, index, payload_len: len as usize })
         })
     }
 
@@ -291,7 +330,7 @@ impl Index {
         len: usize,
         generation: u64,
         offset: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), InvalidChange> {
         if matches!(record.kind, Kind::Commit | Kind::Head | Kind::Release | Kind::Seal) {
             return Ok(());
         }
@@ -300,7 +339,7 @@ impl Index {
             // No entry could follow it. `check_append` refuses such entries, so they are never
             // written.
             Kind::Entry if record.index == u64::MAX => {
-                return Err("an entry with the last possible index".to_owned());
+                return Err(InvalidChange::LastIndex);
             }
             Kind::Entry => {
                 let slot = Slot {
@@ -318,7 +357,8 @@ impl Index {
             Kind::Vote => {
                 let committed = Position { term: record.term, index: record.index };
                 durable.vote = Some(record.payload.clone());
-                durable.committed = (committed != Position::default()).then_some(committed);
+                durable.committed =
+                    if committed == Position::default() { None } else { Some(committed) };
                 Dropped::new()
             }
             Kind::Checkpoint => {
@@ -405,8 +445,8 @@ impl Index {
 
     /// Removes and returns the segments before `generation`.
     pub(super) fn take_before(&mut self, generation: u64) -> BTreeMap<u64, Segment> {
-        let kept = self.segments.split_off(&generation);
-        std::mem::replace(&mut self.segments, kept)
+        let remaining = self.segments.split_off(&generation);
+        std::mem::replace(&mut self.segments, remaining)
     }
 
     /// Number and total size of the segments.
@@ -416,12 +456,14 @@ impl Index {
 
     /// The oldest entry of each group on disk.
     pub(super) fn holds(&self) -> Vec<Hold> {
-        let hold = |(&group, Group { durable, .. }): (&GroupId, &Group)| {
+        let mut holds = Vec::new();
+        for (&group, Group { durable, .. }) in &self.groups {
             let first = durable.slots.first();
-            let generation = durable.slots.get(first)?.generation;
-            Some(Hold { group, first, generation })
-        };
-        self.groups.iter().filter_map(hold).collect()
+            if let Some(slot) = durable.slots.get(first) {
+                holds.push(Hold { group, first, generation: slot.generation });
+            }
+        }
+        holds
     }
 
     /// Generation and size of each segment, oldest first.
@@ -433,24 +475,26 @@ impl Index {
     pub(super) fn last_before(&self, group: GroupId, generation: u64) -> Option<u64> {
         let durable = &self.groups.get(&group)?.durable;
         let first = durable.slots.first();
-        // Entries are written in index order, so their generations ascend.
-        let (mut before, mut behind) = (0, durable.slots.len());
-        while before < behind {
-            let middle = before.midpoint(behind);
+
+        // Entries are written in index order, so their generations are sorted.
+        let mut low = 0;
+        let mut high = durable.slots.len();
+        while low < high {
+            let middle = low.midpoint(high);
             if durable.slots.get(first + middle)?.generation < generation {
-                before = middle + 1;
+                low = middle + 1;
             } else {
-                behind = middle;
+                high = middle;
             }
         }
-        first.checked_add(before.checked_sub(1)?)
+        first.checked_add(low.checked_sub(1)?)
     }
 
     /// Ends recovery: callers now see the durable state.
     ///
     /// # Errors
     /// `Damaged` if entries are missing.
-    pub(super) fn settle(&mut self) -> Result<(), LogError> {
+    pub(super) fn finish_recovery(&mut self) -> Result<(), LogError> {
         for (&id, Group { view, durable }) in &mut self.groups {
             let begin = durable.purged.map_or(durable.begin, |p| Some(p.index.saturating_add(1)));
             if !durable.slots.is_empty() && begin != Some(durable.slots.first()) {
@@ -464,10 +508,8 @@ impl Index {
                     ),
                 });
             }
-            let is_present = |entry: &Position| {
-                durable.slots.get(entry.index).is_some_and(|slot| slot.term == entry.term)
-            };
-            view.committed = durable.committed.filter(is_present);
+
+            view.committed = durable.committed.filter(|entry| durable.contains(*entry));
             view.vote.clone_from(&durable.vote);
             view.checkpoint.clone_from(&durable.checkpoint);
             view.purged = durable.purged;
@@ -512,9 +554,9 @@ impl View {
         self.first == self.next
     }
 
-    /// The index that the next entry must have. `None`: any.
+    /// The index that the next entry must have, or `None` if it may have any.
     fn next(&self) -> Option<u64> {
-        (!self.is_empty() || self.purged.is_some()).then_some(self.next)
+        if self.is_empty() && self.purged.is_none() { None } else { Some(self.next) }
     }
 
     const fn exists(&self) -> bool {
@@ -526,9 +568,14 @@ impl View {
 }
 
 impl Durable {
-    fn push(&mut self, index: u64, begins: bool, slot: Slot) -> Result<(), String> {
-        let pushed = self.slots.push(index, slot);
-        pushed.map_err(|next| format!("entry {index} stands where {next} comes next"))?;
+    fn contains(&self, entry: Position) -> bool {
+        self.slots.get(entry.index).is_some_and(|slot| slot.term == entry.term)
+    }
+
+    fn push(&mut self, index: u64, begins: bool, slot: Slot) -> Result<(), InvalidChange> {
+        self.slots
+            .push(index, slot)
+            .map_err(|next| InvalidChange::RecordOutOfOrder { index, next })?;
         if begins {
             self.begin = Some(index);
         }

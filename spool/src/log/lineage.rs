@@ -1,4 +1,7 @@
-//! The terms of a group's entries. Two logs of one group can be compared by these alone.
+//! The lineage of a group's log: the index at which each Raft term begins.
+//!
+//! Entries with the same index and term are equal, so the lineages of two logs show whether their
+//! entries agree.
 
 use super::Position;
 
@@ -37,11 +40,11 @@ impl Lineage {
         self
     }
 
-    /// Returns the last `most` terms of those that begin at or before `index`.
+    /// Returns the last `limit` terms of those that begin at or before `index`.
     #[must_use]
-    pub fn up_to(mut self, index: u64, most: usize) -> Self {
+    pub fn up_to(mut self, index: u64, limit: usize) -> Self {
         self.0.retain(|first| first.index <= index);
-        self.0.drain(..self.0.len().saturating_sub(most));
+        self.0.drain(..self.0.len().saturating_sub(limit));
         self
     }
 }

@@ -3,6 +3,10 @@
 //! docs/internals/log-format.md describes the bytes on disk. We have our own log because it writes
 //! entries of up to some megabytes only once, syncs once for all groups, and frees whole files. No
 //! existing store that we know does all three.
+//!
+//! Each segment is a file with a number, its *generation*. A *flush* is a batch of records that is
+//! synced at once and ends with a commit marker. A segment begins with a *head*, which repeats the
+//! state of all groups, and ends with a *seal*. It is *released* when no group needs its entries.
 
 mod active;
 mod cache;
@@ -53,7 +57,8 @@ pub use self::driver::Driver;
 pub(crate) use self::end::{LogEnd, LogReach};
 use self::{
     active::Frame,
-    index::Place,
+    cache::Ticket,
+    index::{InvalidChange, Place},
     queue::{FLUSH_RECORDS_BYTES_MAX, Item},
     record::{Record, padded},
     recovery::{Recovered, recover},
@@ -152,7 +157,7 @@ pub enum LogError {
     /// ([`Log::restore`]).
     #[error("entry {index} of group {group} is damaged: {file} at byte {offset}: {what}")]
     DamagedEntry { group: GroupId, index: u64, file: String, offset: u64, what: String },
-    /// A replica cannot start yet. The text describes the damaged entry that it needs from another node.
+    /// A replica cannot start until another node supplies the damaged entry that the text names.
     #[error("this node {0}")]
     AwaitsEntry(String),
     /// Another node has seen this log further on. So votes and entries are missing that this node
@@ -213,6 +218,14 @@ pub struct Log {
     inner: Arc<Inner>,
 }
 
+/// Records for the writer. Those that contain an entry come with its ticket in the cache.
+type Records = Vec<(Record, Option<Ticket>)>;
+
+/// Wraps a record that is not an entry, if there is one.
+fn without_ticket(record: Option<Record>) -> Records {
+    record.into_iter().map(|record| (record, None)).collect()
+}
+
 struct Inner {
     shared: Arc<Shared>,
     identity: [u8; 16],
@@ -235,7 +248,8 @@ impl Log {
     /// # Errors
     /// `Damaged`, `Version`, or `Disk`.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Self, LogError> {
-        let (writer, spare) = space::patiently(|| prepare(Arc::clone(&disk), options.clone()))?;
+        let (writer, spare) =
+            space::retry_while_full(|| prepare(Arc::clone(&disk), options.clone()))?;
         let shared = Arc::clone(&writer.shared);
         let identity = identity::identity(&*disk, &options.dir);
         let inner = Inner { shared, identity, threads: Mutex::default(), driven: false };
@@ -320,9 +334,7 @@ impl Log {
     /// Writes a record that changes nothing, to find out whether the disk works. When `done` is
     /// called, all earlier writes are durable too.
     pub fn probe(&self, done: Done) {
-        self.submit(done, 0, |state| {
-            Ok(state.index.repeat_vote().map(|record| (record, None)).into_iter().collect())
-        });
+        self.submit(done, 0, |state| Ok(without_ticket(state.index.repeat_vote())));
     }
 
     /// Saves the group's checkpoint, which replaces the previous one. It survives the reuse of
@@ -335,27 +347,18 @@ impl Log {
 
     /// Drops all entries after `last`, or all entries if `None`.
     pub fn truncate_after(&self, group: GroupId, last: Option<Position>, done: Done) {
-        self.submit(done, 0, |state| {
-            let record = state.index.truncate(group, last)?;
-            Ok(record.map(|record| (record, None)).into_iter().collect())
-        });
+        self.submit(done, 0, |state| Ok(without_ticket(state.index.truncate(group, last)?)));
     }
 
     /// Drops all entries up to and including `upto`. It may lie behind the last entry, after a
     /// checkpoint from the leader. Segments without entries of any group are reused.
     pub fn purge(&self, group: GroupId, upto: Position, done: Done) {
-        self.submit(done, 0, |state| {
-            let record = state.index.purge(group, upto);
-            Ok(record.map(|record| (record, None)).into_iter().collect())
-        });
+        self.submit(done, 0, |state| Ok(without_ticket(state.index.purge(group, upto))));
     }
 
     /// Removes all records of a group that this node no longer stores.
     pub fn forget(&self, group: GroupId, done: Done) {
-        self.submit(done, 0, |state| {
-            let record = state.index.forget(group);
-            Ok(record.map(|record| (record, None)).into_iter().collect())
-        });
+        self.submit(done, 0, |state| Ok(without_ticket(state.index.forget(group))));
     }
 
     /// Changes several groups in one step: after a power cut, the log has either all of it or
@@ -367,18 +370,21 @@ impl Log {
             // The last two are the records that forget and purge.
             entries.chain(saved).chain([change.vote.len(), 0, 0])
         });
-        let (longest, bytes) = payloads.fold((0, 0), |(longest, bytes), payload| {
-            (payload.max(longest), bytes + padded(payload))
-        });
+        let mut longest = 0;
+        let mut bytes = 0;
+        for payload_len in payloads {
+            longest = longest.max(payload_len);
+            bytes += padded(payload_len);
+        }
+
         self.enqueue(done, longest, true, |state| {
             if bytes > FLUSH_RECORDS_BYTES_MAX {
-                return Err(format!(
-                    "{bytes} bytes; at most {FLUSH_RECORDS_BYTES_MAX} are written in one step"
-                ));
+                return Err(InvalidChange::TooLarge { bytes, max: FLUSH_RECORDS_BYTES_MAX });
             }
             for change in &changes {
                 state.index.check_append(change.group, &change.entries)?;
             }
+
             let mut records = Vec::new();
             for Succession { group, forgets, vote, entries, checkpoint } in changes {
                 if forgets {
@@ -512,24 +518,25 @@ impl Log {
         self.inner.shared.lock().failed.clone()
     }
 
-    /// Calls `tell` once with the reason when the log fails, or immediately if it has failed
+    /// Calls `callback` once with the reason when the log fails, or immediately if it has failed
     /// already. Runs on the thread that noticed the failure, so it must not block.
-    pub fn on_failure(&self, tell: Box<dyn FnOnce(String) + Send>) {
+    pub fn on_failure(&self, callback: Box<dyn FnOnce(String) + Send>) {
         let mut state = self.inner.shared.lock();
         if let Some(error) = state.failed.clone() {
             drop(state);
-            tell(error.to_string());
+            callback(error.to_string());
         } else {
-            state.on_failure.push(tell);
+            state.on_failure.push(callback);
         }
     }
 
-    /// Updates the state that callers see and queues the matching records, in one step.
+    /// Updates the state that callers see and queues the matching records, in one step. `longest`
+    /// is the length of the longest payload among them.
     fn submit(
         &self,
         done: Done,
         longest: usize,
-        change: impl FnOnce(&mut State) -> Result<Vec<(Record, Option<u64>)>, String>,
+        change: impl FnOnce(&mut State) -> Result<Records, InvalidChange>,
     ) {
         self.enqueue(done, longest, false, change);
     }
@@ -540,31 +547,35 @@ impl Log {
         done: Done,
         longest: usize,
         joined: bool,
-        change: impl FnOnce(&mut State) -> Result<Vec<(Record, Option<u64>)>, String>,
+        change: impl FnOnce(&mut State) -> Result<Records, InvalidChange>,
     ) {
         if longest > LOG_RECORD_BYTES_MAX {
             let what =
                 format!("a record of {longest} bytes, at most {LOG_RECORD_BYTES_MAX} may be");
             return done(Err(LogError::Misuse(what)));
         }
+
         let shared = &*self.inner.shared;
         let mut state = shared.lock();
         let on_writer = shared.thread.get() == Some(&std::thread::current().id());
         while state.failed.is_none() && state.queue.is_full() && !on_writer {
-            state.crowded = true;
+            state.has_blocked_caller = true;
             state = shared.space.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         if let Some(error) = state.failed.clone() {
             drop(state);
             return done(Err(error));
         }
+
         let mut records = match change(&mut state) {
             Ok(records) => records,
-            Err(what) => {
+            Err(error) => {
                 drop(state);
-                return done(Err(LogError::Misuse(what)));
+                return done(Err(LogError::Misuse(error.to_string())));
             }
         };
+
+        // The last item carries the callback. It is queued even if there is no record.
         let last = records.pop();
         let follows = joined && !records.is_empty();
         for (at, (record, ticket)) in records.into_iter().enumerate() {

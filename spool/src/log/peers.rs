@@ -1,5 +1,7 @@
-//! The file in which a node remembers how far the logs of other nodes had got. Losing it costs only
-//! the detection of an old copy while all nodes restart.
+//! The file in which a node remembers the ends of the other nodes' logs (see [`super::end`]).
+//!
+//! The file is not essential. Without it, an old copy of a log goes unnoticed only if all nodes
+//! restart at the same time.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -20,25 +22,26 @@ type Peers = BTreeMap<NodeId, (u64, u64)>;
 
 /// Reads the file. Empty if it is missing or damaged.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Peers {
-    let bytes = || {
-        let file = disk.open(&dir.join(NAME)).ok()?;
-        let len = usize::try_from(file.len().ok()?).ok()?;
-        let mut bytes = vec![0; len.min(LOG_PEERS_BYTES_MAX)];
-        file.read_at(0, &mut bytes).ok()?;
-        String::from_utf8(bytes).ok()
-    };
-    bytes().and_then(|text| parse(&text)).unwrap_or_default()
+    read_text(disk, dir).and_then(|text| parse(&text)).unwrap_or_default()
+}
+
+fn read_text(disk: &dyn Disk, dir: &Path) -> Option<String> {
+    let file = disk.open(&dir.join(NAME)).ok()?;
+    let len = usize::try_from(file.len().ok()?).ok()?;
+    let mut bytes = vec![0; len.min(LOG_PEERS_BYTES_MAX)];
+    file.read_at(0, &mut bytes).ok()?;
+    String::from_utf8(bytes).ok()
 }
 
 /// Replaces the file.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, peers: &Peers) -> io::Result<()> {
-    let (new, path) = (dir.join(NEW), dir.join(NAME));
+    let new = dir.join(NEW);
     // It may be left from an interrupted write.
     let _ = disk.remove(&new);
     let file = disk.create(&new)?;
     file.write_at(0, &[encode(peers).as_bytes()])?;
     file.sync_data()?;
-    disk.rename(&new, &path)
+    disk.rename(&new, &dir.join(NAME))
 }
 
 fn encode(peers: &Peers) -> String {
@@ -48,7 +51,8 @@ fn encode(peers: &Peers) -> String {
     format!("{text}{crc:08x}\n")
 }
 
-/// `None` if the text is damaged: a wrong number would condemn a healthy log.
+/// Returns `None` if the text is damaged, because a wrong number could make a healthy log look like
+/// an old copy.
 fn parse(text: &str) -> Option<Peers> {
     let (content, crc) = text.strip_suffix('\n')?.rsplit_once('\n')?;
     let content = format!("{content}\n");
@@ -59,13 +63,16 @@ fn parse(text: &str) -> Option<Peers> {
     if lines.next()? != TITLE {
         return None;
     }
-    let peer = |line: &str| {
+
+    let mut peers = Peers::new();
+    for line in lines {
         let mut words = line.split(' ');
         let node = words.next()?.parse().ok()?;
         let log = u64::from_str_radix(words.next()?, 16).ok()?;
-        Some((node, (log, words.next()?.parse().ok()?)))
-    };
-    lines.map(peer).collect()
+        let end = words.next()?.parse().ok()?;
+        peers.insert(node, (log, end));
+    }
+    Some(peers)
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl Item {
 }
 
 /// Result of [`Queue::take`].
-pub(super) enum Taken {
+pub(super) enum NextBatch {
     /// Records for one flush.
     Batch(Vec<Item>),
     /// The first record needs this many bytes; the segment has less left.
@@ -84,27 +84,31 @@ impl Queue {
     }
 
     /// Takes all records that fit into one flush and into `space` bytes of the segment.
-    pub(super) fn take(&mut self, space: Option<usize>) -> Taken {
-        let Some(first) = self.items.front().map(Item::disk_bytes) else { return Taken::Empty };
+    pub(super) fn take(&mut self, space: Option<usize>) -> NextBatch {
+        let Some(first) = self.items.front().map(Item::disk_bytes) else { return NextBatch::Empty };
         let joined = self.items.iter().skip(1).take_while(|item| item.joined);
         let first = first + joined.map(Item::disk_bytes).sum::<usize>();
-        let most = space.map_or(0, |space| space.min(FLUSH_RECORDS_BYTES_MAX));
-        if first > most || space.is_none() {
-            return Taken::NoRoom(first);
+        let limit = space.map_or(0, |space| space.min(FLUSH_RECORDS_BYTES_MAX));
+        if first > limit || space.is_none() {
+            return NextBatch::NoRoom(first);
         }
-        let (mut bytes, mut count) = (0, 0);
+
+        // The batch may end only before an item that is not joined to its predecessor.
+        let mut bytes = 0;
+        let mut count = 0;
         for (at, item) in self.items.iter().enumerate() {
             bytes += item.disk_bytes();
-            if bytes > most {
+            if bytes > limit {
                 break;
             }
             if self.items.get(at + 1).is_none_or(|next| !next.joined) {
                 count = at + 1;
             }
         }
+
         let batch: Vec<Item> = self.items.drain(..count).collect();
         self.bytes -= batch.iter().map(Item::memory_bytes).sum::<usize>();
-        Taken::Batch(batch)
+        NextBatch::Batch(batch)
     }
 
     /// Takes everything, after a failure.

@@ -84,21 +84,29 @@ impl Log {
                 _ => return Err(LogError::Missing { group, index }),
             }
             if tries == LOG_READ_TRIES {
-                let shared = &*self.inner.shared;
-                let (name, offset) = (segment::name(slot.generation), slot.offset.into());
-                let what = match fault {
-                    ReadFault::Wrong(what) => what,
-                    fault => return Err(shared.condemn(&name, offset, fault)),
-                };
-                shared.lock().damaged.insert((slot.generation, offset), slot.len as usize);
-                let file = shared.dir.join(name).display().to_string();
-                return Err(LogError::DamagedEntry { group, index, file, offset, what });
+                return Err(self.report_damage(group, index, slot, fault));
             }
+
             metrics::counter!("ppsw_log_read_retries_total").increment(1);
             tries += 1;
             file.uncache(slot.offset.into(), padded(slot.len as usize) as u64);
             std::thread::sleep(fault.pause());
         }
+    }
+
+    /// Handles an entry that could not be read. Wrong bytes are noted for repair, and any other
+    /// fault ends the log. Returns the error for the reader.
+    fn report_damage(&self, group: GroupId, index: u64, slot: Slot, fault: ReadFault) -> LogError {
+        let shared = &*self.inner.shared;
+        let name = segment::name(slot.generation);
+        let offset = slot.offset.into();
+        let ReadFault::Wrong(what) = fault else {
+            return shared.fail_as_damaged(&name, offset, fault);
+        };
+
+        shared.lock().damaged.insert((slot.generation, offset), slot.len as usize);
+        let file = shared.dir.join(name).display().to_string();
+        LogError::DamagedEntry { group, index, file, offset, what }
     }
 }
 
@@ -132,30 +140,28 @@ impl Shared {
     /// If the disk reports read errors but accepts the mark, it works and has lost data: this is
     /// damage. If it does not accept the mark either, the whole disk may be unreachable, and intact
     /// when it comes back.
-    pub(super) fn condemn(&self, file: &str, offset: u64, fault: ReadFault) -> LogError {
-        let damaged = |what| LogError::Damaged {
-            file: self.dir.join(file).display().to_string(),
-            offset,
-            what,
+    pub(super) fn fail_as_damaged(&self, file: &str, offset: u64, fault: ReadFault) -> LogError {
+        let (what, label) = match &fault {
+            ReadFault::Wrong(what) => (what.clone(), "wrong"),
+            ReadFault::Short => ("the file ends too early".to_owned(), "wrong"),
+            ReadFault::Unreadable(error) => (format!("it cannot be read: {error}"), "unreadable"),
         };
-        let (damage, is_wrong) = match &fault {
-            ReadFault::Wrong(what) => (damaged(what.clone()), true),
-            ReadFault::Short => (damaged("the file ends too early".to_owned()), true),
-            ReadFault::Unreadable(error) => (damaged(format!("it cannot be read: {error}")), false),
-        };
+        let damage =
+            LogError::Damaged { file: self.dir.join(file).display().to_string(), offset, what };
+
         let marked = mark::set(&*self.disk, &self.dir, &damage);
         if let Err(error) = &marked {
             tracing::error!(%error, "cannot write the marker file for a damaged log");
         }
-        let error = match (fault, marked) {
-            (ReadFault::Unreadable(error), Err(_)) => LogError::Disk(format!(
+
+        let error = match fault {
+            ReadFault::Unreadable(error) if marked.is_err() => LogError::Disk(format!(
                 "{} cannot be read at byte {offset}: {error}",
                 self.dir.join(file).display()
             )),
             _ => damage,
         };
-        metrics::counter!("ppsw_log_damaged_total", "how" => if is_wrong { "wrong" } else { "unreadable" })
-            .increment(1);
+        metrics::counter!("ppsw_log_damaged_total", "how" => label).increment(1);
         self.fail(&error)
     }
 
@@ -169,8 +175,9 @@ impl Shared {
         state.failed = Some(error.clone());
         self.ended.store(true, Ordering::Release);
         let waiting = state.queue.drain();
-        let told = std::mem::take(&mut state.on_failure);
+        let callbacks = std::mem::take(&mut state.on_failure);
         drop(state);
+
         self.work.notify_all();
         self.room.notify_waiters();
         self.space.notify_all();
@@ -178,8 +185,8 @@ impl Shared {
         for done in waiting.into_iter().filter_map(|item| item.done) {
             done(Err(error.clone()));
         }
-        for tell in told {
-            tell(error.to_string());
+        for callback in callbacks {
+            callback(error.to_string());
         }
         error.clone()
     }

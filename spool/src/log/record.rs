@@ -11,8 +11,27 @@ pub(super) const VERSION: u32 = 1;
 /// Length of a record without its payload.
 pub(super) const HEADER: usize = 40;
 
+/// Offsets of the fields in a record's header. Each field ends where the next one begins.
+pub(super) mod field {
+    pub(crate) const CRC: usize = 0;
+    pub(crate) const LEN: usize = 4;
+    pub(crate) const GENERATION: usize = 8;
+    pub(crate) const KIND: usize = 16;
+    pub(crate) const FLAGS: usize = 17;
+    pub(crate) const RESERVED: usize = 18;
+    pub(crate) const GROUP: usize = 20;
+    pub(crate) const TERM: usize = 24;
+    pub(crate) const INDEX: usize = 32;
+}
+
+/// Length of a commit marker's payload: the number of records and their checksum.
+const MARKER_PAYLOAD: usize = 8;
+
+/// Offset of the checksum over the records in a commit marker.
+pub(super) const MARKER_CHECK: usize = HEADER + 4;
+
 /// Length of a commit marker.
-pub(super) const MARKER: usize = HEADER + 8;
+pub(super) const MARKER: usize = HEADER + MARKER_PAYLOAD;
 
 /// Records begin at multiples of this.
 pub(super) const ALIGN: usize = 8;
@@ -53,7 +72,7 @@ impl Kind {
     /// The highest number known to this program.
     pub(super) const LAST: u8 = 10;
 
-    pub(super) const fn of(number: u8) -> Option<Self> {
+    pub(super) const fn from_byte(number: u8) -> Option<Self> {
         Some(match number {
             1 => Self::Entry,
             2 => Self::Vote,
@@ -106,15 +125,16 @@ impl Record {
     pub(super) fn header(&self, stamp: Stamp) -> [u8; HEADER] {
         let mut head = [0; HEADER];
         let len = u32::try_from(self.payload.len()).unwrap_or(u32::MAX);
-        head[4..8].copy_from_slice(&len.to_le_bytes());
-        head[8..16].copy_from_slice(&stamp.generation.to_le_bytes());
-        head[16] = self.kind as u8;
-        head[17] = if self.flag { FLAG } else { 0 };
-        head[20..24].copy_from_slice(&self.group.to_le_bytes());
-        head[24..32].copy_from_slice(&self.term.to_le_bytes());
-        head[32..40].copy_from_slice(&self.index.to_le_bytes());
-        let crc = checksum(stamp, &head[4..], &self.payload);
-        head[..4].copy_from_slice(&crc.to_le_bytes());
+        head[field::LEN..field::GENERATION].copy_from_slice(&len.to_le_bytes());
+        head[field::GENERATION..field::KIND].copy_from_slice(&stamp.generation.to_le_bytes());
+        head[field::KIND] = self.kind as u8;
+        head[field::FLAGS] = if self.flag { FLAG } else { 0 };
+        head[field::GROUP..field::TERM].copy_from_slice(&self.group.to_le_bytes());
+        head[field::TERM..field::INDEX].copy_from_slice(&self.term.to_le_bytes());
+        head[field::INDEX..].copy_from_slice(&self.index.to_le_bytes());
+
+        let crc = checksum(stamp, &head[field::LEN..], &self.payload);
+        head[..field::LEN].copy_from_slice(&crc.to_le_bytes());
         head
     }
 }
@@ -122,29 +142,48 @@ impl Record {
 /// The marker after a flush of `count` records that began at `start`. `check` is the checksum over
 /// the records.
 pub(super) fn marker(number: u64, start: u64, count: u32, check: u32) -> Record {
-    let mut payload = Vec::with_capacity(8);
+    let mut payload = Vec::with_capacity(MARKER_PAYLOAD);
     payload.extend_from_slice(&count.to_le_bytes());
     payload.extend_from_slice(&check.to_le_bytes());
     Record { payload: payload.into(), ..Record::plain(Kind::Commit, number, start) }
 }
 
-/// Whether a marker fits a flush with this number, start, record count and checksum. `bytes` begins
-/// with the marker.
-pub(super) fn marker_fits(
-    marker: &Parsed,
-    bytes: &[u8],
-    (number, start, count, check): (u64, u64, u32, u32),
-) -> bool {
-    marker.term == number
-        && marker.index == start
-        && marker.len == 8
-        && u32_at(bytes, HEADER) == count
-        && u32_at(bytes, HEADER + 4) == check
+/// What a reader has seen of a flush, to compare with the flush's commit marker.
+pub(super) struct FlushSummary {
+    /// Number of the flush within its segment.
+    pub(super) number: u64,
+    /// Offset of its first record.
+    pub(super) start: u64,
+    /// Number of records.
+    pub(super) count: u32,
+    /// Checksum over the records.
+    pub(super) check: u32,
+}
+
+impl FlushSummary {
+    pub(super) const fn new(number: u64, start: u64) -> Self {
+        Self { number, start, count: 0, check: 0 }
+    }
+
+    /// Counts the record with this header.
+    pub(super) fn add(&mut self, header: &[u8]) {
+        self.count += 1;
+        self.check = add_check(self.check, header);
+    }
+
+    /// Whether a commit marker describes this flush. `bytes` begins with the marker.
+    pub(super) fn matches(&self, marker: &RecordHeader, bytes: &[u8]) -> bool {
+        marker.term == self.number
+            && marker.index == self.start
+            && marker.len == MARKER_PAYLOAD
+            && u32_at(bytes, HEADER) == self.count
+            && u32_at(bytes, MARKER_CHECK) == self.check
+    }
 }
 
 /// Adds a record to the checksum of its flush.
 pub(super) fn add_check(check: u32, header: &[u8]) -> u32 {
-    crc32c::crc32c_append(check, header.get(..4).unwrap_or_default())
+    crc32c::crc32c_append(check, header.get(..field::LEN).unwrap_or_default())
 }
 
 /// Length on disk of a record whose payload has this length.
@@ -154,7 +193,7 @@ pub(super) const fn padded(payload: usize) -> usize {
 
 /// Header fields of a parsed record. The payload is not copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Parsed {
+pub(super) struct RecordHeader {
     pub(super) kind: Kind,
     pub(super) flag: bool,
     pub(super) group: GroupId,
@@ -166,7 +205,7 @@ pub(super) struct Parsed {
 
 /// Reason why bytes are not a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum ParseError {
     /// Never written, torn, or damaged.
     #[error("{0}")]
     Bad(String),
@@ -175,7 +214,11 @@ pub(super) enum Fault {
     Unknown(u8),
 }
 
-impl Fault {
+impl ParseError {
+    pub(super) fn bad(what: &str) -> Self {
+        Self::Bad(what.to_owned())
+    }
+
     /// Converts the fault to an error, for places where a valid record is required.
     pub(super) fn error(self, file: &str, offset: u64) -> LogError {
         match self {
@@ -190,125 +233,148 @@ impl Fault {
 }
 
 /// Reads the record at the beginning of `bytes`.
-pub(super) fn parse(stamp: Stamp, bytes: &[u8]) -> Result<Parsed, Fault> {
-    let bad = |what: &str| Err(Fault::Bad(what.to_owned()));
+pub(super) fn parse(stamp: Stamp, bytes: &[u8]) -> Result<RecordHeader, ParseError> {
     let Some(head) = bytes.get(..HEADER) else {
-        return bad("the segment ends inside a record header");
+        return Err(ParseError::bad("the segment ends inside a record header"));
     };
-    let len = u32_at(head, 4) as usize;
-    if u64_at(head, 8) != stamp.generation {
-        return bad("no record of this segment's generation");
+    let len = u32_at(head, field::LEN) as usize;
+    if u64_at(head, field::GENERATION) != stamp.generation {
+        return Err(ParseError::bad("no record of this segment's generation"));
     }
     if len > LOG_RECORD_BYTES_MAX {
-        return bad("the record's length is out of bounds");
+        return Err(ParseError::bad("the record's length is out of bounds"));
     }
+
     let Some(payload) = bytes.get(HEADER..HEADER + len) else {
-        return bad("the segment ends inside a record");
+        return Err(ParseError::bad("the segment ends inside a record"));
     };
-    if u32_at(head, 0) != checksum(stamp, &head[4..], payload) {
-        return bad("the record's checksum does not match");
+    if u32_at(head, field::CRC) != checksum(stamp, &head[field::LEN..], payload) {
+        return Err(ParseError::bad("the record's checksum does not match"));
     }
     // No checksum covers the padding. It is always zero, so that every flipped bit is detected.
     if bytes.get(HEADER + len..padded(len)).is_none_or(|pad| pad.iter().any(|&b| b != 0)) {
-        return bad("the record's padding is not zero");
+        return Err(ParseError::bad("the record's padding is not zero"));
     }
-    let Some(kind) = Kind::of(head[16]) else {
-        return Err(Fault::Unknown(head[16]));
+
+    let Some(kind) = Kind::from_byte(head[field::KIND]) else {
+        return Err(ParseError::Unknown(head[field::KIND]));
     };
     Ok(fields(kind, head))
 }
 
 /// The fields of a record's header.
-fn fields(kind: Kind, head: &[u8]) -> Parsed {
-    Parsed {
+fn fields(kind: Kind, head: &[u8]) -> RecordHeader {
+    RecordHeader {
         kind,
-        flag: head[17] & FLAG != 0,
-        group: u32_at(head, 20),
-        term: u64_at(head, 24),
-        index: u64_at(head, 32),
-        len: u32_at(head, 4) as usize,
+        flag: head[field::FLAGS] & FLAG != 0,
+        group: u32_at(head, field::GROUP),
+        term: u64_at(head, field::TERM),
+        index: u64_at(head, field::INDEX),
+        len: u32_at(head, field::LEN) as usize,
     }
 }
 
 /// Reads the header of a damaged record, if it looks like that of an entry. Its checksum is wrong,
 /// so the caller must check that the fields fit the records around it.
-pub(super) fn damaged_entry(stamp: Stamp, bytes: &[u8]) -> Option<Parsed> {
+pub(super) fn damaged_entry(stamp: Stamp, bytes: &[u8]) -> Option<RecordHeader> {
     let head = bytes.get(..HEADER)?;
-    let looks_right = u64_at(head, 8) == stamp.generation
-        && head[16] == Kind::Entry as u8
-        && head[17] <= FLAG
-        && head[18..20] == [0, 0];
     let entry = fields(Kind::Entry, head);
-    (looks_right && entry.len <= LOG_RECORD_BYTES_MAX && bytes.len() >= padded(entry.len))
-        .then_some(entry)
+    let is_plausible = u64_at(head, field::GENERATION) == stamp.generation
+        && head[field::KIND] == Kind::Entry as u8
+        && head[field::FLAGS] <= FLAG
+        && head[field::RESERVED..field::GROUP] == [0, 0]
+        && entry.len <= LOG_RECORD_BYTES_MAX
+        && bytes.len() >= padded(entry.len);
+    if is_plausible { Some(entry) } else { None }
 }
 
-/// Corrects the record at the beginning of `bytes` if only one of its bits is wrong. `None`: the
-/// record is valid, or has more damage, and `bytes` is unchanged.
+/// Corrects the record at the beginning of `bytes` if only one of its bits is wrong. If the record
+/// is valid or has more damage, returns `None` and leaves `bytes` unchanged.
 ///
 /// Other damage looks like one wrong bit with a probability of 2^-32 for each bit that is searched.
 /// So the payload of an entry is searched only if it is short, or if this is the last copy
-/// (`alone`).
-pub(super) fn correct_bit(stamp: Stamp, bytes: &mut [u8], alone: bool) -> Option<Parsed> {
-    let bit = flipped_bit(stamp, bytes, alone)?;
-    let flip = |bytes: &mut [u8]| {
-        if let Some(byte) = bytes.get_mut(bit / 8) {
-            *byte ^= 1 << (bit % 8);
-        }
-    };
-    flip(bytes);
+/// (`is_last_copy`).
+pub(super) fn correct_bit(
+    stamp: Stamp,
+    bytes: &mut [u8],
+    is_last_copy: bool,
+) -> Option<RecordHeader> {
+    let bit = flipped_bit(stamp, bytes, is_last_copy)?;
+    flip_bit(bytes, bit);
     let parsed = parse(stamp, bytes).ok();
     if parsed.is_none() {
-        flip(bytes);
+        flip_bit(bytes, bit);
     }
     parsed
 }
 
+fn flip_bit(bytes: &mut [u8], bit: usize) {
+    if let Some(byte) = bytes.get_mut(bit / 8) {
+        *byte ^= 1 << (bit % 8);
+    }
+}
+
 /// The number of the wrong bit, counted from the beginning of the record.
-fn flipped_bit(stamp: Stamp, bytes: &[u8], alone: bool) -> Option<usize> {
+fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> {
     let head = bytes.get(..HEADER)?;
-    if (u64_at(head, 8) ^ stamp.generation).count_ones() > 1 {
+    if (u64_at(head, field::GENERATION) ^ stamp.generation).count_ones() > 1 {
         return None;
     }
-    let stored = u32_at(head, 0);
-    let len = u32_at(head, 4) as usize;
+
+    let stored = u32_at(head, field::CRC);
+    let len = u32_at(head, field::LEN) as usize;
     if len <= LOG_RECORD_BYTES_MAX
         && let Some(payload) = bytes.get(HEADER..HEADER + len)
     {
-        let difference = stored ^ checksum(stamp, &head[4..], payload);
+        let difference = stored ^ checksum(stamp, &head[field::LEN..], payload);
         if difference == 0 {
+            // The checksum covers everything but the padding.
             let padding = bytes.get(HEADER + len..padded(len))?;
             let (at, byte) = padding.iter().enumerate().find(|(_, byte)| **byte != 0)?;
             return Some((HEADER + len + at) * 8 + byte.trailing_zeros() as usize);
         }
         if difference.is_power_of_two() {
+            // The wrong bit is in the stored checksum itself.
             return Some(difference.trailing_zeros() as usize);
         }
-        let has_copies = head[16] == Kind::Entry as u8 && !alone;
+
+        let has_copies = head[field::KIND] == Kind::Entry as u8 && !is_last_copy;
         let longest = if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
         let first = if len <= longest { 0 } else { len * 8 };
-        if let Some(from_end) = flipped::find(difference, first..(HEADER - 4 + len) * 8) {
+        if let Some(from_end) = flipped::find(difference, first..(HEADER - field::LEN + len) * 8) {
             return Some((HEADER + len) * 8 - 1 - from_end);
         }
     }
-    // The length itself may be wrong. Then the checksum covers other bytes.
-    let bits = (0..u32::BITS as usize).filter(|bit| {
-        let mut head = [0; HEADER - 4];
-        head.copy_from_slice(&bytes[4..HEADER]);
-        head[bit / 8] ^= 1 << (bit % 8);
+    flipped_length_bit(stamp, bytes, stored)
+}
+
+/// Looks for a wrong bit in the length field. The length decides which bytes the checksum covers,
+/// so each bit has to be tried. `bytes` must contain at least a header.
+fn flipped_length_bit(stamp: Stamp, bytes: &[u8], stored_crc: u32) -> Option<usize> {
+    for bit in 0..u32::BITS as usize {
+        let mut head = [0; HEADER - field::LEN];
+        head.copy_from_slice(&bytes[field::LEN..HEADER]);
+        flip_bit(&mut head, bit);
+
         let len = u32_at(&head, 0) as usize;
-        let payload = (len <= LOG_RECORD_BYTES_MAX).then(|| bytes.get(HEADER..HEADER + len));
-        payload.flatten().is_some_and(|payload| checksum(stamp, &head, payload) == stored)
-    });
-    bits.map(|bit| 32 + bit).next()
+        if len <= LOG_RECORD_BYTES_MAX
+            && let Some(payload) = bytes.get(HEADER..HEADER + len)
+            && checksum(stamp, &head, payload) == stored_crc
+        {
+            return Some(field::LEN * 8 + bit);
+        }
+    }
+    None
 }
 
 /// If the bytes look like a marker of this generation, returns the start of its flush. Checks no
 /// checksum.
 pub(super) fn looks_like_marker(generation: u64, bytes: &[u8]) -> Option<u64> {
     let head = bytes.get(..HEADER)?;
-    (u64_at(head, 8) == generation && head[16] == Kind::Commit as u8 && u32_at(head, 4) == 8)
-        .then(|| u64_at(head, 32))
+    let is_marker = u64_at(head, field::GENERATION) == generation
+        && head[field::KIND] == Kind::Commit as u8
+        && u32_at(head, field::LEN) as usize == MARKER_PAYLOAD;
+    if is_marker { Some(u64_at(head, field::INDEX)) } else { None }
 }
 
 /// The salted checksum over payload and header, except the header's first field.
@@ -362,7 +428,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut bytes = bytes.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(parse(STAMP, &bytes), Err(Fault::Bad(_))), "bit {bit}");
+            assert!(matches!(parse(STAMP, &bytes), Err(ParseError::Bad(_))), "bit {bit}");
         }
     }
 

@@ -3,20 +3,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     ops::Range,
     path::Path,
     sync::Arc,
 };
 
 use super::{
-    LogError, Options,
-    active::{Active, Beginning, Free, NEVER, Supply},
-    index::Index,
+    GroupId, LogError, Options,
+    active::{ActiveSegment, FileSupply, FreeFiles, NEVER_WAIT, SegmentPlan},
+    index::{Index, StoredEntry},
     patch::Damaged,
     record::{Kind, Record},
     segment::{Image, Scan, free_generation_of, free_name, generation_of, name},
     sidecar,
-    writer::put_away,
+    writer::recycle_segment,
 };
 use crate::{env::Disk, limits::LOG_FLUSH_BYTES_MAX};
 
@@ -26,10 +27,11 @@ const FIRST: u64 = 1;
 /// A log that was opened.
 pub(super) struct Recovered {
     pub(super) index: Index,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     /// Index of the current segment's records.
     pub(super) sidecar: sidecar::Builder,
-    pub(super) free: Free,
+    pub(super) free: FreeFiles,
+    /// The oldest generation that is still needed.
     pub(super) released: u64,
     /// Damaged entries that were found.
     pub(super) damaged: Damaged,
@@ -48,9 +50,8 @@ struct Tail {
 /// `Damaged`, `Version`, or `Disk`.
 pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, LogError> {
     let dir = &*options.dir;
-    let failed = |e| LogError::Disk(format!("{}: {e}", dir.display()));
-    disk.create_dir(dir).map_err(|e| LogError::of(&dir.display().to_string(), &e))?;
-    let names = disk.list(dir).map_err(failed)?;
+    disk.create_dir(dir).map_err(|e| LogError::from_io(&dir.display().to_string(), &e))?;
+    let names = disk.list(dir).map_err(|e| disk_error(dir, &e))?;
     let mut segments: BTreeSet<u64> = names.iter().filter_map(|n| generation_of(n)).collect();
     let mut free = free_files(disk, dir, &names)?;
 
@@ -62,6 +63,7 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
     };
     let last = tail.image.generation;
     let ends = check_sequence(disk, dir, &segments, &tail)?;
+
     let mut index = Index::default();
     let mut damaged = Damaged::new();
     for (&generation, &end) in &ends {
@@ -79,30 +81,30 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
     }
     replay(&mut index, &tail.image, &tail.scan)?;
     note_damaged(&mut damaged, &tail.image);
-    index.settle()?;
+    index.finish_recovery()?;
     check_damaged(&index, &damaged, dir)?;
 
     tail.image.store_corrected(tail.scan.end)?;
 
-    let active = secure(disk, dir, &tail, ends.get(&(last.wrapping_sub(1))).copied())?;
+    let active = make_tail_durable(disk, dir, &tail, ends.get(&(last.wrapping_sub(1))).copied())?;
     for &generation in segments.range(..tail.released) {
-        let len = disk.open(&dir.join(name(generation))).and_then(|f| f.len()).map_err(failed)?;
-        free.extend(put_away(disk, dir, generation, len)?);
+        let len = file_len(disk, &dir.join(name(generation))).map_err(|e| disk_error(dir, &e))?;
+        free.extend(recycle_segment(disk, dir, generation, len)?);
     }
     // Do this after adding the segments whose rename to `.free` was lost in a power cut: they may
     // have been shortened, too.
     remove_short(disk, &mut free, options.segment_bytes);
     remove_sidecars(disk, dir, &names, tail.released..last);
-    let sidecar = sidecar::Builder::of(&tail.scan);
+    let sidecar = sidecar::Builder::from_scan(&tail.scan);
     Ok(Recovered { index, active, sidecar, free, released: tail.released, damaged })
 }
 
 /// Notes the damaged entries of a segment.
 fn note_damaged(damaged: &mut Damaged, image: &Image) {
     for (&offset, &len) in &image.damaged {
-        let (file, place) = (image.path.display(), offset as u64);
+        let file = image.path.display();
         tracing::warn!(%file, offset, "an entry is damaged; other nodes may have it");
-        damaged.insert((image.generation, place), len);
+        damaged.insert((image.generation, offset as u64), len);
     }
 }
 
@@ -111,16 +113,23 @@ fn note_damaged(damaged: &mut Damaged, image: &Image) {
 /// groups and indexes.
 fn check_damaged(index: &Index, damaged: &Damaged, dir: &Path) -> Result<(), LogError> {
     for &(generation, offset) in damaged.keys() {
-        let Some((group, at, _)) = index.entry_at(generation, offset) else { continue };
-        let term = |at: Option<u64>| index.position(group, at?).map(|position| position.term);
-        let own = term(Some(at));
-        if own != term(at.checked_sub(1)) && own != term(at.checked_add(1)) {
+        let Some(StoredEntry { group, index: at, .. }) = index.entry_at(generation, offset) else {
+            continue;
+        };
+        let term = term_at(index, group, at);
+        let previous_term = at.checked_sub(1).and_then(|at| term_at(index, group, at));
+        let next_term = at.checked_add(1).and_then(|at| term_at(index, group, at));
+        if term != previous_term && term != next_term {
             let file = dir.join(name(generation)).display().to_string();
             let what = format!("the header of entry {at} of group {group} is damaged");
             return Err(LogError::Damaged { file, offset, what });
         }
     }
     Ok(())
+}
+
+fn term_at(index: &Index, group: GroupId, entry: u64) -> Option<u64> {
+    index.position(group, entry).map(|position| position.term)
 }
 
 /// Reads a whole segment that has a successor. Writes its index file, so that the next start need
@@ -138,57 +147,64 @@ fn read_closed(
     // The headers of damaged entries are not certain.
     if scan.sealed && image.damaged.is_empty() {
         sidecar::remove(disk, dir, generation);
-        sidecar::Builder::of(&scan).write(disk, dir, end);
+        sidecar::Builder::from_scan(&scan).write(disk, dir, end);
     }
     Ok((image, scan))
 }
 
 /// Removes the index files of segments that no longer exist.
-fn remove_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], kept: Range<u64>) {
-    let all = names.iter().filter_map(|name| sidecar::generation_of(name));
-    all.filter(|generation| !kept.contains(generation))
-        .for_each(|generation| sidecar::remove(disk, dir, generation));
+fn remove_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], live: Range<u64>) {
+    for generation in names.iter().filter_map(|name| sidecar::generation_of(name)) {
+        if !live.contains(&generation) {
+            sidecar::remove(disk, dir, generation);
+        }
+    }
 }
 
 /// Begins the first segment of a new log.
 fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, LogError> {
-    let beginning = Beginning {
+    let plan = SegmentPlan {
         generation: FIRST,
         released: FIRST,
         previous_end: 0,
         records: &[],
         segment_bytes: options.segment_bytes,
-        first: 0,
+        first_record_bytes: 0,
     };
-    let supply = Supply { waiting: &|| None, again: NEVER };
-    let active = Active::begin(disk, &options.dir, &supply, &beginning)?;
+    let supply = FileSupply { take_file: &|| None, wait_for_space: NEVER_WAIT };
+    let active = ActiveSegment::begin(disk, &options.dir, &supply, &plan)?;
     let mut index = Index::default();
     index.begin(active.stamp, Arc::clone(&active.file), active.size);
     let sidecar = sidecar::Builder::begin(active.stamp, FIRST, 0, &[]);
-    let (free, damaged) = (Free::new(), Damaged::new());
-    Ok(Recovered { index, active, sidecar, free, released: FIRST, damaged })
+    Ok(Recovered {
+        index,
+        active,
+        sidecar,
+        free: FreeFiles::new(),
+        released: FIRST,
+        damaged: Damaged::new(),
+    })
 }
 
 /// Returns the free files that wait for reuse.
-fn free_files(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<Free, LogError> {
-    let mut free = Free::new();
+fn free_files(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<FreeFiles, LogError> {
+    let mut free = FreeFiles::new();
     for generation in names.iter().filter_map(|n| free_generation_of(n)) {
         let path = dir.join(free_name(generation));
-        let failed = |e| LogError::Disk(format!("{}: {e}", path.display()));
-        let len = disk.open(&path).and_then(|f| f.len()).map_err(failed)?;
+        let len = file_len(disk, &path).map_err(|e| disk_error(&path, &e))?;
         free.push_back((path, len));
     }
     Ok(free)
 }
 
-/// Removes free files that an earlier process had begun to delete (`space::Leaving`). They have too
+/// Removes free files that an earlier process began to delete (`space::Deletion`). They have too
 /// little space allocated to help on a full disk.
-fn remove_short(disk: &dyn Disk, free: &mut Free, segment_bytes: u64) {
+fn remove_short(disk: &dyn Disk, free: &mut FreeFiles, segment_bytes: u64) {
     free.retain(|(path, bytes)| *bytes >= segment_bytes || disk.remove(path).is_err());
 }
 
 /// Finds the last segment that has begun. Removes a newer file without a valid head: the process
-/// ended while it started that segment. `None`: the log is new.
+/// ended while it started that segment. Returns `None` if the log is new.
 fn find_tail(
     disk: &dyn Disk,
     dir: &Path,
@@ -224,26 +240,26 @@ fn find_tail(
     Ok(Some(Tail { image, scan, released }))
 }
 
-/// Finds the segment before a file without a valid head. `None`: there never was one.
+/// Finds the segment before a file without a valid head, unless that file is the log's first.
 fn find_before(
     disk: &dyn Disk,
     dir: &Path,
     segments: &BTreeSet<u64>,
     newest: &Image,
 ) -> Result<Option<(Image, Scan)>, LogError> {
-    let not_begun =
-        || newest.damage(0, "the segment is not valid, and it is no interrupted rotation");
+    const INVALID: &str = "the segment is not valid, and it is no interrupted rotation";
+
     let Some(&last) = segments.last() else {
-        return if newest.generation == FIRST { Ok(None) } else { Err(not_begun()) };
+        return if newest.generation == FIRST { Ok(None) } else { Err(newest.damage(0, INVALID)) };
     };
     if last + 1 != newest.generation {
-        return Err(not_begun());
+        return Err(newest.damage(0, INVALID));
     }
     let mut image = Image::load(disk, dir, last)?;
     match image.scan_last()? {
         // A seal would mean that the successor was durable.
         Some(scan) if !scan.sealed => Ok(Some((image, scan))),
-        _ => Err(not_begun()),
+        _ => Err(newest.damage(0, INVALID)),
     }
 }
 
@@ -275,18 +291,18 @@ fn check_sequence(
 fn replay(index: &mut Index, image: &Image, scan: &Scan) -> Result<(), LogError> {
     index.begin(scan.stamp, Arc::clone(&image.file), image.len);
     for found in &scan.records {
-        let p = found.parsed;
+        let header = found.parsed;
         let record = Record {
-            kind: p.kind,
-            flag: p.flag,
-            group: p.group,
-            term: p.term,
-            index: p.index,
+            kind: header.kind,
+            flag: header.flag,
+            group: header.group,
+            term: header.term,
+            index: header.index,
             payload: found.payload.clone(),
         };
         index
-            .place(&record, p.len, image.generation, found.offset as u64)
-            .map_err(|what| image.damage(found.offset, &what))?;
+            .place(&record, header.len, image.generation, found.offset as u64)
+            .map_err(|error| image.damage(found.offset, &error.to_string()))?;
     }
     Ok(())
 }
@@ -295,14 +311,14 @@ fn replay(index: &mut Index, image: &Image, scan: &Scan) -> Result<(), LogError>
 /// because the process ended between write and sync, or because the sync failed. All earlier
 /// flushes are known to be synced. The bytes behind it are zeroed, so that no part of a torn flush
 /// is ever read.
-fn secure(
+fn make_tail_durable(
     disk: &dyn Disk,
     dir: &Path,
     tail: &Tail,
     before: Option<u64>,
-) -> Result<Active, LogError> {
+) -> Result<ActiveSegment, LogError> {
     let Tail { image, scan, .. } = tail;
-    let active = Active {
+    let active = ActiveSegment {
         file: Arc::clone(&image.file),
         path: image.path.clone(),
         stamp: scan.stamp,
@@ -311,6 +327,7 @@ fn secure(
         flushes: scan.flushes,
         unconfirmed: scan.last_count > 0 && scan.flushes > 1,
     };
+
     let behind = image.bytes.get(scan.end..).unwrap_or_default();
     let dirty = behind.iter().take(LOG_FLUSH_BYTES_MAX).rposition(|&b| b != 0);
     let zero_to = dirty.map_or(scan.end, |at| scan.end + at + 1);
@@ -318,6 +335,7 @@ fn secure(
     let from = if scan.flushes == 1 { 0 } else { scan.last_flush };
     active.rewrite(&image.bytes, from..scan.end, zero_to)?;
     disk.sync_dir(dir).map_err(|e| LogError::Disk(format!("syncing {}: {e}", dir.display())))?;
+
     if scan.flushes == 1
         && let Some(end) = before
     {
@@ -330,7 +348,7 @@ fn secure(
 fn seal_before(disk: &dyn Disk, dir: &Path, generation: u64, end: u64) -> Result<(), LogError> {
     let mut image = Image::load(disk, dir, generation)?;
     let scan = image.scan_closed(end)?;
-    let sealed = Active {
+    let sealed = ActiveSegment {
         file: Arc::clone(&image.file),
         path: image.path.clone(),
         stamp: scan.stamp,
@@ -339,7 +357,15 @@ fn seal_before(disk: &dyn Disk, dir: &Path, generation: u64, end: u64) -> Result
         flushes: scan.flushes,
         unconfirmed: false,
     };
-    sealed.seal(NEVER)
+    sealed.seal(NEVER_WAIT)
+}
+
+fn file_len(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
+    disk.open(path)?.len()
+}
+
+fn disk_error(path: &Path, error: &io::Error) -> LogError {
+    LogError::Disk(format!("{}: {error}", path.display()))
 }
 
 fn damaged(path: &Path, what: &str) -> LogError {

@@ -1,7 +1,7 @@
 //! Repairs damaged records in place (docs/internals/log-format.md §11).
 //!
-//! The writer makes the repair, because only the writer frees segments: anybody else might write into
-//! a file that has been reused.
+//! The writer makes the repair, because only the writer frees segments. Any other thread might
+//! write into a file that has been reused.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::{
     Done, Entry, GroupId, Log, LogError, Position,
-    active::unsynced,
+    active::sync_error,
     fault::ReadFault,
     index::Place,
     patch::Patch,
     queue::Item,
-    record::{HEADER, Kind, Record, Stamp, correct_bit, padded, u32_at},
+    record::{FLAG, HEADER, Kind, Record, Stamp, correct_bit, field, padded, u32_at},
     segment,
     slots::Slot,
     writer::{Shared, State},
@@ -30,17 +30,16 @@ impl Log {
         damaged.retain(|(generation, _), _| index.segment(*generation).is_some());
         let places = damaged.keys();
         let entries = places.filter_map(|&(generation, offset)| index.entry_at(generation, offset));
-        entries.map(|(group, index, _)| (group, index)).collect()
+        entries.map(|entry| (entry.group, entry.index)).collect()
     }
 
-    /// A damaged entry as it was written, if this node can tell: it is still in memory, or only one
-    /// of its bits is wrong. `alone`: no other replica has the entry; see [`correct_bit`]. Blocks on the
-    /// disk.
+    /// Reconstructs a damaged entry without other nodes, which works if it is still in memory or
+    /// only one of its bits is wrong. See [`correct_bit`] for `is_last_copy`. Blocks on the disk.
     pub(crate) fn correct(
         &self,
         group: GroupId,
         index: u64,
-        alone: bool,
+        is_last_copy: bool,
     ) -> Result<Option<Entry>, LogError> {
         let (slot, file, stamp) = match self.locate(group, index)? {
             Place::Memory(entry) => return Ok(Some(entry)),
@@ -51,9 +50,12 @@ impl Log {
             return Ok(Some(Entry { position, payload }));
         }
         let Some(mut bytes) = read_record(slot, &*file) else { return Ok(None) };
-        let corrected = correct_bit(stamp, &mut bytes, alone).filter(|record| {
-            let found = (record.kind, record.group, record.term, record.index, record.len);
-            found == (Kind::Entry, group, slot.term, index, slot.len as usize)
+        let corrected = correct_bit(stamp, &mut bytes, is_last_copy).filter(|record| {
+            record.kind == Kind::Entry
+                && record.group == group
+                && record.term == slot.term
+                && record.index == index
+                && record.len == slot.len as usize
         });
         Ok(corrected.map(|record| Entry { position, payload: payload_of(bytes, record.len) }))
     }
@@ -76,35 +78,40 @@ impl Log {
         }
     }
 
+    /// Builds the bytes that replace the record of `entry`.
     fn patch(&self, group: GroupId, entry: &Entry) -> Result<Patch, LogError> {
         let Position { term, index } = entry.position;
-        let other = || LogError::Misuse(format!("another entry {index} of group {group}"));
-        let (slot, is_first, file, stamp) = {
-            let state = self.inner.shared.lock();
-            let found = state.index.locate_record(group, index);
-            let (slot, is_first) = found.ok_or(LogError::Missing { group, index })?;
-            let segment = state.index.segment(slot.generation);
-            let segment = segment.ok_or(LogError::Missing { group, index })?;
-            (slot, is_first, Arc::clone(&segment.file), segment.stamp)
+        let state = self.inner.shared.lock();
+        let Some((slot, is_first)) = state.index.locate_record(group, index) else {
+            return Err(LogError::Missing { group, index });
         };
-        if (slot.term, slot.len as usize) != (term, entry.payload.len()) {
-            return Err(other());
+        let Some(segment) = state.index.segment(slot.generation) else {
+            return Err(LogError::Missing { group, index });
+        };
+        let file = Arc::clone(&segment.file);
+        let stamp = segment.stamp;
+        drop(state);
+
+        if slot.term != term || slot.len as usize != entry.payload.len() {
+            return Err(mismatch_error(group, index));
         }
+
         let payload = entry.payload.clone();
         let mut record = Record { kind: Kind::Entry, flag: is_first, group, term, index, payload };
         let mut header = record.header(stamp);
         let mut old = [0; HEADER];
         if file.read_at(slot.offset.into(), &mut old).is_ok() && is_intact(&old, &record, stamp) {
             // The old checksum shows whether these are the bytes that were written.
-            record.flag = old[17] != 0;
+            record.flag = old[field::FLAGS] != 0;
             header = record.header(stamp);
             // If the payloads are equal, it is the checksum that is damaged.
-            if (u32_at(&old, 0) ^ u32_at(&header, 0)).count_ones() > 1
+            if (u32_at(&old, field::CRC) ^ u32_at(&header, field::CRC)).count_ones() > 1
                 && self.damaged_payload(group, index).as_ref() != Some(&record.payload)
             {
-                return Err(other());
+                return Err(mismatch_error(group, index));
             }
         }
+
         let mut bytes = header.to_vec();
         bytes.extend_from_slice(&record.payload);
         bytes.resize(record.bytes(), 0);
@@ -117,7 +124,7 @@ impl Log {
             Ok(Place::Disk { slot, .. }) => {
                 let what = format!("no node has entry {index} of group {group}");
                 let name = segment::name(slot.generation);
-                self.inner.shared.condemn(&name, slot.offset.into(), ReadFault::Wrong(what))
+                self.inner.shared.fail_as_damaged(&name, slot.offset.into(), ReadFault::Wrong(what))
             }
             Ok(Place::Memory(_)) => LogError::Missing { group, index },
             Err(error) => error,
@@ -127,8 +134,14 @@ impl Log {
 
 /// Whether a header has the fields of this record, whatever its flag and its checksum.
 fn is_intact(header: &[u8; HEADER], record: &Record, stamp: Stamp) -> bool {
-    let right = record.header(stamp);
-    header[4..17] == right[4..17] && header[17] <= 1 && header[18..] == right[18..]
+    let expected = record.header(stamp);
+    header[field::LEN..field::FLAGS] == expected[field::LEN..field::FLAGS]
+        && header[field::FLAGS] <= FLAG
+        && header[field::RESERVED..] == expected[field::RESERVED..]
+}
+
+fn mismatch_error(group: GroupId, index: u64) -> LogError {
+    LogError::Misuse(format!("another entry {index} of group {group}"))
 }
 
 fn read_record(slot: Slot, file: &dyn DiskFile) -> Option<Vec<u8>> {
@@ -145,11 +158,15 @@ impl Shared {
     /// Queues a repair for the writer.
     pub(super) fn repair(&self, patch: Patch, done: Done) {
         let mut state = self.lock();
-        let closed = || LogError::Disk("the log is closed".to_owned());
-        if let Some(error) = state.failed.clone().or_else(|| state.closed.then(closed)) {
+        if let Some(error) = state.failed.clone() {
             drop(state);
             return done(Err(error));
         }
+        if state.closed {
+            drop(state);
+            return done(Err(LogError::Disk("the log is closed".to_owned())));
+        }
+
         state.queue.push(Item {
             record: None,
             ticket: None,
@@ -172,16 +189,19 @@ impl Shared {
             None => return Ok(()),
         };
         let name = segment::name(*generation);
-        let failed = |fault| self.condemn(&name, *offset, fault);
-        file.write_at(*offset, &[bytes]).map_err(|e| failed(e.into()))?;
-        file.sync_data().map_err(|e| unsynced(&self.dir.join(&name), &e))?;
+        file.write_at(*offset, &[bytes])
+            .map_err(|e| self.fail_as_damaged(&name, *offset, e.into()))?;
+        file.sync_data().map_err(|e| sync_error(&self.dir.join(&name), &e))?;
+
         let mut written = vec![0; bytes.len()];
         file.uncache(*offset, bytes.len() as u64);
-        file.read_at(*offset, &mut written).map_err(|e| failed(e.into()))?;
+        file.read_at(*offset, &mut written)
+            .map_err(|e| self.fail_as_damaged(&name, *offset, e.into()))?;
         if written != *bytes {
             let what = "it was written again, and is still wrong".to_owned();
-            return Err(failed(ReadFault::Wrong(what)));
+            return Err(self.fail_as_damaged(&name, *offset, ReadFault::Wrong(what)));
         }
+
         self.lock().damaged.remove(&(*generation, *offset));
         metrics::counter!("ppsw_log_repairs_total").increment(1);
         tracing::warn!(file = name, offset, "a damaged record of the log was repaired");

@@ -1,6 +1,6 @@
 //! Reads the files of a log that no node uses, to save what is in them.
 //!
-//! Unlike `recovery`, this changes nothing, and goes on behind damage. A record counts if its own
+//! Unlike `recovery`, this changes nothing, and continues past damage. A record counts if its own
 //! checksum is valid, even if its flush is incomplete.
 
 use std::{
@@ -14,7 +14,9 @@ use bytes::Bytes;
 
 use super::{
     GroupId, LogError, Position,
-    record::{ALIGN, Fault, HEADER, Kind, Parsed, Stamp, padded, parse, u32_at, u64_at},
+    record::{
+        ALIGN, HEADER, Kind, ParseError, RecordHeader, Stamp, field, padded, parse, u32_at, u64_at,
+    },
     segment::{Image, SEGMENT_HEADER, generation_of, name},
     slots::{Slot, Slots},
 };
@@ -23,10 +25,10 @@ use crate::{
     limits::LOG_RECORD_BYTES_MAX,
 };
 
-/// A file is read in pieces of this size, so that an unreadable sector costs little …
+/// A file is read in pieces of this size.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// … and a piece that cannot be read, in blocks of this size.
+/// An unreadable piece is read again in blocks of this size, so that a bad sector loses little.
 const BLOCK_BYTES: usize = 4096;
 
 /// The readable part of a log.
@@ -55,7 +57,7 @@ struct Group {
     entries: Runs,
 }
 
-/// Entries with gaps: each run is without one.
+/// The entries of a group, as runs of consecutive entries. Damage leaves gaps between the runs.
 #[derive(Default)]
 struct Runs(Vec<Slots>);
 
@@ -93,7 +95,7 @@ impl SalvageReader {
             released: 0,
         };
         for generation in &generations {
-            reader.segment(disk, *generation)?;
+            reader.read_segment(disk, *generation)?;
         }
         reader.find_missing(&generations);
         Ok(reader)
@@ -128,10 +130,7 @@ impl SalvageReader {
         self.groups.get(&group)?.entries.next(index)
     }
 
-    /// Reads the payload of an entry, and verifies it. `None`: it is not there.
-    ///
-    /// # Errors
-    /// The damage.
+    /// Reads and verifies the payload of an entry. Returns `None` if the log lacks the entry.
     pub(crate) fn entry(&self, group: GroupId, index: u64) -> Option<Result<Bytes, Damage>> {
         let slot = self.groups.get(&group)?.entries.get(index)?;
         let segment = self.segments.get(&slot.generation)?;
@@ -148,15 +147,16 @@ impl SalvageReader {
 
     /// The payload of a damaged entry. It contains errors.
     pub(crate) fn damaged_payload(&self, damage: &Damage) -> Option<Bytes> {
-        let segment = self.segments.get(&damage.generation).filter(|_| damage.entry.is_some())?;
+        damage.entry?;
+        let segment = self.segments.get(&damage.generation)?;
         let mut head = [0; HEADER];
         segment.file.read_at(damage.offset, &mut head).ok()?;
-        let mut payload = vec![0; (u32_at(&head, 4) as usize).min(LOG_RECORD_BYTES_MAX)];
+        let mut payload = vec![0; bounded_len(&head)];
         segment.file.read_at(damage.offset + HEADER as u64, &mut payload).ok()?;
         Some(payload.into())
     }
 
-    fn segment(&mut self, disk: &dyn Disk, generation: u64) -> Result<(), LogError> {
+    fn read_segment(&mut self, disk: &dyn Disk, generation: u64) -> Result<(), LogError> {
         let path = self.dir.join(name(generation));
         let opened = disk.open_to_read(&path).and_then(|file| Ok((file.len()?, file)));
         let (len, file) = match opened {
@@ -170,6 +170,7 @@ impl SalvageReader {
         if let Some((offset, error)) = unreadable {
             self.report(generation, offset..offset, format!("it cannot be read: {error}"));
         }
+
         let mut image = Image::new(generation, path, Arc::clone(&file), len, bytes);
         let stamp = match image.stamp()? {
             Some(stamp) => stamp,
@@ -190,7 +191,7 @@ impl SalvageReader {
         self.scan(&image, stamp)
     }
 
-    /// Takes all valid records of a segment.
+    /// Applies all valid records of a segment, and reports the damage between them.
     fn scan(&mut self, image: &Image, stamp: Stamp) -> Result<(), LogError> {
         let mut at = SEGMENT_HEADER;
         let mut sealed = false;
@@ -198,56 +199,63 @@ impl SalvageReader {
             let rest = image.bytes.get(at..).unwrap_or_default();
             match parse(stamp, rest) {
                 Ok(found) => {
-                    self.take(image, at, &found);
+                    self.apply(image, at, &found);
                     sealed = found.kind == Kind::Seal;
                     at += padded(found.len);
                 }
-                Err(Fault::Bad(what)) => {
+                Err(ParseError::Bad(what)) => {
                     let next = next_record(stamp, &image.bytes, at + ALIGN);
-                    if next.is_none() && u64_at(rest, 8) != stamp.generation {
+                    if next.is_none() && u64_at(rest, field::GENERATION) != stamp.generation {
                         // Zeros, or records of the file's last use.
                         break;
                     }
-                    let length = padded((u32_at(rest, 4) as usize).min(LOG_RECORD_BYTES_MAX));
+                    let length = padded(bounded_len(rest));
                     let end = next.unwrap_or_else(|| (at + length).min(image.bytes.len()));
                     self.report(stamp.generation, at..end, what);
-                    self.name_entry(rest, end - at);
+                    self.identify_entry(rest, end - at);
                     at = end;
                     if next.is_none() {
                         break;
                     }
                 }
-                Err(newer @ Fault::Unknown(_)) => {
+                Err(newer @ ParseError::Unknown(_)) => {
                     return Err(newer.error(&image.path.display().to_string(), at as u64));
                 }
             }
         }
         if let Some(segment) = self.segments.get_mut(&stamp.generation) {
-            (segment.end, segment.sealed) = (at, sealed);
+            segment.end = at;
+            segment.sealed = sealed;
         }
         Ok(())
     }
 
     /// Applies a record, as `index::Index::place` does.
-    fn take(&mut self, image: &Image, offset: usize, record: &Parsed) {
+    fn apply(&mut self, image: &Image, offset: usize, record: &RecordHeader) {
         let position = Position { term: record.term, index: record.index };
-        let behind = record.index.saturating_add(1);
-        let number = |value: usize| u32::try_from(value).unwrap_or(u32::MAX);
+        let next_index = record.index.saturating_add(1);
         match record.kind {
             Kind::Commit | Kind::Vote | Kind::Seal => return,
-            Kind::Release => return self.released = record.index,
+            Kind::Release => {
+                self.released = record.index;
+                return;
+            }
             Kind::Head => {
                 self.released = record.term;
                 return self.check_end(image.generation.wrapping_sub(1), record.index);
             }
             _ => {}
         }
+
         let group = self.groups.entry(record.group).or_default();
         match record.kind {
             Kind::Entry => {
-                let (generation, term) = (image.generation, record.term);
-                let slot =
-                    Slot { generation, term, offset: number(offset), len: number(record.len) };
+                let slot = Slot {
+                    generation: image.generation,
+                    term: record.term,
+                    offset: u32::try_from(offset).unwrap_or(u32::MAX),
+                    len: u32::try_from(record.len).unwrap_or(u32::MAX),
+                };
                 group.entries.push(record.index, slot);
             }
             Kind::Checkpoint => {
@@ -256,10 +264,10 @@ impl SalvageReader {
                 group.checkpoint = Some(Bytes::copy_from_slice(payload));
             }
             Kind::Truncate if record.flag => group.entries.drop_from(0),
-            Kind::Truncate => group.entries.drop_from(behind),
+            Kind::Truncate => group.entries.drop_from(next_index),
             Kind::Purge => {
                 group.purged = Some(position);
-                group.entries.drop_before(behind);
+                group.entries.drop_before(next_index);
             }
             Kind::Forget => *group = Group::default(),
             Kind::Vote | Kind::Commit | Kind::Head | Kind::Release | Kind::Seal => {}
@@ -269,9 +277,12 @@ impl SalvageReader {
     /// Compares the end of a segment with what its successor says.
     fn check_end(&mut self, generation: u64, end: u64) {
         let end = usize::try_from(end).unwrap_or(usize::MAX);
-        let found = self.segments.get(&generation).filter(|segment| !segment.sealed);
-        if let Some(found) = found.map(|segment| segment.end).filter(|found| *found < end) {
-            self.report(generation, found..end, "the records at its end are damaged".to_owned());
+        if let Some(segment) = self.segments.get(&generation)
+            && !segment.sealed
+            && segment.end < end
+        {
+            let lost = segment.end..end;
+            self.report(generation, lost, "the records at its end are damaged".to_owned());
         }
     }
 
@@ -298,14 +309,17 @@ impl SalvageReader {
         });
     }
 
-    /// Adds to the last damage which entry is damaged, if the header fits: `bytes` is the distance
-    /// to the next record.
-    fn name_entry(&mut self, head: &[u8], bytes: usize) {
-        let fits = head.get(16) == Some(&(Kind::Entry as u8))
-            && padded((u32_at(head, 4) as usize).min(LOG_RECORD_BYTES_MAX)) == bytes;
-        if let Some(damage) = self.damage.last_mut().filter(|_| fits) {
-            let position = Position { term: u64_at(head, 24), index: u64_at(head, 32) };
-            damage.entry = Some((u32_at(head, 20), position));
+    /// Records which entry the last reported damage affects, if `head` is plausible as the header
+    /// of an entry. `bytes` is the distance to the next record.
+    fn identify_entry(&mut self, head: &[u8], bytes: usize) {
+        let is_entry = head.get(field::KIND) == Some(&(Kind::Entry as u8));
+        if is_entry
+            && padded(bounded_len(head)) == bytes
+            && let Some(damage) = self.damage.last_mut()
+        {
+            let position =
+                Position { term: u64_at(head, field::TERM), index: u64_at(head, field::INDEX) };
+            damage.entry = Some((u32_at(head, field::GROUP), position));
         }
     }
 }
@@ -355,9 +369,16 @@ impl Runs {
     }
 }
 
-/// Reads a whole file. What cannot be read is zero; also returns where that begins, and the error.
+/// The payload length in a header that may be damaged, limited to that of the longest record.
+fn bounded_len(head: &[u8]) -> usize {
+    LOG_RECORD_BYTES_MAX.min(u32_at(head, field::LEN) as usize)
+}
+
+/// Reads a whole file, with zeros in place of unreadable blocks. Also returns the offset and the
+/// error of the first such block.
 fn read_file(file: &dyn DiskFile, len: usize) -> (Vec<u8>, Option<(usize, io::Error)>) {
-    let (mut bytes, mut unreadable) = (vec![0; len], None);
+    let mut bytes = vec![0; len];
+    let mut unreadable = None;
     for (number, piece) in bytes.chunks_mut(PIECE_BYTES).enumerate() {
         let begin = number * PIECE_BYTES;
         if file.read_at(begin as u64, piece).is_ok() {
@@ -378,36 +399,39 @@ fn read_file(file: &dyn DiskFile, len: usize) -> (Vec<u8>, Option<(usize, io::Er
 fn next_record(stamp: Stamp, bytes: &[u8], from: usize) -> Option<usize> {
     (from..bytes.len()).step_by(ALIGN).find(|&at| {
         let rest = &bytes[at..];
-        u64_at(rest, 8) == stamp.generation && !matches!(parse(stamp, rest), Err(Fault::Bad(_)))
+        u64_at(rest, field::GENERATION) == stamp.generation
+            && !matches!(parse(stamp, rest), Err(ParseError::Bad(_)))
     })
 }
 
 /// Whether anything in a segment may be a record of this generation.
 fn looks_used(generation: u64, bytes: &[u8]) -> bool {
-    (SEGMENT_HEADER..bytes.len()).step_by(ALIGN).any(|at| u64_at(&bytes[at..], 8) == generation)
+    let mut offsets = (SEGMENT_HEADER..bytes.len()).step_by(ALIGN);
+    offsets.any(|at| u64_at(&bytes[at..], field::GENERATION) == generation)
 }
 
-/// Finds the salt of a segment whose header is damaged: that of a record which makes the next one
-/// valid, too.
+/// Finds the salt of a segment whose header is damaged. Derives a candidate from each record, and
+/// accepts it if the following record is valid with it.
 fn find_salt(generation: u64, bytes: &[u8]) -> Option<u32> {
     (SEGMENT_HEADER..bytes.len()).step_by(ALIGN).find_map(|at| {
         let rest = &bytes[at..];
-        let len = u32_at(rest, 4) as usize;
-        if u64_at(rest, 8) != generation || len > LOG_RECORD_BYTES_MAX {
+        let len = u32_at(rest, field::LEN) as usize;
+        if u64_at(rest, field::GENERATION) != generation || len > LOG_RECORD_BYTES_MAX {
             return None;
         }
         let salt = salt_of(rest.get(..HEADER + len)?);
         let next = rest.get(padded(len)..)?;
-        parse(Stamp { generation, salt }, next).is_ok().then_some(salt)
+        parse(Stamp { generation, salt }, next).ok()?;
+        Some(salt)
     })
 }
 
-/// The salt of an intact record: the value from which its checksum (CRC32C) was continued.
+/// Computes the salt of an intact record by running its checksum (CRC32C) backwards.
 fn salt_of(record: &[u8]) -> u32 {
     /// The polynomial, reflected.
     const POLYNOMIAL: u32 = 0x82f6_3b78;
-    let mut state = !u32_at(record, 0);
-    for byte in record.get(4..).unwrap_or_default().iter().rev() {
+    let mut state = !u32_at(record, field::CRC);
+    for byte in record.get(field::LEN..).unwrap_or_default().iter().rev() {
         for _ in 0..8 {
             state = match state >> 31 {
                 0 => state << 1,

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, PoisonError, mpsc},
     time::Duration,
 };
 
@@ -18,12 +18,12 @@ use super::{
     fault::ReadFault,
     patch::Patch,
     record::{
-        ALIGN, HEADER, Kind, Parsed, Stamp, add_check, correct_bit, damaged_entry, marker_fits,
-        padded, parse, u32_at,
+        ALIGN, FlushSummary, HEADER, Kind, MARKER_CHECK, RecordHeader, Stamp, correct_bit,
+        damaged_entry, field, padded, parse, u32_at,
     },
     scrub_date::{Basis, ScrubDate},
     segment::{self, SEGMENT_HEADER},
-    writer::{Shared, State},
+    writer::Shared,
 };
 use crate::{
     env::DiskFile,
@@ -179,7 +179,7 @@ impl Scrub {
             let waited = self.clock.instant().saturating_duration_since(begun);
             let left = max_wait.saturating_sub(waited);
             let mut state = self.shared.lock();
-            if state.closed || state.failed.is_some() {
+            if !state.is_open() {
                 return false;
             }
             if left.is_zero() || state.scrub.wanted {
@@ -213,22 +213,23 @@ impl Scrub {
 
     /// Checks one segment. Skips it if it is released meanwhile.
     fn segment(&self, generation: u64) -> Result<(), Stop> {
-        let (mut tries, mut repaired) = (1, BTreeSet::new());
-        while let Some(subject) = self.subject(generation)? {
-            let Err(stop) = self.check(&subject) else { return Ok(()) };
+        let mut tries = 1;
+        let mut repaired = BTreeSet::new();
+        while let Some(target) = self.target(generation)? {
+            let Err(stop) = self.check(&target) else { return Ok(()) };
             let Stop::Fault { generation: at, offset, fault } = stop else { return Err(stop) };
-            if self.subject(generation)?.is_none() {
+            if self.target(generation)?.is_none() {
                 return Ok(());
             }
             if tries < LOG_READ_TRIES {
                 metrics::counter!("ppsw_log_read_retries_total").increment(1);
                 tries += 1;
-                self.rest(fault.pause())?;
+                self.sleep(fault.pause())?;
                 continue;
             }
             // If the same place is damaged again, the disk does not keep what is written.
             if !repaired.insert((at, offset)) || !self.repair(at, offset, &fault)? {
-                self.shared.condemn(&segment::name(at), offset, fault);
+                self.shared.fail_as_damaged(&segment::name(at), offset, fault);
                 return Err(Stop::Ended);
             }
             tries = 1;
@@ -236,22 +237,25 @@ impl Scrub {
         Ok(())
     }
 
-    /// Repairs a record if this node can do that alone. An entry that needs another node is noted,
-    /// and no longer a fault. Returns whether it was one of the two.
+    /// Repairs a record if this node can do that alone, or notes a damaged entry so that it is
+    /// fetched from another node. Returns false if neither is possible.
     fn repair(&self, generation: u64, offset: u64, fault: &ReadFault) -> Result<bool, Stop> {
         if !matches!(fault, ReadFault::Wrong(_)) {
             return Ok(false);
         }
-        let (file, stamp, entry) = {
-            let state = self.shared.lock();
-            let Some(segment) = state.index.segment(generation) else { return Ok(true) };
-            let entry = state.index.entry_at(generation, offset);
-            (Arc::clone(&segment.file), segment.stamp, entry)
-        };
+
+        let state = self.shared.lock();
+        let Some(segment) = state.index.segment(generation) else { return Ok(true) };
+        let entry = state.index.entry_at(generation, offset);
+        let file = Arc::clone(&segment.file);
+        let stamp = segment.stamp;
+        drop(state);
+
         if offset == 0 {
             let bytes = segment::header(stamp).to_vec();
             return self.patch(Patch { generation, offset, bytes });
         }
+
         let left = file.len().unwrap_or_default().saturating_sub(offset);
         let longest = padded(LOG_RECORD_BYTES_MAX);
         let mut bytes = vec![0; usize::try_from(left).unwrap_or(longest).min(longest)];
@@ -262,32 +266,38 @@ impl Scrub {
             bytes.truncate(padded(record.len));
             return self.patch(Patch { generation, offset, bytes });
         }
-        let looks = || damaged_entry(stamp, &bytes).map(|entry| entry.len);
-        let Some(len) = entry.map(|(_, _, len)| len).or_else(looks) else { return Ok(false) };
+
+        let len = if let Some(entry) = entry {
+            entry.payload_len
+        } else if let Some(header) = damaged_entry(stamp, &bytes) {
+            header.len
+        } else {
+            return Ok(false);
+        };
         self.shared.lock().damaged.insert((generation, offset), len);
         Ok(true)
     }
 
     /// Waits until the writer has made a repair.
     fn patch(&self, patch: Patch) -> Result<bool, Stop> {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         self.shared.repair(
             patch,
             Box::new(move |done| {
-                // Somebody waits, below.
-                let _ = tell.send(done);
+                // The receiver waits below.
+                let _ = sender.send(done);
             }),
         );
-        match told.recv() {
+        match receiver.recv() {
             Ok(Ok(())) => Ok(true),
             _ => Err(Stop::Ended),
         }
     }
 
-    /// Returns a segment to check. `None`: it is not needed any more.
-    pub(super) fn subject(&self, generation: u64) -> Result<Option<ScrubTarget>, Stop> {
+    /// Returns a segment to check, unless it has been released.
+    pub(super) fn target(&self, generation: u64) -> Result<Option<ScrubTarget>, Stop> {
         let state = self.shared.lock();
-        if state.closed || state.failed.is_some() {
+        if !state.is_open() {
             return Err(Stop::Ended);
         }
         let Some(segment) = state.index.segment(generation) else { return Ok(None) };
@@ -305,8 +315,8 @@ impl Scrub {
         }))
     }
 
-    pub(super) fn check(&self, subject: &ScrubTarget) -> Result<(), Stop> {
-        let ScrubTarget { file, stamp, end, damaged } = subject;
+    pub(super) fn check(&self, target: &ScrubTarget) -> Result<(), Stop> {
+        let ScrubTarget { file, stamp, end, damaged } = target;
         let mut check = SegmentCheck::new(self, &**file, *stamp);
         check.header()?;
         match end {
@@ -322,13 +332,11 @@ impl Scrub {
     }
 
     /// Sleeps. Returns an error if the log ends.
-    fn rest(&self, time: Duration) -> Result<(), Stop> {
-        let goes_on = |state: &mut State| !state.closed && state.failed.is_none();
+    fn sleep(&self, time: Duration) -> Result<(), Stop> {
         let state = self.shared.lock();
-        let woken = self.shared.scrubs.wait_timeout_while(state, time, goes_on);
-        let (mut state, _): (MutexGuard<'_, State>, _) =
-            woken.unwrap_or_else(PoisonError::into_inner);
-        if goes_on(&mut state) { Ok(()) } else { Err(Stop::Ended) }
+        let woken = self.shared.scrubs.wait_timeout_while(state, time, |state| state.is_open());
+        let (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        if state.is_open() { Ok(()) } else { Err(Stop::Ended) }
     }
 
     /// Reads from the medium instead of the page cache, and does not fill the cache.
@@ -342,9 +350,9 @@ impl Scrub {
     }
 
     /// Sleeps for as long as reading this many bytes may take.
-    fn keep_rate(&self, bytes: usize) -> Result<(), Stop> {
+    fn throttle(&self, bytes: usize) -> Result<(), Stop> {
         let rate = self.bytes_per_second.max(1) as f64;
-        self.rest(Duration::from_secs_f64(bytes as f64 / rate))
+        self.sleep(Duration::from_secs_f64(bytes as f64 / rate))
     }
 }
 
@@ -380,7 +388,7 @@ impl<'a> SegmentCheck<'a> {
     }
 
     /// Reads the segment's first record.
-    fn head(&mut self) -> Result<Parsed, Stop> {
+    fn head(&mut self) -> Result<RecordHeader, Stop> {
         self.limit = self.at + padded(0) as u64;
         let (parsed, _) = self.record()?;
         if parsed.kind == Kind::Head { Ok(parsed) } else { Err(self.wrong("it is no head")) }
@@ -389,30 +397,39 @@ impl<'a> SegmentCheck<'a> {
     /// Checks all flushes up to `end`, except for the entries that are known to be damaged.
     fn flushes(&mut self, end: u64, damaged: &BTreeMap<u64, usize>) -> Result<(), Stop> {
         self.limit = end;
-        let (mut flushes, mut begin, mut count, mut check) = (0, self.at, 0, 0);
+        let mut flush = FlushSummary::new(0, self.at);
         let mut is_whole = true;
         while self.at < end {
             if let Some(len) = damaged.get(&self.at) {
-                (count, is_whole) = (count + 1, false);
+                flush.count += 1;
+                is_whole = false;
                 self.at += padded(*len) as u64;
                 continue;
             }
+
             let (parsed, bytes) = self.record()?;
             if parsed.kind != Kind::Commit {
-                (count, check) = (count + 1, add_check(check, bytes));
+                flush.add(bytes);
                 self.at += padded(parsed.len) as u64;
                 continue;
             }
-            // The checksum over the records includes the damaged ones.
-            let check_of_all = if is_whole { check } else { u32_at(bytes, HEADER + 4) };
-            if !marker_fits(&parsed, bytes, (flushes, begin, count, check_of_all)) {
+
+            if !is_whole {
+                // The marker's checksum includes the damaged records, so it cannot be verified.
+                flush.check = u32_at(bytes, MARKER_CHECK);
+            }
+            if !flush.matches(&parsed, bytes) {
                 return Err(self.wrong("the commit marker does not fit the records before it"));
             }
             self.at += padded(parsed.len) as u64;
-            (flushes, begin, count, check) = (flushes + 1, self.at, 0, 0);
+            flush = FlushSummary::new(flush.number + 1, self.at);
             is_whole = true;
         }
-        if count == 0 { Ok(()) } else { Err(self.wrong("the last flush has no commit marker")) }
+        if flush.count == 0 {
+            Ok(())
+        } else {
+            Err(self.wrong("the last flush has no commit marker"))
+        }
     }
 
     fn seal(&mut self) -> Result<(), Stop> {
@@ -425,8 +442,8 @@ impl<'a> SegmentCheck<'a> {
     }
 
     /// The record at the current offset, with its bytes.
-    fn record(&mut self) -> Result<(Parsed, &[u8]), Stop> {
-        let len = u32_at(self.bytes(HEADER)?, 4) as usize;
+    fn record(&mut self) -> Result<(RecordHeader, &[u8]), Stop> {
+        let len = u32_at(self.bytes(HEADER)?, field::LEN) as usize;
         // A longer record is invalid, and `parse` reports that without the payload.
         let bytes = self.bytes(padded(len.min(LOG_RECORD_BYTES_MAX + ALIGN)))?.len();
         let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
@@ -440,20 +457,21 @@ impl<'a> SegmentCheck<'a> {
     /// Reads at the current offset.
     fn read(&self, buf: &mut [u8]) -> Result<(), Stop> {
         self.scrub.read(self.file, self.at, buf).map_err(|fault| self.fault(fault))?;
-        self.scrub.keep_rate(buf.len())
+        self.scrub.throttle(buf.len())
     }
 
     /// Returns `wanted` bytes at the current offset, or fewer if the limit comes first.
     fn bytes(&mut self, wanted: usize) -> Result<&[u8], Stop> {
         let left = self.limit.saturating_sub(self.at);
         let wanted = wanted.min(usize::try_from(left).unwrap_or(usize::MAX));
-        let have = self.window_at + self.window.len() as u64;
-        if self.at < self.window_at || self.at + wanted as u64 > have {
+        let window_end = self.window_at + self.window.len() as u64;
+        if self.at < self.window_at || self.at + wanted as u64 > window_end {
             let len = (wanted.max(SCRUB_READ_BYTES) as u64).min(left);
             let mut window = std::mem::take(&mut self.window);
             window.resize(usize::try_from(len).unwrap_or(wanted), 0);
             self.read(&mut window)?;
-            (self.window, self.window_at) = (window, self.at);
+            self.window = window;
+            self.window_at = self.at;
         }
         let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
         Ok(self.window.get(from..).and_then(|b| b.get(..wanted)).unwrap_or_default())

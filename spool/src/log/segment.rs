@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -13,8 +14,8 @@ use bytes::Bytes;
 use super::{
     LogError,
     record::{
-        ALIGN, Fault, HEADER, Kind, Parsed, Stamp, VERSION, add_check, correct_bit, damaged_entry,
-        looks_like_marker, marker_fits, padded, parse, u32_at, u64_at,
+        ALIGN, FlushSummary, HEADER, Kind, ParseError, RecordHeader, Stamp, VERSION, correct_bit,
+        damaged_entry, looks_like_marker, padded, parse, u32_at, u64_at,
     },
 };
 use crate::env::{Disk, DiskFile};
@@ -39,22 +40,24 @@ pub(super) fn free_name(generation: u64) -> String {
 
 /// The generation in a file name, if it is the name of a segment.
 pub(super) fn generation_of(name: &str) -> Option<u64> {
-    digits(name.strip_suffix(".seg")?)
+    parse_generation(name.strip_suffix(".seg")?)
 }
 
 /// The generation in a file name, if it is the name of a free file.
 pub(super) fn free_generation_of(name: &str) -> Option<u64> {
-    digits(name.strip_suffix(".free")?)
+    parse_generation(name.strip_suffix(".free")?)
 }
 
-fn digits(text: &str) -> Option<u64> {
-    let ours = text.len() == 16 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+fn parse_generation(text: &str) -> Option<u64> {
+    if text.len() != 16 || !text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
+        return None;
+    }
     // The highest number is invalid, because it has no successor.
-    ours.then(|| u64::from_str_radix(text, 16).ok()).flatten().filter(|&g| g != u64::MAX)
+    u64::from_str_radix(text, 16).ok().filter(|&generation| generation != u64::MAX)
 }
 
-/// An offset of a segment as one number, which grows over the life of a log. Segments are shorter than
-/// 4 GiB.
+/// Packs a generation and an offset into one number, which grows over the life of a log. The offset
+/// fits because segments are shorter than 4 GiB.
 pub(super) const fn place(generation: u64, offset: u64) -> u64 {
     (generation << 32) | offset
 }
@@ -87,8 +90,8 @@ pub(super) struct Image {
 }
 
 /// A record that the scan found inside a committed flush.
-pub(super) struct Found {
-    pub(super) parsed: Parsed,
+pub(super) struct ScannedRecord {
+    pub(super) parsed: RecordHeader,
     pub(super) offset: usize,
     /// Empty for entries: their payload is read from the file when it is needed.
     pub(super) payload: Bytes,
@@ -97,7 +100,7 @@ pub(super) struct Found {
 /// Content of a segment whose head is valid.
 pub(super) struct Scan {
     pub(super) stamp: Stamp,
-    pub(super) records: Vec<Found>,
+    pub(super) records: Vec<ScannedRecord>,
     /// Offset of the last flush.
     pub(super) last_flush: usize,
     /// Number of records in the last flush.
@@ -138,15 +141,18 @@ impl Image {
         disk: &dyn Disk,
         dir: &Path,
         generation: u64,
-        most: usize,
+        limit: usize,
     ) -> Result<Self, LogError> {
         let path = dir.join(name(generation));
-        let failed = |e| LogError::Disk(format!("reading {}: {e}", path.display()));
-        let file = disk.open(&path).map_err(failed)?;
-        let len = file.len().map_err(failed)?;
-        let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX).min(most)];
-        file.read_at(0, &mut bytes).map_err(failed)?;
-        Ok(Self::new(generation, path, file, len, bytes))
+        Self::read(disk, &path, generation, limit).map_err(|e| LogError::disk("reading", &path, &e))
+    }
+
+    fn read(disk: &dyn Disk, path: &Path, generation: u64, limit: usize) -> io::Result<Self> {
+        let file = disk.open(path)?;
+        let len = file.len()?;
+        let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX).min(limit)];
+        file.read_at(0, &mut bytes)?;
+        Ok(Self::new(generation, path.to_owned(), file, len, bytes))
     }
 
     /// Returns a file of this length whose first `bytes` were read.
@@ -157,8 +163,7 @@ impl Image {
         len: u64,
         bytes: Vec<u8>,
     ) -> Self {
-        let (corrected, damaged) = (Vec::new(), BTreeMap::new());
-        Self { generation, path, file, len, bytes, corrected, damaged }
+        Self { generation, path, file, len, bytes, corrected: Vec::new(), damaged: BTreeMap::new() }
     }
 
     /// Scans a segment that has a successor, which says where this one ends. Corrects single bits,
@@ -171,7 +176,7 @@ impl Image {
         let mut scan = Scan::new(stamp);
         while (scan.end as u64) < end {
             let start = scan.end;
-            if let Err((at, fault)) = self.flush(&mut scan) {
+            if let Err((at, fault)) = self.scan_flush(&mut scan) {
                 if self.can_skip(stamp, at, &fault) {
                     continue;
                 }
@@ -189,7 +194,8 @@ impl Image {
         Ok(scan)
     }
 
-    /// Scans the last segment. `None`: it has no valid flush, so nothing in it ever counted.
+    /// Scans the last segment. Returns `None` if it has no valid flush, which means that nothing in
+    /// it was ever acknowledged.
     ///
     /// # Errors
     /// `Damaged` for invalid bytes that a later flush follows, unless [`Self::scan_closed`] would
@@ -203,35 +209,36 @@ impl Image {
                 None => Ok(None),
             };
         };
+
         let mut scan = Scan::new(stamp);
         let (at, fault) = loop {
-            let Err((at, fault)) = self.flush(&mut scan) else { continue };
+            let Err((at, fault)) = self.scan_flush(&mut scan) else { continue };
             // A torn write never looks like a single wrong bit, so this flush was complete.
-            let goes_on = match self.later_marker(Some(stamp), scan.end) {
+            let can_continue = match self.later_marker(Some(stamp), scan.end) {
                 Some(_) => self.can_skip(stamp, at, &fault),
                 None => self.correct(stamp, at, true),
             };
-            if !goes_on {
+            if !can_continue {
                 break (at, fault);
             }
         };
-        if matches!(fault, Fault::Unknown(_)) || self.later_marker(Some(stamp), scan.end).is_some()
+        if matches!(fault, ParseError::Unknown(_))
+            || self.later_marker(Some(stamp), scan.end).is_some()
         {
             return Err(self.fault(at, fault));
         }
         scan.sealed = self.sealed(&scan);
-        Ok((scan.flushes > 0).then_some(scan))
+        Ok(if scan.flushes > 0 { Some(scan) } else { None })
     }
 
-    /// The end of the previous segment, according to the first record of this one. `None`: there is
-    /// no valid head.
+    /// The end of the previous segment according to the head of this one, if the head is valid.
     ///
     /// # Errors
     /// `Version`.
     pub(super) fn previous_end(&mut self) -> Result<Option<u64>, LogError> {
         let Some(stamp) = self.stamp()? else { return Ok(None) };
         let first = self.record(stamp, SEGMENT_HEADER);
-        Ok(first.filter(|p| p.kind == Kind::Head).map(|p| p.index))
+        Ok(first.filter(|header| header.kind == Kind::Head).map(|header| header.index))
     }
 
     /// Writes what was corrected back to the file, as far as it lies before `end`.
@@ -239,18 +246,21 @@ impl Image {
     /// # Errors
     /// `Disk`.
     pub(super) fn store_corrected(&self, end: usize) -> Result<(), LogError> {
-        let failed = |e| LogError::Disk(format!("correcting {}: {e}", self.path.display()));
+        self.write_corrected(end).map_err(|e| LogError::disk("correcting", &self.path, &e))
+    }
+
+    fn write_corrected(&self, end: usize) -> io::Result<()> {
         let corrected = self.corrected.iter().filter(|range| range.end <= end);
         let mut count = 0;
         for range in corrected {
             let bytes = self.bytes.get(range.clone()).unwrap_or_default();
-            self.file.write_at(range.start as u64, &[bytes]).map_err(failed)?;
-            let (file, offset) = (self.path.display(), range.start);
-            tracing::warn!(%file, offset, "corrected a flipped bit in the log");
+            self.file.write_at(range.start as u64, &[bytes])?;
+            let file = self.path.display();
+            tracing::warn!(%file, offset = range.start, "corrected a flipped bit in the log");
             count += 1;
         }
         if count > 0 {
-            self.file.sync_data().map_err(failed)?;
+            self.file.sync_data()?;
             metrics::counter!("ppsw_log_repairs_total").increment(count);
         }
         Ok(())
@@ -280,52 +290,60 @@ impl Image {
             return Err(LogError::Version { file, found: version, supported: VERSION });
         }
         let stamp = Stamp { salt: u32_at(head, 12), generation: u64_at(head, 16) };
-        Ok((stamp.generation == self.generation).then_some(stamp))
+        Ok(if stamp.generation == self.generation { Some(stamp) } else { None })
     }
 
     /// Reads the flush at the end of the scan and adds it. Leaves the scan unchanged if there is no
-    /// valid one.
-    fn flush(&self, scan: &mut Scan) -> Result<(), (usize, Fault)> {
-        let (start, before) = (scan.end, scan.records.len());
-        let mut at = start;
-        let mut check = 0;
-        let outcome = loop {
-            let bytes = self.bytes.get(at..).unwrap_or_default();
-            let known = self.damaged.contains_key(&at).then(|| damaged_entry(scan.stamp, bytes));
-            let parsed = match known.flatten().map_or_else(|| parse(scan.stamp, bytes), Ok) {
-                Ok(parsed) => parsed,
-                Err(fault) => break Err((at, fault)),
-            };
-            let count = scan.records.len() - before;
-            if parsed.kind == Kind::Seal {
-                break Err((at, Fault::Bad("a seal stands in front of records".to_owned())));
-            }
-            if parsed.kind == Kind::Commit {
-                let records = u32::try_from(count).unwrap_or(u32::MAX);
-                if marker_fits(&parsed, bytes, (scan.flushes, start as u64, records, check)) {
-                    break Ok((at + padded(parsed.len), count));
-                }
-                let what = "the commit marker does not fit the records before it";
-                break Err((at, Fault::Bad(what.to_owned())));
-            }
-            let payload = match parsed.kind {
-                Kind::Entry => Bytes::new(),
-                _ => Bytes::copy_from_slice(&bytes[HEADER..HEADER + parsed.len]),
-            };
-            check = add_check(check, bytes);
-            scan.records.push(Found { parsed, offset: at, payload });
-            at += padded(parsed.len);
-        };
-        match outcome {
-            Ok((end, count)) => {
-                (scan.last_flush, scan.last_count, scan.end) = (start, count, end);
+    /// valid one, and returns the offset and the cause of the failure.
+    fn scan_flush(&self, scan: &mut Scan) -> Result<(), (usize, ParseError)> {
+        let records_before = scan.records.len();
+        match self.collect_records(scan) {
+            Ok(end) => {
+                scan.last_flush = scan.end;
+                scan.last_count = scan.records.len() - records_before;
+                scan.end = end;
                 scan.flushes += 1;
                 Ok(())
             }
             Err(error) => {
-                scan.records.truncate(before);
+                scan.records.truncate(records_before);
                 Err(error)
             }
+        }
+    }
+
+    /// Adds the records up to the next commit marker to the scan. Returns the end of the marker.
+    fn collect_records(&self, scan: &mut Scan) -> Result<usize, (usize, ParseError)> {
+        let mut at = scan.end;
+        let mut flush = FlushSummary::new(scan.flushes, at as u64);
+        loop {
+            let bytes = self.bytes.get(at..).unwrap_or_default();
+            let parsed = if self.damaged.contains_key(&at)
+                && let Some(entry) = damaged_entry(scan.stamp, bytes)
+            {
+                entry
+            } else {
+                parse(scan.stamp, bytes).map_err(|fault| (at, fault))?
+            };
+
+            if parsed.kind == Kind::Seal {
+                return Err((at, ParseError::bad("a seal stands in front of records")));
+            }
+            if parsed.kind == Kind::Commit {
+                if flush.matches(&parsed, bytes) {
+                    return Ok(at + padded(parsed.len));
+                }
+                let what = "the commit marker does not fit the records before it";
+                return Err((at, ParseError::bad(what)));
+            }
+
+            let payload = match parsed.kind {
+                Kind::Entry => Bytes::new(),
+                _ => Bytes::copy_from_slice(&bytes[HEADER..HEADER + parsed.len]),
+            };
+            flush.add(bytes);
+            scan.records.push(ScannedRecord { parsed, offset: at, payload });
+            at += padded(parsed.len);
         }
     }
 
@@ -344,8 +362,8 @@ impl Image {
 
     /// Corrects an invalid record, or marks it as an entry that other replicas may have. Returns
     /// whether the scan can go on. Only for flushes that were synced: a torn one has no such entry.
-    fn can_skip(&mut self, stamp: Stamp, at: usize, fault: &Fault) -> bool {
-        if matches!(fault, Fault::Unknown(_)) {
+    fn can_skip(&mut self, stamp: Stamp, at: usize, fault: &ParseError) -> bool {
+        if matches!(fault, ParseError::Unknown(_)) {
             return false;
         }
         if self.correct(stamp, at, false) {
@@ -356,14 +374,15 @@ impl Image {
     }
 
     /// Corrects a record if only one bit is wrong; see [`correct_bit`].
-    fn correct(&mut self, stamp: Stamp, at: usize, alone: bool) -> bool {
-        let corrected = self.bytes.get_mut(at..).and_then(|bytes| correct_bit(stamp, bytes, alone));
+    fn correct(&mut self, stamp: Stamp, at: usize, is_last_copy: bool) -> bool {
+        let corrected =
+            self.bytes.get_mut(at..).and_then(|bytes| correct_bit(stamp, bytes, is_last_copy));
         self.corrected.extend(corrected.map(|record| at..at + padded(record.len)));
         corrected.is_some()
     }
 
     /// The record at `at`, corrected if necessary.
-    fn record(&mut self, stamp: Stamp, at: usize) -> Option<Parsed> {
+    fn record(&mut self, stamp: Stamp, at: usize) -> Option<RecordHeader> {
         let found = parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
         if found.is_none() && self.correct(stamp, at, false) {
             return parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
@@ -374,10 +393,10 @@ impl Image {
     /// Whether a seal follows the last flush.
     fn sealed(&mut self, scan: &Scan) -> bool {
         self.record(scan.stamp, scan.end)
-            .is_some_and(|p| p.kind == Kind::Seal && p.index == scan.end as u64)
+            .is_some_and(|header| header.kind == Kind::Seal && header.index == scan.end as u64)
     }
 
-    fn fault(&self, at: usize, fault: Fault) -> LogError {
+    fn fault(&self, at: usize, fault: ParseError) -> LogError {
         fault.error(&self.path.display().to_string(), at as u64)
     }
 }
@@ -389,11 +408,14 @@ fn is_valid(head: &[u8; SEGMENT_HEADER]) -> bool {
 
 /// The header of a segment as it was, if only one bit is wrong.
 fn corrected(head: &[u8; SEGMENT_HEADER]) -> Option<[u8; SEGMENT_HEADER]> {
-    (0..SEGMENT_HEADER * 8).find_map(|bit| {
-        let mut head = *head;
-        head[bit / 8] ^= 1 << (bit % 8);
-        is_valid(&head).then_some(head)
-    })
+    for bit in 0..SEGMENT_HEADER * 8 {
+        let mut candidate = *head;
+        candidate[bit / 8] ^= 1 << (bit % 8);
+        if is_valid(&candidate) {
+            return Some(candidate);
+        }
+    }
+    None
 }
 
 impl Scan {

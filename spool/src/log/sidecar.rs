@@ -9,8 +9,8 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::{
-    record::{HEADER, Kind, Parsed, Record, Stamp, padded, parse, u32_at, u64_at},
-    segment::{Found, Image, SEGMENT_HEADER, Scan},
+    record::{HEADER, Kind, Record, RecordHeader, Stamp, padded, parse, u32_at, u64_at},
+    segment::{Image, SEGMENT_HEADER, Scan, ScannedRecord},
 };
 use crate::{env::Disk, limits::LOG_SIDECAR_BYTES_MAX};
 
@@ -19,7 +19,8 @@ const MAGIC: &[u8; 8] = b"ppswidx\n";
 /// Version of the format. Files of other versions are written again.
 const VERSION: u32 = 1;
 
-/// Magic, version, salt, generation, end of the segment, length of the records, zeros.
+/// Length of the file's header. It contains the magic number, the version, the segment's salt,
+/// generation and end, and the length of the records. The rest is zero.
 const FILE_HEADER: usize = 64;
 
 /// Length of a record's fields. The payload follows, except for entries.
@@ -66,7 +67,7 @@ impl Builder {
     }
 
     /// Starts with the records of a segment that was read.
-    pub(super) fn of(scan: &Scan) -> Self {
+    pub(super) fn from_scan(scan: &Scan) -> Self {
         let mut builder = Self { stamp: scan.stamp, records: Vec::new(), overflow: false };
         for found in &scan.records {
             builder.add(&found.parsed, &found.payload, found.offset as u64);
@@ -77,16 +78,18 @@ impl Builder {
     /// Adds a record that is durable at this offset.
     pub(super) fn push(&mut self, record: &Record, offset: u64) {
         let Record { kind, flag, group, term, index, ref payload } = *record;
-        let parsed = Parsed { kind, flag, group, term, index, len: payload.len() };
+        let parsed = RecordHeader { kind, flag, group, term, index, len: payload.len() };
         self.add(&parsed, payload, offset);
     }
 
-    fn add(&mut self, record: &Parsed, payload: &[u8], offset: u64) {
+    fn add(&mut self, record: &RecordHeader, payload: &[u8], offset: u64) {
         let payload = if record.kind == Kind::Entry { &[] } else { payload };
         if self.overflow || self.records.len() + RECORD + payload.len() > LOG_SIDECAR_BYTES_MAX {
-            (self.overflow, self.records) = (true, Vec::new());
+            self.overflow = true;
+            self.records = Vec::new();
             return;
         }
+
         let mut fields = [0; RECORD];
         fields[0] = record.kind as u8;
         fields[1] = u8::from(record.flag);
@@ -94,9 +97,11 @@ impl Builder {
         fields[8..16].copy_from_slice(&record.term.to_le_bytes());
         fields[16..24].copy_from_slice(&record.index.to_le_bytes());
         // Segments and records are far shorter than 4 GiB.
-        let (at, len) = (u32::try_from(offset), u32::try_from(record.len));
-        fields[24..28].copy_from_slice(&at.unwrap_or(u32::MAX).to_le_bytes());
-        fields[28..32].copy_from_slice(&len.unwrap_or(u32::MAX).to_le_bytes());
+        let offset = u32::try_from(offset).unwrap_or(u32::MAX);
+        let len = u32::try_from(record.len).unwrap_or(u32::MAX);
+        fields[24..28].copy_from_slice(&offset.to_le_bytes());
+        fields[28..32].copy_from_slice(&len.to_le_bytes());
+
         self.records.extend_from_slice(&fields);
         self.records.extend_from_slice(payload);
     }
@@ -116,6 +121,7 @@ impl Builder {
         head[24..32].copy_from_slice(&end.to_le_bytes());
         head[32..40].copy_from_slice(&(self.records.len() as u64).to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head), &self.records).to_le_bytes();
+
         let written =
             disk.create(&path).and_then(|file| file.write_at(0, &[&head, &self.records, &crc]));
         if let Err(error) = written {
@@ -147,8 +153,11 @@ pub(super) fn closed(
     let stamp = image.stamp().ok()??;
     let mut seal = [0; HEADER];
     image.file.read_at(end, &mut seal).ok()?;
-    let sealed = parse(stamp, &seal).ok().filter(|p| p.kind == Kind::Seal && p.index == end);
-    sealed?;
+    let seal = parse(stamp, &seal).ok()?;
+    if seal.kind != Kind::Seal || seal.index != end {
+        return None;
+    }
+
     let mut scan = Scan::new(stamp);
     scan.end = usize::try_from(end).ok()?;
     scan.sealed = true;
@@ -157,7 +166,7 @@ pub(super) fn closed(
 }
 
 /// Reads the records of an index file. `None` if it is invalid or belongs to another segment.
-fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<Found>> {
+fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<ScannedRecord>> {
     let file = disk.open(path).ok()?;
     let len = usize::try_from(file.len().ok()?).ok()?;
     if !(FILE_HEADER + CRC..=FILE_HEADER + CRC + LOG_SIDECAR_BYTES_MAX).contains(&len) {
@@ -165,24 +174,25 @@ fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<Foun
     }
     let mut bytes = vec![0; len];
     file.read_at(0, &mut bytes).ok()?;
+
     let (content, crc) = bytes.split_last_chunk::<CRC>()?;
     let (head, records) = content.split_at_checked(FILE_HEADER)?;
-    let ours = u32::from_le_bytes(*crc) == crc32c::crc32c(content)
+    let is_valid = u32::from_le_bytes(*crc) == crc32c::crc32c(content)
         && head.starts_with(MAGIC)
         && u32_at(head, 8) == VERSION
         && u32_at(head, 12) == stamp.salt
         && u64_at(head, 16) == stamp.generation
         && u64_at(head, 24) == end
         && u64_at(head, 32) == records.len() as u64;
-    if ours { parse_records(records, end) } else { None }
+    if is_valid { parse_records(records, end) } else { None }
 }
 
-fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<Found>> {
+fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<ScannedRecord>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
         let (fields, rest) = bytes.split_at_checked(RECORD)?;
-        let parsed = Parsed {
-            kind: Kind::of(fields[0])?,
+        let parsed = RecordHeader {
+            kind: Kind::from_byte(fields[0])?,
             flag: fields[1] != 0,
             group: u32_at(fields, 4),
             term: u64_at(fields, 8),
@@ -193,9 +203,9 @@ fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<Found>> {
         if (offset + padded(parsed.len)) as u64 > end {
             return None;
         }
-        let inside = if parsed.kind == Kind::Entry { 0 } else { parsed.len };
-        let (payload, rest) = rest.split_at_checked(inside)?;
-        records.push(Found { parsed, offset, payload: Bytes::copy_from_slice(payload) });
+        let stored_len = if parsed.kind == Kind::Entry { 0 } else { parsed.len };
+        let (payload, rest) = rest.split_at_checked(stored_len)?;
+        records.push(ScannedRecord { parsed, offset, payload: Bytes::copy_from_slice(payload) });
         bytes = rest;
     }
     Some(records)

@@ -68,8 +68,7 @@ impl Slots {
             return Err(next);
         }
         let Slot { generation, term, offset, len } = slot;
-        let same = |run: &Run| run.generation == generation && run.term == term;
-        if !self.runs.back().is_some_and(same) {
+        if !self.runs.back().is_some_and(|run| run.generation == generation && run.term == term) {
             self.runs.push_back(Run { first: index, generation, term });
         }
         self.places.push_back(Place { offset, len });
@@ -77,8 +76,7 @@ impl Slots {
     }
 
     pub(super) fn get(&self, index: u64) -> Option<Slot> {
-        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        let Place { offset, len } = *self.places.get(at)?;
+        let Place { offset, len } = self.place(index)?;
         let run = self.runs.partition_point(|run| run.first <= index).checked_sub(1)?;
         let Run { generation, term, .. } = *self.runs.get(run)?;
         Some(Slot { generation, term, offset, len })
@@ -87,18 +85,25 @@ impl Slots {
     /// The entry whose record begins at this place, and the length of its payload.
     pub(super) fn find(&self, generation: u64, offset: u32) -> Option<(u64, u32)> {
         let end = self.first.saturating_add(self.len());
-        self.runs.iter().enumerate().find_map(|(at, run)| {
+        for (at, run) in self.runs.iter().enumerate() {
             if run.generation != generation {
-                return None;
+                continue;
             }
-            let behind = self.runs.get(at + 1).map_or(end, |next| next.first);
-            let mut entries = run.first.max(self.first)..behind;
-            let index = entries.find(|&index| {
-                let place = usize::try_from(index - self.first).ok();
-                place.and_then(|at| self.places.get(at)).is_some_and(|place| place.offset == offset)
-            })?;
-            Some((index, self.get(index)?.len))
-        })
+            let run_end = self.runs.get(at + 1).map_or(end, |next| next.first);
+            for index in run.first.max(self.first)..run_end {
+                if let Some(place) = self.place(index)
+                    && place.offset == offset
+                {
+                    return Some((index, place.len));
+                }
+            }
+        }
+        None
+    }
+
+    fn place(&self, index: u64) -> Option<Place> {
+        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.places.get(at).copied()
     }
 
     /// Drops the entries from `index` on.
@@ -131,9 +136,9 @@ impl Slots {
     fn count(&self, from: u64, upto: u64) -> Dropped {
         let mut counts = Dropped::new();
         for (at, run) in self.runs.iter().enumerate() {
-            let behind = self.runs.get(at + 1).map_or(u64::MAX, |next| next.first);
+            let run_end = self.runs.get(at + 1).map_or(u64::MAX, |next| next.first);
             let begin = run.first.max(from);
-            let entries = behind.min(upto).saturating_sub(begin);
+            let entries = run_end.min(upto).saturating_sub(begin);
             if entries > 0 {
                 counts.push((run.generation, entries));
             }

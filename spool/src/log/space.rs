@@ -75,9 +75,8 @@ pub(super) struct SpaceWatch {
 #[derive(Default)]
 struct WatchState {
     space: Space,
-    /// Maximum length of the log, including free files. `None`: not set, so all free files are
-    /// kept.
-    kept_bytes: Option<u64>,
+    /// Maximum length of the log, including free files. If it is not set, all free files are kept.
+    max_bytes: Option<u64>,
     spare: Option<PathBuf>,
     woken: bool,
 }
@@ -88,7 +87,7 @@ impl SpaceWatch {
     }
 
     pub(super) fn keep(&self, bytes: u64) {
-        self.lock().kept_bytes = Some(bytes);
+        self.lock().max_bytes = Some(bytes);
     }
 
     pub(super) fn last(&self) -> Space {
@@ -127,7 +126,7 @@ impl SpaceWatch {
 ///
 /// # Errors
 /// Any error but `NoSpace`.
-pub(super) fn patiently<T>(work: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
+pub(super) fn retry_while_full<T>(work: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
     let mut time = LOG_FULL_RETRY_MIN;
     loop {
         match work() {
@@ -144,7 +143,7 @@ pub(super) fn patiently<T>(work: impl Fn() -> Result<T, LogError>) -> Result<T, 
 }
 
 /// Result of an attempt to make a spare.
-enum Made {
+enum SpareResult {
     Ready(PathBuf),
     Full,
     /// Another error. If it persists, the writer will meet it too.
@@ -157,15 +156,15 @@ pub(super) struct SpareMaker {
     /// Number for the name of the next spare.
     number: u64,
     /// A spare of an earlier process.
-    left: Option<PathBuf>,
+    leftover: Option<PathBuf>,
     /// Whether an error was logged. The next one is logged only after a success.
-    complained: bool,
-    leaving: Option<Leaving>,
+    has_warned: bool,
+    deletion: Option<Deletion>,
 }
 
 /// A free file that is being deleted, so nobody can reuse it any more. It is shortened step by
 /// step. If the process ends meanwhile, the next start removes the rest.
-struct Leaving {
+struct Deletion {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     bytes: u64,
@@ -173,7 +172,7 @@ struct Leaving {
     step: u64,
 }
 
-impl Leaving {
+impl Deletion {
     /// Shortens the file by a step, or removes it after the last one. Returns what is left to do.
     fn shorten(mut self, disk: &dyn Disk) -> Option<Self> {
         self.bytes = self.bytes.saturating_sub(self.step);
@@ -182,16 +181,17 @@ impl Leaving {
             bytes => self.file.shorten(bytes),
         };
         match done {
-            Ok(()) => (self.bytes > 0).then_some(self),
+            Ok(()) if self.bytes > 0 => Some(self),
+            Ok(()) => None,
             Err(error) => {
-                stays(&self.path, &error);
+                warn_not_removed(&self.path, &error);
                 None
             }
         }
     }
 }
 
-fn stays(path: &Path, error: &io::Error) {
+fn warn_not_removed(path: &Path, error: &io::Error) {
     tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file; retrying at the next start");
 }
 
@@ -201,12 +201,12 @@ impl SpareMaker {
         let names = shared.disk.list(&shared.dir).unwrap_or_default();
         let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
         let number = numbers.iter().max().map_or(0, |last| last + 1);
-        let left = numbers.pop().map(|number| shared.dir.join(name(number)));
+        let leftover = numbers.pop().map(|number| shared.dir.join(name(number)));
         for number in numbers {
             // One is enough. If this fails, the file only uses space until the next start.
             let _ = shared.disk.remove(&shared.dir.join(name(number)));
         }
-        let maker = Self { shared, number, left, complained: false, leaving: None };
+        let maker = Self { shared, number, leftover, has_warned: false, deletion: None };
         maker.measure(false);
         maker
     }
@@ -214,87 +214,95 @@ impl SpareMaker {
     /// Runs until the log is closed.
     pub(super) fn run(mut self) {
         while !self.shared.lock().closed {
-            self.look();
-            let time = if self.leaving.is_some() { LOG_REMOVE_PAUSE } else { SPACE_POLL };
+            self.maintain();
+            let time = if self.deletion.is_some() { LOG_REMOVE_PAUSE } else { SPACE_POLL };
             self.shared.disk_space.wait(time);
         }
     }
 
     /// Makes a spare if one is needed, continues to delete surplus free files, and measures.
-    pub(super) fn look(&mut self) {
-        let short = self.tend();
-        let leaving = self.leaving.take().or_else(|| self.surplus());
-        self.leaving = leaving.and_then(|leaving| leaving.shorten(&*self.shared.disk));
+    pub(super) fn maintain(&mut self) {
+        let short = self.ensure_spare();
+        let deletion = self.deletion.take().or_else(|| self.surplus());
+        self.deletion = deletion.and_then(|deletion| deletion.shorten(&*self.shared.disk));
         self.measure(short);
     }
 
     /// Takes a free file to delete, if there are too many.
-    fn surplus(&self) -> Option<Leaving> {
-        let kept_bytes = self.shared.disk_space.lock().kept_bytes?;
-        // Tolerates some more: a log that is too long for a moment would otherwise delete files and
-        // create them again.
-        let few = LOG_FREE_SEGMENTS_MIN as u64 * self.shared.segment_bytes;
+    fn surplus(&self) -> Option<Deletion> {
+        let max_bytes = self.shared.disk_space.lock().max_bytes?;
+        // Without a margin, a log that is too long for a moment would delete files and then create
+        // them again.
+        let margin = LOG_FREE_SEGMENTS_MIN as u64 * self.shared.segment_bytes;
         let (path, bytes) = {
             let mut state = self.shared.lock();
-            let all = state.index.usage().1.saturating_add(state.free_bytes());
-            let too_many =
-                state.free.len() > LOG_FREE_SEGMENTS_MIN && all > kept_bytes.saturating_add(few);
-            if too_many { state.free.pop_back() } else { None }
-        }?;
+            let (_, used) = state.index.usage();
+            let total = used.saturating_add(state.free_bytes());
+            if state.free.len() <= LOG_FREE_SEGMENTS_MIN
+                || total <= max_bytes.saturating_add(margin)
+            {
+                return None;
+            }
+            state.free.pop_back()?
+        };
+
         match self.shared.disk.open(&path) {
-            Ok(file) => Some(Leaving { path, file, bytes, step: bytes.div_ceil(LOG_REMOVE_STEPS) }),
+            Ok(file) => {
+                Some(Deletion { path, file, bytes, step: bytes.div_ceil(LOG_REMOVE_STEPS) })
+            }
             Err(error) => {
-                stays(&path, &error);
+                warn_not_removed(&path, &error);
                 None
             }
         }
     }
 
-    /// Makes a spare if one is needed. Returns whether the log is short.
-    fn tend(&mut self) -> bool {
-        let wanted = self.shared.lock().free.is_empty() || self.left.is_some();
+    /// Makes a spare if one is needed. Returns the new value of [`Space::short`].
+    fn ensure_spare(&mut self) -> bool {
+        let wanted = self.shared.lock().free.is_empty() || self.leftover.is_some();
         if !wanted || self.shared.disk_space.has_spare() {
             return false;
         }
         match self.make() {
-            Made::Ready(path) => {
-                self.complained = false;
+            SpareResult::Ready(path) => {
+                self.has_warned = false;
                 self.shared.disk_space.lock().spare = Some(path);
                 false
             }
-            Made::Full => self.shared.lock().free.is_empty(),
-            Made::Failed => false,
+            SpareResult::Full => self.shared.lock().free.is_empty(),
+            SpareResult::Failed => false,
         }
     }
 
-    fn make(&mut self) -> Made {
+    fn make(&mut self) -> SpareResult {
         let Shared { disk, dir, segment_bytes, .. } = &*self.shared;
-        let left = self.left.take();
+        let leftover = self.leftover.take();
         // Check first: a failing allocation would take all free space for a moment, from other
         // programs too.
         let free = disk.free_bytes(dir).unwrap_or(u64::MAX);
-        if left.is_none() && free < *segment_bytes {
-            return Made::Full;
+        if leftover.is_none() && free < *segment_bytes {
+            return SpareResult::Full;
         }
-        let path = left.clone().unwrap_or_else(|| dir.join(name(self.number)));
+
+        let path = leftover.clone().unwrap_or_else(|| dir.join(name(self.number)));
         self.number += 1;
-        let made = match left {
+        let made = match leftover {
             Some(_) => {
                 disk.open(&path).and_then(|file| file.allocate(*segment_bytes).map(|()| file))
             }
             None => create(&**disk, &path, *segment_bytes),
         };
         match made.and_then(|file| file.sync_data()) {
-            Ok(()) => Made::Ready(path),
+            Ok(()) => SpareResult::Ready(path),
             Err(error) => {
                 let _ = disk.remove(&path);
                 if is_full(&error) {
-                    return Made::Full;
+                    return SpareResult::Full;
                 }
-                if !std::mem::replace(&mut self.complained, true) {
+                if !std::mem::replace(&mut self.has_warned, true) {
                     tracing::warn!(path = %path.display(), %error, "cannot create a spare segment");
                 }
-                Made::Failed
+                SpareResult::Failed
             }
         }
     }
@@ -302,7 +310,8 @@ impl SpareMaker {
     /// Asks the file system for free space. Keeps the old value if a call fails.
     fn measure(&self, short: bool) {
         let Shared { disk, dir, .. } = &*self.shared;
-        let (bytes, inodes) = (disk.free_bytes(dir), disk.free_inodes(dir));
+        let bytes = disk.free_bytes(dir);
+        let inodes = disk.free_inodes(dir);
         let reusable = self.shared.lock().free_bytes();
         let space = {
             let mut state = self.shared.disk_space.lock();
@@ -332,5 +341,8 @@ fn name(number: u64) -> String {
 
 fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".spare")?;
-    (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
+    if digits.len() != 16 {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok()
 }

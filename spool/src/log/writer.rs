@@ -18,10 +18,10 @@ use tokio::sync::Notify;
 
 use super::{
     LogError,
-    active::{Active, Beginning, Frame, Free, Supply},
+    active::{ActiveSegment, FileSupply, Frame, FreeFiles, SegmentPlan},
     index::Index,
     patch::Damaged,
-    queue::{Item, Queue, Taken},
+    queue::{Item, NextBatch, Queue},
     record::{Kind, Record},
     scrub::ScrubState,
     segment::{free_name, name, place},
@@ -55,7 +55,7 @@ pub(super) struct Shared {
     /// Wakes the [`super::Driver`] when there is work.
     pub(super) driven: Notify,
     /// A full disk is an error instead of a reason to wait.
-    impatient: AtomicBool,
+    never_waits: AtomicBool,
     /// ID of the writer thread, which must not wait for itself.
     pub(super) thread: OnceLock<ThreadId>,
     /// How far the log had got when it was opened; see [`place`].
@@ -78,7 +78,7 @@ pub(super) struct State {
     pub(super) closed: bool,
     /// Free files that wait for reuse. [`super::space::SpareMaker`] deletes surplus ones, one at a
     /// time.
-    pub(super) free: Free,
+    pub(super) free: FreeFiles,
     /// The last segment is synced up to this offset.
     pub(super) synced: u64,
     pub(super) scrub: ScrubState,
@@ -89,10 +89,15 @@ pub(super) struct State {
     /// Whether the writer is waiting for work.
     idle: bool,
     /// Whether a caller is blocked because the queue is full.
-    pub(super) crowded: bool,
+    pub(super) has_blocked_caller: bool,
 }
 
 impl State {
+    /// Whether the log has neither been closed nor failed.
+    pub(super) const fn is_open(&self) -> bool {
+        !self.closed && self.failed.is_none()
+    }
+
     /// Whether only the reserve of the last segment is left. `segment_bytes` is the usual size of a
     /// segment.
     pub(super) fn is_near_end(&self, segment_bytes: u64) -> bool {
@@ -118,7 +123,7 @@ impl Shared {
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         index: Index,
-        free: Free,
+        free: FreeFiles,
         synced: u64,
         segment_bytes: u64,
     ) -> Self {
@@ -135,7 +140,7 @@ impl Shared {
             damaged: Damaged::new(),
             left_bytes: segment_bytes,
             idle: false,
-            crowded: false,
+            has_blocked_caller: false,
         };
         Self {
             state: Mutex::new(state),
@@ -147,7 +152,7 @@ impl Shared {
             closing: Condvar::new(),
             disk_space: SpaceWatch::default(),
             driven: Notify::new(),
-            impatient: AtomicBool::new(false),
+            never_waits: AtomicBool::new(false),
             thread: OnceLock::new(),
             opened,
             end: AtomicU64::new(opened),
@@ -160,7 +165,7 @@ impl Shared {
     /// Makes a full disk an error from now on: a simulation's thread must not block.
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn never_wait(&self) {
-        self.impatient.store(true, Ordering::Relaxed);
+        self.never_waits.store(true, Ordering::Relaxed);
     }
 
     /// Tells the writer that there is work. Notifying is a system call even if no thread waits, so
@@ -207,11 +212,13 @@ impl Shared {
 /// The writer's next step.
 pub(super) enum Work {
     Flush(Vec<Item>),
+    /// Begin a new segment with room for a first record of this length.
     Rotate(usize),
     /// Write a release of old segments; no records are queued.
     Release,
     /// Confirm the last flush, because no work came for a while.
     Confirm,
+    /// The log was closed, and all records are written.
     Stop,
     /// The log was ended by another thread.
     Ended,
@@ -220,7 +227,7 @@ pub(super) enum Work {
 /// State of the writer thread.
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     /// Index of the current segment's records.
     pub(super) sidecar: sidecar::Builder,
     /// The oldest generation that is needed, according to the disk.
@@ -285,7 +292,7 @@ impl Writer {
         self.shared.lock().index.oldest_live().unwrap_or(generation)
     }
 
-    /// Waits for work. `release`: segments can be released even if the queue is empty.
+    /// Waits for work. Pass `release` if there are segments to release, which counts as work.
     fn wait(&self, release: bool) -> Work {
         let confirm = self.wants_confirmation();
         loop {
@@ -320,16 +327,16 @@ impl Writer {
             state.queue_commits();
         }
         let work = match state.queue.take(self.active.space()) {
-            Taken::Batch(batch) => Work::Flush(batch),
-            Taken::NoRoom(first) => Work::Rotate(first),
-            Taken::Empty if release => Work::Release,
-            Taken::Empty if state.closed => Work::Stop,
-            Taken::Empty => return None,
+            NextBatch::Batch(batch) => Work::Flush(batch),
+            NextBatch::NoRoom(first) => Work::Rotate(first),
+            NextBatch::Empty if release => Work::Release,
+            NextBatch::Empty if state.closed => Work::Stop,
+            NextBatch::Empty => return None,
         };
         if state.queue.has_room() {
             self.shared.room.notify_waiters();
         }
-        if std::mem::take(&mut state.crowded) {
+        if std::mem::take(&mut state.has_blocked_caller) {
             self.shared.space.notify_all();
         }
         Some(work)
@@ -350,18 +357,24 @@ impl Writer {
             offsets.push(self.frame.push(stamp, record));
         }
         let released = Record::plain(Kind::Release, 0, needed);
-        let release_at = release.then(|| self.frame.push(stamp, &released));
+        let release_at = if release { Some(self.frame.push(stamp, &released)) } else { None };
+
         if !offsets.is_empty() || release {
-            let again = Waiting::new(&self.shared);
-            let start = self.active.write(&mut self.frame, &|e| again.again(e))?;
-            drop(again);
-            let records = self.batch.iter().filter_map(|item| item.record.as_ref()).zip(&offsets);
-            for (record, at) in records.chain(release_at.iter().map(|at| (&released, at))) {
-                self.sidecar.push(record, start + at);
+            let backoff = SpaceBackoff::new(&self.shared);
+            let start = self.active.write(&mut self.frame, &|e| backoff.wait(e))?;
+            drop(backoff);
+
+            let records = self.batch.iter().filter_map(|item| item.record.as_ref());
+            for (record, offset) in records.zip(&offsets) {
+                self.sidecar.push(record, start + offset);
+            }
+            if let Some(offset) = release_at {
+                self.sidecar.push(&released, start + offset);
             }
             metrics::counter!("ppsw_log_records_total").increment(offsets.len() as u64);
-            self.account(start, &offsets)?;
+            self.update_index(start, &offsets)?;
         }
+
         for patch in self.batch.iter().filter_map(|item| item.patch.as_ref()) {
             self.shared.write_patch(patch)?;
         }
@@ -377,7 +390,7 @@ impl Writer {
     }
 
     /// Records in the index where the batch lies, now that it is durable.
-    fn account(&self, start: u64, offsets: &[u64]) -> Result<(), LogError> {
+    fn update_index(&self, start: u64, offsets: &[u64]) -> Result<(), LogError> {
         let generation = self.active.stamp.generation;
         let mut state = self.shared.lock();
         let records = self.batch.iter().filter_map(|i| i.record.as_ref().map(|r| (r, i.ticket)));
@@ -385,7 +398,7 @@ impl Writer {
             state
                 .index
                 .place(record, record.payload.len(), generation, start + offset)
-                .map_err(LogError::Misuse)?;
+                .map_err(|error| LogError::Misuse(error.to_string()))?;
             if let Some(ticket) = ticket {
                 state.index.placed(record.group, ticket);
             }
@@ -400,35 +413,39 @@ impl Writer {
     fn confirm(&mut self) -> Result<(), LogError> {
         if self.wants_confirmation() {
             self.frame.clear();
-            let again = Waiting::new(&self.shared);
-            self.active.write(&mut self.frame, &|e| again.again(e))?;
+            let backoff = SpaceBackoff::new(&self.shared);
+            self.active.write(&mut self.frame, &|e| backoff.wait(e))?;
         }
         Ok(())
     }
 
-    /// Begins the next segment. Its first record after the head has `first` bytes.
-    fn rotate(&mut self, first: usize) -> Result<(), LogError> {
+    /// Begins the next segment, and seals the current one.
+    fn rotate(&mut self, first_record_bytes: usize) -> Result<(), LogError> {
         self.release_early()?;
         let generation = self.active.stamp.generation + 1;
         let (records, released) = {
             let state = self.shared.lock();
             (state.index.head_records(), state.index.oldest_live().unwrap_or(generation))
         };
-        let beginning = Beginning {
+        let plan = SegmentPlan {
             generation,
             released,
             previous_end: self.active.offset,
             records: &records,
             segment_bytes: self.segment_bytes,
-            first,
+            first_record_bytes,
         };
+
         let Shared { disk, dir, .. } = &*self.shared;
-        let waiting = Waiting::new(&self.shared);
-        let again = |e: &io::Error| waiting.again(e);
-        let supply = Supply { waiting: &|| self.shared.take_file(), again: &again };
-        let next = Active::begin(&**disk, dir, &supply, &beginning)?;
-        self.active.seal(&again)?;
-        drop(waiting);
+        let backoff = SpaceBackoff::new(&self.shared);
+        let supply = FileSupply {
+            take_file: &|| self.shared.take_file(),
+            wait_for_space: &|e| backoff.wait(e),
+        };
+        let next = ActiveSegment::begin(&**disk, dir, &supply, &plan)?;
+        self.active.seal(supply.wait_for_space)?;
+        drop(backoff);
+
         {
             let mut state = self.shared.lock();
             state.index.begin(next.stamp, Arc::clone(&next.file), next.size);
@@ -460,13 +477,14 @@ impl Writer {
         let retired = self.shared.lock().index.take_before(released);
         for (generation, segment) in retired {
             let Shared { disk, dir, .. } = &*self.shared;
-            let free = put_away(&**disk, dir, generation, segment.bytes)?;
+            let free = recycle_segment(&**disk, dir, generation, segment.bytes)?;
             self.shared.lock().free.extend(free);
         }
         self.report();
         Ok(())
     }
 
+    /// Publishes the space that is left and the number of segments.
     pub(super) fn report(&self) {
         let mut state = self.shared.lock();
         state.left_bytes = self.active.size.saturating_sub(self.active.offset);
@@ -488,7 +506,7 @@ impl Writer {
 /// Renames a segment's file to keep it for reuse; returns its new path and size. The rename need
 /// not be durable: if a power cut undoes it, the next start finds the segment below the oldest
 /// needed one and repeats it.
-pub(super) fn put_away(
+pub(super) fn recycle_segment(
     disk: &dyn Disk,
     dir: &std::path::Path,
     generation: u64,
@@ -496,37 +514,36 @@ pub(super) fn put_away(
 ) -> Result<Option<(PathBuf, u64)>, LogError> {
     sidecar::remove(disk, dir, generation);
     let path = dir.join(name(generation));
-    let failed = |e| LogError::Disk(format!("putting away {}: {e}", path.display()));
-    let kept = dir.join(free_name(generation));
-    match disk.rename(&path, &kept) {
-        Ok(()) => return Ok(Some((kept, bytes))),
+    let free_path = dir.join(free_name(generation));
+    match disk.rename(&path, &free_path) {
+        Ok(()) => return Ok(Some((free_path, bytes))),
         // The directory has no room for the longer name.
         Err(error) if is_full(&error) => {}
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(LogError::disk("putting away", &path, &error)),
     }
     match disk.remove(&path) {
         Err(error) if is_full(&error) => {
             tracing::warn!(path = %path.display(), %error, "cannot remove a segment; retrying at the next start");
         }
-        done => done.map_err(failed)?,
+        result => result.map_err(|e| LogError::disk("putting away", &path, &e))?,
     }
     Ok(None)
 }
 
 /// One wait for space on a full disk. The pauses between tries grow.
-struct Waiting<'a> {
+struct SpaceBackoff<'a> {
     shared: &'a Shared,
     next: Cell<Duration>,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> SpaceBackoff<'a> {
     const fn new(shared: &'a Shared) -> Self {
         Self { shared, next: Cell::new(LOG_FULL_RETRY_MIN) }
     }
 
-    /// Sleeps and returns whether to try again: not if the log is being closed.
-    fn again(&self, error: &io::Error) -> bool {
-        if self.shared.impatient.load(Ordering::Relaxed) {
+    /// Sleeps, and returns whether to try again. Returns false once the log is being closed.
+    fn wait(&self, error: &io::Error) -> bool {
+        if self.shared.never_waits.load(Ordering::Relaxed) {
             return false;
         }
         if self.next.get() == LOG_FULL_RETRY_MIN {
@@ -540,7 +557,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for SpaceBackoff<'_> {
     fn drop(&mut self) {
         if self.next.get() != LOG_FULL_RETRY_MIN {
             tracing::info!(dir = %self.shared.dir.display(), "the log is no longer waiting for disk space");

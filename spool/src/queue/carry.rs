@@ -1,5 +1,8 @@
 //! Rewrites (log compaction): the leader writes old live messages again at the head of the log, so
 //! that old segments can be freed (docs/internals/spool.md, "Retention").
+//!
+//! The entry with which a message is rewritten is a `Carry`, and to *carry* a message means to
+//! rewrite it. A message *pins* the log from the oldest entry that it needs.
 
 use std::{
     collections::VecDeque,
@@ -15,16 +18,16 @@ use tracing::{debug, info, warn};
 
 use super::{
     BodyReader,
-    entry::{self, BodyBytes, DERIVE_VERSION, Rest, Tried},
+    entry::{self, AttemptFlags, BodyBytes, DERIVE_VERSION, RecordChunks},
     message::{Attempt, Body, QueuedMessage},
     replica::Replica,
 };
 use crate::{
     group::{ProposeError, Reply},
     limits::{
-        AGE_MARK_PERIOD, CARRY_BYTES_PER_SECOND, CARRY_COMMIT_MAX, CARRY_IN_FLIGHT, CARRY_LOOK,
-        CARRY_RETRY, CARRY_ROUND, CHUNK_BYTES_MAX, ENTRY_BYTES_MAX, PROPOSAL_BYTES_MAX, SETTLE_AGE,
-        UPLOAD_PINS_MAX,
+        AGE_MARK_PERIOD, CARRY_BYTES_PER_SECOND, CARRY_COMMIT_MAX, CARRY_IN_FLIGHT, CARRY_RETRY,
+        CARRY_ROUND, CARRY_SCAN_MESSAGES, CHUNK_BYTES_MAX, ENTRY_BYTES_MAX, PROPOSAL_BYTES_MAX,
+        SETTLE_AGE, UPLOAD_PINS_MAX,
     },
     log::LogError,
     rate::RateLimit,
@@ -41,24 +44,41 @@ pub enum CarryError {
     Propose(#[from] ProposeError),
 }
 
+/// The last entry of a rewrite.
+enum CarryEntry {
+    Ready(Bytes),
+    /// The message cannot be rewritten now, for this reason.
+    Refused(String),
+}
+
+impl CarryEntry {
+    fn gone(id: MessageId) -> Self {
+        Self::Refused(format!("{id} has left the queue"))
+    }
+}
+
+/// The state of a message after the entry at `made_at`.
+struct Snapshot {
+    message: QueuedMessage,
+    tried: AttemptFlags,
+    made_at: u64,
+}
+
 /// Frees the beginning of the log when a node of the group asks for it, while this replica leads.
 /// Runs until the replica is dropped.
 pub(super) async fn run(replica: Weak<Replica>) {
-    let Some((mut wanted, rate)) = replica.upgrade().map(|replica| {
-        (
-            replica.raft.trim_wanted(),
-            RateLimit::new(Arc::clone(&replica.clock), CARRY_BYTES_PER_SECOND),
-        )
-    }) else {
-        return;
-    };
-    let mut ages = Ages::default();
+    let Some(strong) = replica.upgrade() else { return };
+    let mut wanted = strong.raft.trim_wanted();
+    let rate = RateLimit::new(Arc::clone(&strong.clock), CARRY_BYTES_PER_SECOND);
+    drop(strong);
+
+    let mut samples = AppliedSamples::default();
     loop {
         let Some(replica) = replica.upgrade() else { return };
-        ages.note(&replica);
+        samples.note(&replica);
         let upto = *wanted.borrow_and_update();
         if let Some(upto) = upto
-            && let Err(error) = give_up(&replica, upto, &ages, &rate).await
+            && let Err(error) = compact(&replica, upto, &samples, &rate).await
         {
             info!(partition = replica.machine.partition(), upto, "log compaction stopped: {error}");
         }
@@ -70,15 +90,16 @@ pub(super) async fn run(replica: Weak<Replica>) {
 }
 
 /// On the leader: makes the entries up to `upto` unnecessary, as far as possible now.
-async fn give_up(
+async fn compact(
     replica: &Arc<Replica>,
     upto: u64,
-    ages: &Ages,
+    samples: &AppliedSamples,
     rate: &RateLimit,
 ) -> Result<(), CarryError> {
     if !may_carry(replica) {
         return Ok(());
     }
+
     let (upto, pinned) = {
         let state = replica.machine.lock();
         let upto = state.index.reach(upto);
@@ -87,13 +108,15 @@ async fn give_up(
     let now = replica.clock.instant();
     if pinned {
         carry_upto(replica, upto, rate).await?;
-        abort_uploads(replica, ages.before(now, UPLOAD_PINS_MAX).min(Some(upto))).await?;
+        abort_uploads(replica, samples.before(now, UPLOAD_PINS_MAX).min(Some(upto))).await?;
     }
+
     // The window of recent entries also pins the log, and in an idle partition it does not move on
     // by itself.
     let remembered = replica.machine.lock().index.remembered();
-    let settled = ages.before(now, SETTLE_AGE);
-    if let (Some(oldest), Some(settled)) = (remembered, settled)
+    let settled = samples.before(now, SETTLE_AGE);
+    if let Some(oldest) = remembered
+        && let Some(settled) = settled
         && oldest <= upto.min(settled)
     {
         debug!(partition = replica.machine.partition(), settled, "writing a low-water mark");
@@ -103,15 +126,16 @@ async fn give_up(
 }
 
 fn may_carry(replica: &Replica) -> bool {
-    // Not during a handover either, because the new entries would delay it.
+    // This also rules out a handover, which the new entries would delay.
     replica.may_deliver()
 }
 
 /// Rewrites the messages that have records up to `upto`, those with the oldest records first.
 async fn carry_upto(replica: &Arc<Replica>, upto: u64, rate: &RateLimit) -> Result<(), CarryError> {
-    let (mut pinning, mut after) = (Vec::new(), None);
+    let mut pinning = Vec::new();
+    let mut after = None;
     loop {
-        let (found, next) = replica.machine.lock().index.pinning(upto, after, CARRY_LOOK);
+        let (found, next) = replica.machine.lock().index.pinning(upto, after, CARRY_SCAN_MESSAGES);
         pinning.extend(found);
         after = next;
         if after.is_none() || pinning.len() >= CARRY_ROUND {
@@ -122,6 +146,7 @@ async fn carry_upto(replica: &Arc<Replica>, upto: u64, rate: &RateLimit) -> Resu
     if pinning.is_empty() {
         return Ok(());
     }
+
     pinning.sort_unstable();
     let partition = replica.machine.partition();
     info!(partition, upto, messages = pinning.len(), "rewriting messages at the head of the log");
@@ -183,7 +208,10 @@ impl Replica {
         let _upload = Upload::new(&self, id);
         let mut reader = BodyReader::new(Arc::clone(&self), &message);
         let prepend = reader.prepend().await?;
-        let (mut count, mut bytes, mut whole) = (0, 0, Bytes::new());
+
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut whole = Bytes::new();
         while let Some(piece) = reader.next().await? {
             bytes += piece.len() as u64;
             if let Some(rate) = rate {
@@ -199,6 +227,7 @@ impl Replica {
                 count += 1;
             }
         }
+
         let body = match message.body {
             Body::Inline { .. } => BodyBytes::Inline(whole),
             Body::Chunks { .. } => BodyBytes::Chunks { count, bytes },
@@ -208,11 +237,13 @@ impl Replica {
             let why = format!("{bytes} bytes of body where {} belong to {id}", message.size);
             return Err(LogError::Misuse(why).into());
         }
+
         let payload = match self.record_to_carry(id, &prepend, &body, deadline).await? {
-            Ok(payload) => payload,
-            Err(why) => return Ok(Reply::Refused(why)),
+            CarryEntry::Ready(payload) => payload,
+            CarryEntry::Refused(why) => return Ok(Reply::Refused(why)),
         };
-        // Not `Replica::propose`: this entry must be able to hold whatever another one has held.
+        // This bypasses the size limit of `Replica::propose`, because the entry has to hold
+        // whatever the original one has held.
         let reply = self.raft.propose(payload, deadline).await?;
         if reply == Reply::Done {
             counter!("ppsw_messages_carried_total").increment(1);
@@ -229,48 +260,56 @@ impl Replica {
         prepend: &Bytes,
         body: &BodyBytes,
         deadline: Duration,
-    ) -> Result<Result<Bytes, String>, ProposeError> {
-        let gone = || Ok(Err(format!("{id} has left the queue")));
-        let Some((mut message, tried, made_at)) = self.snapshot(id, prepend) else { return gone() };
+    ) -> Result<CarryEntry, ProposeError> {
+        let Some(Snapshot { mut message, tried, made_at }) = self.snapshot(id, prepend) else {
+            return Ok(CarryEntry::gone(id));
+        };
         let whole = entry::carry(&message, tried, made_at, body.clone());
         if whole.len() <= ENTRY_BYTES_MAX {
-            return Ok(Ok(whole));
+            return Ok(CarryEntry::Ready(whole));
         }
+
         forget_errors(&mut message);
         let whole = entry::carry(&message, tried, made_at, body.clone());
         if whole.len() <= PROPOSAL_BYTES_MAX {
-            return Ok(Ok(whole));
+            return Ok(CarryEntry::Ready(whole));
         }
+
         if !self.may_write(DERIVE_VERSION) {
             warn!(%id, "compaction skipped a message, so its segment is kept until all nodes are upgraded");
-            return Ok(Err(format!("the record of {id} is too long for older nodes")));
+            let why = format!("the record of {id} is too long for older nodes");
+            return Ok(CarryEntry::Refused(why));
         }
         let rest = entry::carried_rest(&message);
         let mut count = 0;
         for piece in rest.chunks(CHUNK_BYTES_MAX) {
             let chunk = entry::record_chunk(id, count, rest.slice_ref(piece));
             if let Reply::Refused(why) = self.propose(chunk, deadline).await? {
-                return Ok(Err(why));
+                return Ok(CarryEntry::Refused(why));
             }
             count += 1;
         }
+
         // The chunks are entries about the message too, so the record must be as of a later index.
-        let Some((mut message, tried, made_at)) = self.snapshot(id, prepend) else { return gone() };
+        let Some(Snapshot { mut message, tried, made_at }) = self.snapshot(id, prepend) else {
+            return Ok(CarryEntry::gone(id));
+        };
         forget_errors(&mut message);
         if entry::carried_rest(&message) != rest {
-            return Ok(Err(format!("{id} has changed while its record was written")));
+            let why = format!("{id} has changed while its record was written");
+            return Ok(CarryEntry::Refused(why));
         }
-        let rest = Rest { count, checksum: crc32c::crc32c(&rest) };
-        Ok(Ok(entry::carry_with_rest(&message, tried, made_at, body.clone(), rest)))
+        let rest = RecordChunks { count, checksum: crc32c::crc32c(&rest) };
+        Ok(CarryEntry::Ready(entry::carry_with_rest(&message, tried, made_at, body.clone(), rest)))
     }
 
-    /// Returns a message with its added header fields, and the index after which it had this state.
-    fn snapshot(&self, id: MessageId, prepend: &Bytes) -> Option<(QueuedMessage, Tried, u64)> {
+    /// Returns the current state of a message, with `prepend` as its added header fields.
+    fn snapshot(&self, id: MessageId, prepend: &Bytes) -> Option<Snapshot> {
         // The record must match the index, so read both under one lock.
         let state = self.machine.lock();
         let mut message = Arc::unwrap_or_clone(state.index.get(id)?);
         message.envelope.prepend = prepend.clone();
-        Some((message, state.index.tried(id), state.index.applied()?))
+        Some(Snapshot { message, tried: state.index.tried(id), made_at: state.index.applied()? })
     }
 }
 
@@ -298,19 +337,22 @@ impl Drop for Upload<'_> {
     }
 }
 
-/// Remembers how far entries were applied at earlier times.
+/// Samples of the last applied index over time, oldest first. They tell how old an entry is.
 #[derive(Debug, Default)]
-struct Ages(VecDeque<(Instant, u64)>);
+struct AppliedSamples(VecDeque<(Instant, u64)>);
 
-impl Ages {
+impl AppliedSamples {
     fn note(&mut self, replica: &Replica) {
         let now = replica.clock.instant();
-        let age = |at: Instant| now.saturating_duration_since(at);
-        if self.0.back().is_some_and(|(at, _)| age(*at) < AGE_MARK_PERIOD) {
+        if let Some((at, _)) = self.0.back()
+            && now.saturating_duration_since(*at) < AGE_MARK_PERIOD
+        {
             return;
         }
-        // Keep only the last of the marks that are old enough for every question.
-        while self.0.get(1).is_some_and(|(at, _)| age(*at) > UPLOAD_PINS_MAX.max(SETTLE_AGE)) {
+
+        // Of the samples that are older than any age that is looked up, only the newest is needed.
+        let max_age = UPLOAD_PINS_MAX.max(SETTLE_AGE);
+        while self.0.get(1).is_some_and(|(at, _)| now.saturating_duration_since(*at) > max_age) {
             self.0.pop_front();
         }
         if let Some(applied) = replica.machine.lock().index.applied() {
@@ -320,7 +362,8 @@ impl Ages {
 
     /// The last index that was applied at least `age` ago.
     fn before(&self, now: Instant, age: Duration) -> Option<u64> {
-        let old = |(at, _): &&(Instant, u64)| now.saturating_duration_since(*at) >= age;
-        self.0.iter().rev().find(old).map(|(_, applied)| *applied)
+        let (_, applied) =
+            self.0.iter().rfind(|(at, _)| now.saturating_duration_since(*at) >= age)?;
+        Some(*applied)
     }
 }

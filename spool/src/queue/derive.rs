@@ -26,9 +26,9 @@ pub struct Draft {
     replica: Arc<Replica>,
     id: MessageId,
     /// Whether every node can read outcomes that refer to chunks.
-    may_refer: bool,
+    may_use_chunks: bool,
     /// The content, as long as it is short enough for the outcome itself.
-    short: BytesMut,
+    inline: BytesMut,
     writer: Option<MessageWriter>,
     bytes: u64,
 }
@@ -36,9 +36,15 @@ pub struct Draft {
 impl Replica {
     /// Begins a message that an outcome in this partition will create. `id` must be new.
     pub fn derive(self: &Arc<Self>, id: MessageId) -> Draft {
-        let may_refer = self.may_write(DERIVE_VERSION);
-        let (replica, short) = (Arc::clone(self), BytesMut::new());
-        Draft { replica, id, may_refer, short, writer: None, bytes: 0 }
+        let may_use_chunks = self.may_write(DERIVE_VERSION);
+        Draft {
+            replica: Arc::clone(self),
+            id,
+            may_use_chunks,
+            inline: BytesMut::new(),
+            writer: None,
+            bytes: 0,
+        }
     }
 }
 
@@ -52,14 +58,15 @@ impl Draft {
         if let Some(writer) = &mut self.writer {
             return writer.write(bytes).await;
         }
-        if self.short.len() + bytes.len() <= self.short_bytes_max() {
-            self.short.extend_from_slice(bytes);
+        if self.inline.len() + bytes.len() <= self.inline_bytes_max() {
+            self.inline.extend_from_slice(bytes);
             return Ok(());
         }
+
         let term = self.replica.machine.leading().ok_or(AcceptError::Moved)?;
         let writer = MessageWriter::new(Arc::clone(&self.replica), self.id, term);
         let writer = self.writer.insert(writer);
-        writer.write(&std::mem::take(&mut self.short)).await?;
+        writer.write(&std::mem::take(&mut self.inline)).await?;
         writer.write(bytes).await
     }
 
@@ -75,10 +82,10 @@ impl Draft {
         envelope: Envelope,
         deadline: Duration,
     ) -> Result<Created, AcceptError> {
-        let Self { id, may_refer, short, writer, bytes, .. } = self;
+        let Self { id, may_use_chunks, inline, writer, bytes, .. } = self;
         match writer {
-            None => Ok(Created::new(id, envelope, short.freeze())),
-            Some(mut writer) if may_refer => {
+            None => Ok(Created::new(id, envelope, inline.freeze())),
+            Some(mut writer) if may_use_chunks => {
                 let count = writer.commit_chunks(deadline).await?;
                 let upload = Upload { _writer: Some(Arc::new(writer)) };
                 let body = CreatedBody::Chunks { count, bytes };
@@ -91,10 +98,10 @@ impl Draft {
         }
     }
 
-    fn short_bytes_max(&self) -> usize {
+    fn inline_bytes_max(&self) -> usize {
         if faults::active(Fault::IgnoreRefusal) {
             usize::MAX
-        } else if self.may_refer {
+        } else if self.may_use_chunks {
             INLINE_BODY_BYTES_MAX
         } else {
             OLD_INLINE_BODY_BYTES_MAX

@@ -1,6 +1,10 @@
 //! The log entries of a partition: conversion between our types and bytes.
+//!
+//! Each entry is written with the lowest format version that can express it, so that nodes of older
+//! releases can read as much as possible during a rolling upgrade.
 
 mod convert;
+mod error;
 pub(super) mod reason;
 
 use bytes::Bytes;
@@ -12,6 +16,7 @@ use convert::{
     read_expand, read_final_address, read_outcome, read_quarantine, write_created, write_delivered,
     write_expand, write_final_address, write_quarantine,
 };
+pub(super) use error::FormatError;
 use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, UnixMs};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
@@ -26,8 +31,8 @@ use super::{
 /// Highest version of the entry format that this program reads and writes.
 pub(super) const VERSION: u32 = 6;
 
-/// Version of wake-ups, and of outcomes that treat each final address by itself. Older programs would keep other
-/// due times.
+/// Version of wake-ups, and of outcomes that treat each final address by itself. Older programs
+/// would compute other due times.
 pub const WAITS_VERSION: u32 = 6;
 
 /// Version of outcomes that create a message from chunks or only once, and of rewrites whose record
@@ -47,7 +52,7 @@ const EXPANSION_VERSION: u32 = 2;
 /// Version of all other entries.
 const FIRST_VERSION: u32 = 1;
 
-/// Version of the state of a checkpoint with imports. Older programs must not continue without them.
+/// Version of a checkpoint's state with imports. Older programs must not continue without them.
 const CHECKPOINT_VERSION: u32 = 2;
 
 /// A decoded entry. It contains only the length of a body: the bytes stay in the log.
@@ -63,7 +68,7 @@ pub(super) enum Change {
     Release { id: MessageId, due: Option<UnixMs> },
     Wake { id: MessageId, addresses: Vec<FinalAddress>, due: UnixMs },
     Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
-    Carry { id: MessageId, made_at: u64, record: Record, rest: Option<Rest>, body: NewBody },
+    Carry { id: MessageId, made_at: u64, record: Record, rest: Option<RecordChunks>, body: NewBody },
     Handover { to: NodeId },
     Settle { upto: u64 },
     Begin { ids: Vec<MessageId> },
@@ -90,7 +95,7 @@ impl From<&Created> for NewBody {
 
 /// The recipients and expansions of a `Carry`, if they are in the record chunks 0 to `count` - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rest {
+pub(super) struct RecordChunks {
     pub(super) count: u32,
     /// Tells these chunks from those of an earlier rewrite that was given up.
     pub(super) checksum: u32,
@@ -104,12 +109,12 @@ pub(super) struct Record {
     pub(super) recipients: Vec<Attempt>,
     pub(super) expansions: Vec<Expansion>,
     pub(super) warned: bool,
-    pub(super) tried: Tried,
+    pub(super) tried: AttemptFlags,
 }
 
 /// Progress of the attempts for a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tried {
+pub(super) struct AttemptFlags {
     /// Whether an outcome was recorded.
     pub(super) recorded: bool,
     /// Whether an attempt has begun that has no outcome yet.
@@ -125,7 +130,7 @@ pub(super) enum BodyBytes {
 
 /// Reason why an entry could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unread {
+pub(super) enum EntryError {
     /// The entry is invalid: every replica must refuse it.
     #[error("{0}")]
     Bad(String),
@@ -134,24 +139,34 @@ pub(super) enum Unread {
     Newer(String),
 }
 
+impl From<FormatError> for EntryError {
+    fn from(error: FormatError) -> Self {
+        Self::Bad(error.to_string())
+    }
+}
+
 /// Decodes an entry.
-pub(super) fn decode(payload: &Bytes) -> Result<Change, Unread> {
+pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
     let entry = pb::SpoolEntry::decode(payload.clone())
-        .map_err(|error| Unread::Bad(format!("the entry cannot be decoded: {error}")))?;
+        .map_err(|error| EntryError::Bad(format!("the entry cannot be decoded: {error}")))?;
     if entry.version > VERSION {
-        return Err(Unread::Newer(format!(
+        return Err(EntryError::Newer(format!(
             "it has format {}, this program reads up to {VERSION}: use a newer ppswd",
             entry.version
         )));
     }
     if entry.version < FIRST_VERSION {
-        return Err(Unread::Bad(format!("format {} was never written", entry.version)));
+        return Err(EntryError::Bad(format!("format {} was never written", entry.version)));
     }
-    let newer = || Unread::Newer("its kind is not known to this program: use a newer ppswd".into());
-    read_kind(entry.kind.ok_or_else(newer)?).map_err(Unread::Bad)
+
+    let Some(kind) = entry.kind else {
+        let why = "its kind is not known to this program: use a newer ppswd";
+        return Err(EntryError::Newer(why.into()));
+    };
+    read_kind(kind).map_err(EntryError::from)
 }
 
-fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
+fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, FormatError> {
     use pb::spool_entry::Kind;
     Ok(match kind {
         Kind::Chunk(e) if e.of_record => {
@@ -161,7 +176,7 @@ fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
             Change::Chunk { id: read_id(e.message)?, number: e.number, bytes: e.data.len() as u64 }
         }
         Kind::Accept(e) => {
-            let body = match e.body.ok_or("Accept without a body")? {
+            let body = match e.body.ok_or(FormatError::Invalid("Accept without a body"))? {
                 pb::accept::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
                 pb::accept::Body::Chunks(count) => NewBody::Chunks { count, bytes: e.body_bytes },
             };
@@ -185,31 +200,8 @@ fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
             address: e.address,
             due: UnixMs(e.due_ms),
         },
-        Kind::Carry(e) => {
-            let record = e.record.ok_or("Carry without a record")?;
-            let body = match e.body.ok_or("Carry without a body")? {
-                pb::carry::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
-                pb::carry::Body::Chunks(count) => {
-                    NewBody::Chunks { count, bytes: record.body_bytes }
-                }
-            };
-            let (id, made_at) = (read_id(e.message)?, e.made_at);
-            let rest = Rest { count: e.record_chunks, checksum: e.record_checksum };
-            let rest = (rest.count > 0).then_some(rest);
-            Change::Carry { id, made_at, record: read_record(record)?, rest, body }
-        }
-        Kind::Import(e) => {
-            let record = e.record.ok_or("Import without a record")?;
-            let body = match e.body.ok_or("Import without a body")? {
-                pb::import::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
-                pb::import::Body::Chunks(count) => {
-                    NewBody::Chunks { count, bytes: record.body_bytes }
-                }
-            };
-            let former = Former { cluster: e.cluster, id: read_id(e.former)? };
-            let (id, at) = (read_id(e.message)?, UnixMs(e.at_ms));
-            Change::Import { id, former, at, record: read_record(record)?, body }
-        }
+        Kind::Carry(e) => read_carry(e)?,
+        Kind::Import(e) => read_import(e)?,
         Kind::Handover(e) => Change::Handover { to: e.to },
         Kind::Settle(e) => Change::Settle { upto: e.upto },
         Kind::Begin(e) => {
@@ -219,55 +211,93 @@ fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
     })
 }
 
+fn read_carry(carry: pb::Carry) -> Result<Change, FormatError> {
+    let record = carry.record.ok_or(FormatError::Invalid("Carry without a record"))?;
+    let body = match carry.body.ok_or(FormatError::Invalid("Carry without a body"))? {
+        pb::carry::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
+        pb::carry::Body::Chunks(count) => NewBody::Chunks { count, bytes: record.body_bytes },
+    };
+    let id = read_id(carry.message)?;
+    let rest = match carry.record_chunks {
+        0 => None,
+        count => Some(RecordChunks { count, checksum: carry.record_checksum }),
+    };
+    Ok(Change::Carry { id, made_at: carry.made_at, record: read_record(record)?, rest, body })
+}
+
+fn read_import(import: pb::Import) -> Result<Change, FormatError> {
+    let record = import.record.ok_or(FormatError::Invalid("Import without a record"))?;
+    let body = match import.body.ok_or(FormatError::Invalid("Import without a body"))? {
+        pb::import::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
+        pb::import::Body::Chunks(count) => NewBody::Chunks { count, bytes: record.body_bytes },
+    };
+    let former = Former { cluster: import.cluster, id: read_id(import.former)? };
+    let id = read_id(import.message)?;
+    Ok(Change::Import { id, former, at: UnixMs(import.at_ms), record: read_record(record)?, body })
+}
+
+/// Whether a stored id is valid and equal to `id`.
+fn is_id(stored: Option<pb::MessageId>, id: MessageId) -> bool {
+    read_id(stored).is_ok_and(|stored| stored == id)
+}
+
 /// Returns a part of a message's body from any kind of entry that contains it. Shares the entry's
 /// buffer.
-pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes, String> {
+pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes, FormatError> {
     use pb::spool_entry::Kind;
     let found = match part {
         Part::Whole => contents_of(payload, id)?.1,
-        Part::Chunk(number) => {
-            match pb::SpoolEntry::decode(payload).map_err(|e| e.to_string())?.kind {
-                Some(Kind::Chunk(e))
-                    if e.number == number && !e.of_record && read_id(e.message) == Ok(id) =>
-                {
-                    Some(e.data)
-                }
-                _ => None,
+        Part::Chunk(number) => match pb::SpoolEntry::decode(payload)?.kind {
+            Some(Kind::Chunk(e)) if e.number == number && !e.of_record && is_id(e.message, id) => {
+                Some(e.data)
             }
-        }
+            _ => None,
+        },
     };
-    found.ok_or_else(|| format!("expected {part:?} of message {id}, found another entry"))
+    found.ok_or(FormatError::NoBodyPart { id, part })
 }
 
 /// Returns the header fields that were added to a message, and its body if that is inline, from the
 /// entry with its envelope. Both share the entry's buffer.
-pub(super) fn contents_of(payload: Bytes, id: MessageId) -> Result<(Bytes, Option<Bytes>), String> {
+pub(super) fn contents_of(
+    payload: Bytes,
+    id: MessageId,
+) -> Result<(Bytes, Option<Bytes>), FormatError> {
     use pb::spool_entry::Kind;
-    let entry = pb::SpoolEntry::decode(payload).map_err(|error| error.to_string())?;
-    let ours = |message: Option<pb::MessageId>| read_id(message) == Ok(id);
-    let of_record = |record: Option<pb::Record>| record.and_then(|record| record.envelope);
+    let entry = pb::SpoolEntry::decode(payload)?;
     let (envelope, body) = match entry.kind {
-        Some(Kind::Accept(e)) if ours(e.message) => match e.body {
+        Some(Kind::Accept(e)) if is_id(e.message, id) => match e.body {
             Some(pb::accept::Body::Inline(data)) => (e.envelope, Some(data)),
             _ => (e.envelope, None),
         },
-        Some(Kind::Carry(e)) if ours(e.message) => match e.body {
-            Some(pb::carry::Body::Inline(data)) => (of_record(e.record), Some(data)),
-            _ => (of_record(e.record), None),
-        },
-        Some(Kind::Import(e)) if ours(e.message) => match e.body {
-            Some(pb::import::Body::Inline(data)) => (of_record(e.record), Some(data)),
-            _ => (of_record(e.record), None),
-        },
-        Some(Kind::Outcome(e)) => match e.creates.into_iter().find(|made| ours(made.message)) {
-            Some(made) => (made.envelope, (made.chunks == 0).then_some(made.body)),
-            None => (None, None),
-        },
+        Some(Kind::Carry(e)) if is_id(e.message, id) => {
+            let envelope = e.record.and_then(|record| record.envelope);
+            match e.body {
+                Some(pb::carry::Body::Inline(data)) => (envelope, Some(data)),
+                _ => (envelope, None),
+            }
+        }
+        Some(Kind::Import(e)) if is_id(e.message, id) => {
+            let envelope = e.record.and_then(|record| record.envelope);
+            match e.body {
+                Some(pb::import::Body::Inline(data)) => (envelope, Some(data)),
+                _ => (envelope, None),
+            }
+        }
+        Some(Kind::Outcome(e)) => {
+            match e.creates.into_iter().find(|created| is_id(created.message, id)) {
+                Some(created) if created.chunks == 0 => (created.envelope, Some(created.body)),
+                Some(created) => (created.envelope, None),
+                None => (None, None),
+            }
+        }
         _ => (None, None),
     };
-    envelope
-        .map(|envelope| (envelope.prepend, body))
-        .ok_or_else(|| format!("expected the envelope of message {id}, found another entry"))
+
+    match envelope {
+        Some(envelope) => Ok((envelope.prepend, body)),
+        None => Err(FormatError::NoEnvelope(id)),
+    }
 }
 
 /// The part of a body that [`body_of`] should return.
@@ -332,7 +362,8 @@ pub(super) fn hold(id: MessageId) -> Bytes {
 
 /// Holds a message for this reason.
 pub(super) fn judge(id: MessageId, quarantine: &Quarantine) -> Bytes {
-    let (message, quarantine) = (Some(write_id(id)), Some(write_quarantine(quarantine.clone())));
+    let message = Some(write_id(id));
+    let quarantine = Some(write_quarantine(quarantine.clone()));
     encode(pb::spool_entry::Kind::Hold(pb::Hold { message, quarantine }))
 }
 
@@ -360,27 +391,39 @@ pub(super) fn edit(id: MessageId, recipient: u32, address: &str, due: UnixMs) ->
 }
 
 /// Rewrites a message with its state after index `made_at`.
-pub(super) fn carry(message: &QueuedMessage, tried: Tried, made_at: u64, body: BodyBytes) -> Bytes {
+pub(super) fn carry(
+    message: &QueuedMessage,
+    tried: AttemptFlags,
+    made_at: u64,
+    body: BodyBytes,
+) -> Bytes {
     encode(pb::spool_entry::Kind::Carry(write_carry(message, tried, made_at, body)))
 }
 
 /// Like [`carry`], but the recipients and expansions are in record chunks.
 pub(super) fn carry_with_rest(
     message: &QueuedMessage,
-    tried: Tried,
+    tried: AttemptFlags,
     made_at: u64,
     body: BodyBytes,
-    rest: Rest,
+    rest: RecordChunks,
 ) -> Bytes {
     let mut carry = write_carry(message, tried, made_at, body);
     if let Some(record) = &mut carry.record {
-        (record.recipients, record.expansions) = Default::default();
+        record.recipients = Vec::new();
+        record.expansions = Vec::new();
     }
-    (carry.record_chunks, carry.record_checksum) = (rest.count, rest.checksum);
+    carry.record_chunks = rest.count;
+    carry.record_checksum = rest.checksum;
     encode(pb::spool_entry::Kind::Carry(carry))
 }
 
-fn write_carry(message: &QueuedMessage, tried: Tried, made_at: u64, body: BodyBytes) -> pb::Carry {
+fn write_carry(
+    message: &QueuedMessage,
+    tried: AttemptFlags,
+    made_at: u64,
+    body: BodyBytes,
+) -> pb::Carry {
     let (body_bytes, body) = match body {
         BodyBytes::Inline(data) => (data.len() as u64, pb::carry::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::carry::Body::Chunks(count)),
@@ -403,8 +446,8 @@ pub(super) fn carried_rest(message: &QueuedMessage) -> Bytes {
 
 impl Record {
     /// Adds what [`carried_rest`] has encoded.
-    pub(super) fn complete(&mut self, rest: &[u8]) -> Result<(), String> {
-        let rest = pb::Record::decode(rest).map_err(|error| error.to_string())?;
+    pub(super) fn complete(&mut self, rest: &[u8]) -> Result<(), FormatError> {
+        let rest = pb::Record::decode(rest)?;
         self.recipients = read_attempts(rest.recipients, &[])?;
         self.expansions = rest.expansions.into_iter().map(read_expansion).collect();
         Ok(())
@@ -412,7 +455,7 @@ impl Record {
 }
 
 /// The state of a message. Its envelope must have the added header fields, which the index lacks.
-pub(super) fn record(message: &QueuedMessage, tried: Tried, body_bytes: u64) -> pb::Record {
+pub(super) fn record(message: &QueuedMessage, tried: AttemptFlags, body_bytes: u64) -> pb::Record {
     pb::Record {
         envelope: Some(write_envelope(message.envelope.clone())),
         recipients: message.recipients.iter().map(write_attempt).collect(),
@@ -473,19 +516,19 @@ pub(super) fn checkpoint_state(
 
 pub(super) fn read_checkpoint_state(
     state: &Bytes,
-) -> Result<(Vec<MessageId>, Vec<pb::Imported>), Unread> {
+) -> Result<(Vec<MessageId>, Vec<pb::Imported>), EntryError> {
     if state.is_empty() {
         return Ok(Default::default());
     }
     let state =
-        pb::CheckpointState::decode(state.clone()).map_err(|e| Unread::Bad(e.to_string()))?;
+        pb::CheckpointState::decode(state.clone()).map_err(|e| EntryError::Bad(e.to_string()))?;
     if state.version > CHECKPOINT_VERSION {
-        return Err(Unread::Newer(format!(
+        return Err(EntryError::Newer(format!(
             "it has format {}, this program reads up to {CHECKPOINT_VERSION}: use a newer ppswd",
             state.version
         )));
     }
-    let highest = state.highest.into_iter().map(|id| read_id(Some(id)).map_err(Unread::Bad));
+    let highest = state.highest.into_iter().map(|id| read_id(Some(id)));
     Ok((highest.collect::<Result<_, _>>()?, state.imports))
 }
 
@@ -494,12 +537,18 @@ fn has_waits(outcome: &pb::Outcome) -> bool {
         || outcome.results.iter().any(|result| result.began_ms.is_some() || result.has_siblings)
 }
 
+fn is_held(created: &pb::Created) -> bool {
+    created.envelope.as_ref().is_some_and(|envelope| envelope.quarantine.is_some())
+}
+
 fn encode(kind: pb::spool_entry::Kind) -> Bytes {
+    pb::SpoolEntry { version: required_version(&kind), kind: Some(kind) }.encode_to_vec().into()
+}
+
+/// The lowest format version whose readers apply this entry correctly.
+fn required_version(kind: &pb::spool_entry::Kind) -> u32 {
     use pb::spool_entry::Kind;
-    let is_held = |made: &pb::Created| {
-        made.envelope.as_ref().is_some_and(|envelope| envelope.quarantine.is_some())
-    };
-    let (envelope, record) = match &kind {
+    let (envelope, record) = match kind {
         Kind::Accept(e) => (e.envelope.as_ref(), None),
         Kind::Carry(e) => (None, e.record.as_ref()),
         Kind::Import(e) => (None, e.record.as_ref()),
@@ -507,10 +556,11 @@ fn encode(kind: pb::spool_entry::Kind) -> Bytes {
     };
     let envelope = envelope.or_else(|| record.and_then(|record| record.envelope.as_ref()));
     let requires_tls = envelope.is_some_and(|envelope| envelope.tls() == pb::TlsDemand::Required);
-    let version = match &kind {
+
+    match kind {
         Kind::Wake(_) => WAITS_VERSION,
         Kind::Outcome(e) if has_waits(e) => WAITS_VERSION,
-        Kind::Outcome(e) if e.creates.iter().any(|made| made.once || made.chunks > 0) => {
+        Kind::Outcome(e) if e.creates.iter().any(|created| created.once || created.chunks > 0) => {
             DERIVE_VERSION
         }
         Kind::Chunk(e) if e.of_record => DERIVE_VERSION,
@@ -523,6 +573,5 @@ fn encode(kind: pb::spool_entry::Kind) -> Bytes {
         Kind::Expand(e) if !e.address.is_empty() => EXPANSION_VERSION,
         _ if record.is_some_and(|record| !record.expansions.is_empty()) => EXPANSION_VERSION,
         _ => FIRST_VERSION,
-    };
-    pb::SpoolEntry { version, kind: Some(kind) }.encode_to_vec().into()
+    }
 }

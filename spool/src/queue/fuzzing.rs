@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::{
     entry::{self, Part},
-    ids::Ids,
+    ids::IdGenerator,
     machine::QueueMachine,
 };
 use crate::group::{Leadership, Machine, Position};
@@ -24,40 +24,39 @@ use crate::group::{Leadership, Machine, Position};
 /// If the replicas differ: then the state machine has a bug.
 pub fn queue_entry(data: &[u8]) {
     let (elections, _) = watch::channel(0);
-    let machine = || {
-        let ids = Arc::new(Ids::new(1));
-        QueueMachine::new(1, 1, Arc::new(SystemClock), ids, elections.clone())
-    };
-    let (leader, follower) = (machine(), machine());
+    let leader = new_machine(elections.clone());
+    let follower = new_machine(elections);
     leader.leadership(Leadership::Leading { term: 1 });
+
     let mut rest = data;
     for index in 0.. {
-        let Some((len, behind)) = rest.split_first_chunk() else { break };
-        let (payload, behind) =
-            behind.split_at(usize::from(u16::from_le_bytes(*len)).min(behind.len()));
-        rest = behind;
+        let Some((len, tail)) = rest.split_first_chunk() else { break };
+        let (payload, tail) = tail.split_at(usize::from(u16::from_le_bytes(*len)).min(tail.len()));
+        rest = tail;
         let payload = Bytes::copy_from_slice(payload);
         let at = Position { term: 1, index };
         assert_eq!(leader.apply(at, &payload), follower.apply(at, &payload));
-        let known = leader.lock().index.page(None, 100).first().map(|message| message.id);
+
+        let known = first_ids(&leader).first().copied();
         let id = known.unwrap_or(MessageId { second: 0, counter: 0, node: 0 });
         let _ = entry::body_of(payload.clone(), id, Part::Whole);
         let _ = entry::body_of(payload.clone(), id, Part::Chunk(0));
         let _ = entry::read_checkpoint_state(&payload);
-        let ids = |machine: &QueueMachine| {
-            machine
-                .lock()
-                .index
-                .page(None, 100)
-                .iter()
-                .map(|message| message.id)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(ids(&leader), ids(&follower));
+
+        assert_eq!(first_ids(&leader), first_ids(&follower));
         assert_eq!(leader.checkpoint(at), follower.checkpoint(at));
     }
     let checkpoint = leader.checkpoint(Position { term: 1, index: u64::from(u32::MAX) });
     follower.restore(&checkpoint);
+}
+
+fn new_machine(elections: watch::Sender<u64>) -> QueueMachine {
+    QueueMachine::new(1, 1, Arc::new(SystemClock), Arc::new(IdGenerator::new(1)), elections)
+}
+
+fn first_ids(machine: &QueueMachine) -> Vec<MessageId> {
+    let messages = machine.lock().index.page(None, 100);
+    messages.iter().map(|message| message.id).collect()
 }
 
 /// Returns the input of [`queue_entry`] for these entries.

@@ -1,6 +1,10 @@
 //! Facts about recent entries that a replica remembers besides the live messages. With them, a
 //! replica that starts in the middle of the log decides about every entry like one that has read
 //! the whole log (docs/internals/spool.md, "Checkpoints").
+//!
+//! The *window* holds the recent entries on which a decision may depend. A *start* is an index
+//! after which a replay begins. A `Settle` entry shortens the window, so that the log of an idle
+//! partition can be trimmed.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -8,7 +12,7 @@ use foldhash::fast::FixedState;
 use ppsw_base::MessageId;
 use ppsw_proto::queue as pb;
 
-use super::entry::{read_id, write_id};
+use super::entry::{FormatError, read_id, write_id};
 use crate::limits::{HISTORY_ENTRIES, VOLUME_MARK_ENTRIES, VOLUME_MARKS_KEPT, VOLUME_MARKS_MAX};
 
 /// The last entries by message, and the refusals that affect where a replay may start.
@@ -16,8 +20,8 @@ use crate::limits::{HISTORY_ENTRIES, VOLUME_MARK_ENTRIES, VOLUME_MARKS_KEPT, VOL
 pub(super) struct History {
     /// Length of the window in entries.
     entries: u64,
-    /// Entries in the window, oldest first, each with its message. `None`: the entry concerns all
-    /// messages.
+    /// Entries in the window, oldest first, each with its message. An entry without one concerns
+    /// all messages.
     window: VecDeque<(u64, Option<MessageId>)>,
     /// Only nodes choose ids, so a quick hash without a secret is safe.
     touched: HashMap<MessageId, Touched, FixedState>,
@@ -99,7 +103,12 @@ impl History {
     /// The last entry in the window that concerns all messages, if it lies after `made_at`.
     pub(super) fn last_of_all(&self, made_at: u64) -> Option<u64> {
         let since = self.window.iter().rev().take_while(|(index, _)| *index > made_at);
-        since.filter(|(_, id)| id.is_none()).map(|(index, _)| *index).next()
+        for (index, id) in since {
+            if id.is_none() {
+                return Some(*index);
+            }
+        }
+        None
     }
 
     /// The `Settle` that forbids a record of the state after `made_at`, if there is one.
@@ -124,10 +133,10 @@ impl History {
         }
     }
 
-    /// Notes that the entry at `index` concerns `id`, refused or not. `ends`: it is an abort.
-    pub(super) fn touch(&mut self, index: u64, id: MessageId, ends: bool) {
+    /// Notes that the entry at `index` concerns `id`, whether it was refused or not.
+    pub(super) fn touch(&mut self, index: u64, id: MessageId, is_abort: bool) {
         let touched = self.entry(index, id);
-        if ends {
+        if is_abort {
             touched.ended = Some(index);
         }
     }
@@ -168,13 +177,14 @@ impl History {
     }
 
     /// The highest index up to `upto` after which a replay may begin and still decide like this
-    /// replica. `None`: it must begin with the first entry.
+    /// replica, or `None` if it must begin with the first entry.
     pub(super) fn start(&self, upto: u64) -> Option<u64> {
         let mut start = match self.window.front() {
             Some(&(oldest, _)) => upto.min(oldest.checked_sub(1)?),
             None => upto,
         };
-        // Go from the highest refusal down: a step below one never leads into a higher one.
+        // A replay must not start between a refused entry and its cause. One pass from the top is
+        // enough, because moving the start down never puts it inside a range that was passed.
         for (&refused, &because) in self.refusals.iter().rev() {
             if because <= start && start < refused {
                 start = because.checked_sub(1)?;
@@ -186,7 +196,7 @@ impl History {
     /// The lowest start from `upto` on that no refusal forbids.
     pub(super) fn reach(&self, upto: u64) -> u64 {
         let mut reach = upto;
-        // Go from the lowest refusal up: a step to one never leads into a lower one.
+        // As in `start`, one pass is enough, here from the bottom up.
         for (&refused, &because) in &self.refusals {
             if because <= reach && reach < refused {
                 reach = refused;
@@ -228,7 +238,7 @@ impl History {
     }
 
     /// Reads the history of a local checkpoint.
-    pub(super) fn read(state: pb::HistoryState) -> Result<Self, String> {
+    pub(super) fn read(state: pb::HistoryState) -> Result<Self, FormatError> {
         let mut history = Self::default();
         for touch in state.window {
             let message = touch.message.map(|id| read_id(Some(id))).transpose()?;
@@ -246,6 +256,7 @@ impl History {
 /// Approximate size of the log up to each index, from one mark every few hundred entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Volume {
+    /// The index of each marked entry, and the total size of the entries before it.
     marks: VecDeque<(u64, u64)>,
     total: u64,
 }

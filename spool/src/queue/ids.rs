@@ -10,8 +10,8 @@ const NUMBER_BITS: u32 = 20;
 /// Next bits of the counter: a random number for each start. The whole counter stays below 62^6.
 const START_BITS: u32 = 15;
 
-/// Ids are not continued if they are more seconds than this ahead of the clock. The clock was wrong then, and searches of
-/// the mail log rely on the time in an id.
+/// A sequence of ids is abandoned if it is over this many seconds in the future. The clock must
+/// have been wrong, and searches of the mail log rely on the time in an id.
 const AHEAD_MAX: u64 = 3_600;
 
 /// Creates the ids of one node. All partitions share it, because an id does not name its partition.
@@ -21,23 +21,26 @@ const AHEAD_MAX: u64 = 3_600;
 /// may also have jumped back. So the upper part of the counter is random at each start, and earlier
 /// ids are not continued.
 #[derive(Debug)]
-pub(super) struct Ids {
+pub(super) struct IdGenerator {
     node: Option<u16>,
     start: u64,
-    last: Mutex<Last>,
+    last: Mutex<Sequence>,
 }
 
 #[derive(Debug, Default)]
-struct Last {
-    /// Second and number of the last new id.
-    own: (u64, u64),
-    /// How often ids have gone back with the clock. Each time counts as a new start, so that no id is repeated.
-    returns: u64,
+struct Sequence {
+    /// The second in the last id that was created.
+    second: u64,
+    /// The number of that id within its second.
+    number: u64,
+    /// How often the sequence was abandoned. Each time counts as a new start, so that no id is
+    /// repeated.
+    resets: u64,
     /// The first second after all ids of earlier starts that were seen in a log.
     floor: u64,
 }
 
-impl Ids {
+impl IdGenerator {
     pub(super) fn new(node: NodeId) -> Self {
         Self::of_start(node, rand::random())
     }
@@ -51,33 +54,39 @@ impl Ids {
     /// Returns a new id, or `None` if the node's number is too large for ids.
     ///
     /// It is greater than all earlier ids of this process, and than those of earlier starts that
-    /// were seen in a log. If the clock jumps back by less than an hour, the last second continues with
-    /// higher counters.
+    /// were seen in a log. If the clock jumps back by less than an hour, the last second continues
+    /// with higher counters.
     pub(super) fn next(&self, now: UnixMs) -> Option<MessageId> {
         let node = self.node?;
         let mut last = self.last.locked();
+
         let latest = (now.0 / 1000).saturating_add(AHEAD_MAX);
         if last.floor > latest {
             last.floor = 0;
         }
-        if last.own.0 > latest {
-            (last.own, last.returns) = ((0, 0), last.returns + 1);
+        if last.second > latest {
+            last.second = 0;
+            last.number = 0;
+            last.resets += 1;
         }
-        let second = (now.0 / 1000).max(last.floor);
-        let (before, number) = last.own;
-        last.own = if second > before {
-            (second, 0)
-        } else if number + 1 < 1 << NUMBER_BITS {
-            (before, number + 1)
+
+        let second = last.floor.max(now.0 / 1000);
+        if second > last.second {
+            last.second = second;
+            last.number = 0;
+        } else if last.number + 1 < 1 << NUMBER_BITS {
+            last.number += 1;
         } else {
-            (before + 1, 0)
-        };
-        let (second, number) = last.own;
-        Some(MessageId { second, counter: self.start(&last) << NUMBER_BITS | number, node })
+            last.second += 1;
+            last.number = 0;
+        }
+
+        let counter = self.start(&last) << NUMBER_BITS | last.number;
+        Some(MessageId { second: last.second, counter, node })
     }
 
-    fn start(&self, last: &Last) -> u64 {
-        (self.start + last.returns) & ((1 << START_BITS) - 1)
+    fn start(&self, last: &Sequence) -> u64 {
+        (self.start + last.resets) & ((1 << START_BITS) - 1)
     }
 
     /// Notes an id that was found in a log.
@@ -98,7 +107,7 @@ mod tests {
 
     #[test]
     fn ids_grow_despite_clock_jumps_and_restarts() {
-        let ids = Ids::of_start(7, 5);
+        let ids = IdGenerator::of_start(7, 5);
         let first = ids.next(UnixMs(100_500)).unwrap();
         let second = ids.next(UnixMs(100_900)).unwrap();
         let stepped_back = ids.next(UnixMs(40_000)).unwrap();
@@ -108,7 +117,7 @@ mod tests {
         ids.seen(stepped_back);
         assert_eq!(ids.next(UnixMs(40_000)).unwrap().counter, 5 << NUMBER_BITS | 3);
 
-        let restarted = Ids::of_start(7, 4);
+        let restarted = IdGenerator::of_start(7, 4);
         restarted.seen(stepped_back);
         restarted.seen(MessageId { second: 900, counter: 0, node: 8 });
         assert!(restarted.next(UnixMs(50_000)).unwrap() > stepped_back);
@@ -117,12 +126,12 @@ mod tests {
 
     #[test]
     fn ids_follow_a_corrected_clock() {
-        let (ids, year) = (Ids::of_start(7, 5), UnixMs(365 * 86_400_000));
+        let (ids, year) = (IdGenerator::of_start(7, 5), UnixMs(365 * 86_400_000));
         let first = ids.next(UnixMs(100_000)).unwrap();
         let wrong = ids.next(year).unwrap();
         let corrected = ids.next(UnixMs(100_000)).unwrap();
         assert!(corrected.second == 100 && corrected != first);
-        let restarted = Ids::of_start(7, 4);
+        let restarted = IdGenerator::of_start(7, 4);
         restarted.seen(wrong);
         assert_eq!(restarted.next(UnixMs(200_000)).unwrap().second, 200);
     }
@@ -130,21 +139,22 @@ mod tests {
     #[test]
     fn restart_does_not_repeat_unseen_ids() {
         let given: Vec<_> = {
-            let ids = Ids::of_start(7, 5);
+            let ids = IdGenerator::of_start(7, 5);
             (0..10).filter_map(|_| ids.next(UnixMs(100_000))).collect()
         };
-        let restarted = Ids::of_start(7, 6);
+        let restarted = IdGenerator::of_start(7, 6);
         restarted.seen(given[3]);
         let again: Vec<_> = (0..20).filter_map(|_| restarted.next(UnixMs(99_000))).collect();
         assert!(again.iter().all(|id| !given.contains(id) && id.is_writable()));
-        let unseen = Ids::of_start(7, u16::MAX);
+        let unseen = IdGenerator::of_start(7, u16::MAX);
         assert!(!given.contains(&unseen.next(UnixMs(100_000)).unwrap()));
     }
 
     #[test]
     fn full_second_continues_in_the_next() {
-        let ids = Ids::of_start(7, u16::MAX);
-        ids.last.lock().unwrap().own = (100, (1 << NUMBER_BITS) - 2);
+        let ids = IdGenerator::of_start(7, u16::MAX);
+        ids.last.lock().unwrap().second = 100;
+        ids.last.lock().unwrap().number = (1 << NUMBER_BITS) - 2;
         let last = ids.next(UnixMs(100_000)).unwrap();
         assert_eq!((last.second, last.is_writable()), (100, true));
         let next = ids.next(UnixMs(100_000)).unwrap();
@@ -153,7 +163,7 @@ mod tests {
 
     #[test]
     fn node_number_beyond_two_digits_gets_no_ids() {
-        assert!(Ids::new(NODE_IN_ID_MAX).next(UnixMs(0)).is_some());
-        assert!(Ids::new(NODE_IN_ID_MAX + 1).next(UnixMs(0)).is_none());
+        assert!(IdGenerator::new(NODE_IN_ID_MAX).next(UnixMs(0)).is_some());
+        assert!(IdGenerator::new(NODE_IN_ID_MAX + 1).next(UnixMs(0)).is_none());
     }
 }

@@ -25,28 +25,33 @@ impl Import {
     /// # Errors
     /// The reason why the record is invalid.
     pub fn read(cluster: &str, id: MessageId, record: Bytes) -> Result<Self, String> {
-        let named = !cluster.is_empty() && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if !named || cluster.len() > CLUSTER_NAME_BYTES_MAX {
+        let is_name =
+            !cluster.is_empty() && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if !is_name || cluster.len() > CLUSTER_NAME_BYTES_MAX {
             return Err(format!(
                 "expected the name of a cluster, up to {CLUSTER_NAME_BYTES_MAX} letters and digits"
             ));
         }
+
         let record = pb::Record::decode(record)
             .map_err(|error| format!("the record of {id} cannot be decoded: {error}"))?;
         // No attempt of the former cluster runs any more.
         let record = pb::Record { begun: false, ..record };
-        let read = entry::read_record(record.clone())?;
-        let open = read.recipients.into_iter().filter(Attempt::is_open);
+        let decoded = entry::read_record(record.clone()).map_err(|error| error.to_string())?;
+
+        let open = decoded.recipients.into_iter().filter(Attempt::is_open);
         let recipients: Vec<Recipient> = open.map(|attempt| attempt.recipient).collect();
         if recipients.is_empty() {
             return Err(format!("{id} has no recipient that is left to deliver"));
         }
-        let addresses = recipients.iter().map(|to| &to.address).chain([&read.envelope.sender]);
-        if addresses.into_iter().any(|address| address.chars().any(char::is_control)) {
+        let mut addresses =
+            recipients.iter().map(|to| &to.address).chain(Some(&decoded.envelope.sender));
+        if addresses.any(|address| address.chars().any(char::is_control)) {
             return Err(format!("{id} has an address with control characters"));
         }
+
         let former = Former { cluster: cluster.to_owned(), id };
-        Ok(Self { former, record, envelope: Envelope { recipients, ..read.envelope } })
+        Ok(Self { former, record, envelope: Envelope { recipients, ..decoded.envelope } })
     }
 
     /// Where the message comes from.

@@ -2,14 +2,15 @@
 //! within [`IMPORT_DAYS`] is refused, even if the message has left the queue.
 //!
 //! Every replica must refuse the same imports, also one that replays only the end of the log. So a
-//! checkpoint contains the ids that were imported up to its end, and time is that of the entries.
+//! checkpoint contains the ids that were imported up to its end, and ages are measured by the
+//! timestamps in the entries instead of the clock.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_proto::queue as pb;
 
-use super::{index::Key, message::Former};
+use super::{entry::FormatError, index::Key, message::Former};
 use crate::limits::IMPORT_DAYS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -21,9 +22,10 @@ const fn day(at: UnixMs) -> u64 {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Imports {
+    /// The names of the former clusters. The other fields refer to them by position.
     clusters: Vec<String>,
-    /// In the order of the log.
-    taken: VecDeque<Taken>,
+    /// The imports, in the order of the log.
+    records: VecDeque<ImportRecord>,
     /// The day on which each message was last imported.
     days: BTreeMap<(usize, Key), u64>,
     /// The latest day of all imports.
@@ -33,38 +35,46 @@ pub(super) struct Imports {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct ImportRecord {
     index: u64,
     day: u64,
     cluster: usize,
     key: Key,
 }
 
+impl ImportRecord {
+    /// Whether a checkpoint that ends at `upto`, and whose last import was on `newest_day`, can
+    /// leave this one out.
+    const fn has_expired(&self, upto: u64, newest_day: u64) -> bool {
+        self.index <= upto && self.day + IMPORT_DAYS < newest_day
+    }
+}
+
 impl Imports {
     /// Whether this message was imported, from the view of an import at `at`.
-    pub(super) fn contain(&self, former: &Former, at: UnixMs) -> bool {
+    pub(super) fn contains(&self, former: &Former, at: UnixMs) -> bool {
         let cluster = self.clusters.iter().position(|known| *known == former.cluster);
         let key = cluster.zip(Key::of(former.id));
-        let taken = key.and_then(|key| self.days.get(&key));
-        taken.is_some_and(|taken| taken + IMPORT_DAYS >= self.newest.max(day(at)))
+        let Some(imported_on) = key.and_then(|key| self.days.get(&key)) else { return false };
+        imported_on + IMPORT_DAYS >= self.newest.max(day(at))
     }
 
     /// Notes the import by the entry at `index`.
     pub(super) fn take(&mut self, index: u64, former: &Former, at: UnixMs) {
         if let Some(key) = Key::of(former.id) {
             let cluster = self.cluster(&former.cluster);
-            self.add(Taken { index, day: day(at), cluster, key });
+            self.add(ImportRecord { index, day: day(at), cluster, key });
         }
     }
 
     /// How many are remembered.
     pub(super) fn len(&self) -> usize {
-        self.taken.len()
+        self.records.len()
     }
 
     /// Whether a repeated import may still come at `now`.
-    pub(super) fn matter(&self, now: UnixMs) -> bool {
-        !self.taken.is_empty() && self.newest + IMPORT_DAYS >= day(now)
+    pub(super) fn may_be_repeated(&self, now: UnixMs) -> bool {
+        !self.records.is_empty() && self.newest + IMPORT_DAYS >= day(now)
     }
 
     /// A number that grows with every change.
@@ -74,23 +84,26 @@ impl Imports {
 
     /// The state for a checkpoint that ends at `upto`. Forgets what no later checkpoint needs.
     pub(super) fn checkpoint(&mut self, upto: u64) -> Vec<pb::Imported> {
-        let covered = |taken: &&Taken| taken.index <= upto;
-        let newest = self.taken.iter().take_while(covered).map(|taken| taken.day).max();
-        let newest = newest.unwrap_or_default();
-        let old = |taken: &Taken| taken.index <= upto && taken.day + IMPORT_DAYS < newest;
-        if self.taken.iter().any(old) {
-            let days = &mut self.days;
-            self.taken.retain(|taken| {
-                let key = (taken.cluster, taken.key);
-                if old(taken) && days.get(&key) == Some(&taken.day) {
-                    days.remove(&key);
-                }
-                !old(taken)
-            });
+        let covered = self.records.iter().take_while(|import| import.index <= upto);
+        let newest = covered.map(|import| import.day).max().unwrap_or_default();
+
+        let count_before = self.records.len();
+        self.records.retain(|import| {
+            let has_expired = import.has_expired(upto, newest);
+            let key = (import.cluster, import.key);
+            if has_expired && self.days.get(&key) == Some(&import.day) {
+                self.days.remove(&key);
+            }
+            !has_expired
+        });
+        if self.records.len() < count_before {
             self.changes += 1;
         }
+
         let mut state = self.write(upto);
-        state.iter_mut().for_each(|part| part.indexes.clear());
+        for part in &mut state {
+            part.indexes.clear();
+        }
         state
     }
 
@@ -102,18 +115,21 @@ impl Imports {
     fn write(&self, upto: u64) -> Vec<pb::Imported> {
         let mut parts: Vec<pb::Imported> = Vec::new();
         let mut last = None;
-        for taken in self.taken.iter().take_while(|taken| taken.index <= upto) {
-            if last.replace((taken.cluster, taken.day)) != Some((taken.cluster, taken.day)) {
-                let cluster = self.clusters.get(taken.cluster).cloned().unwrap_or_default();
-                let part = pb::Imported { cluster, day: taken.day, ..Default::default() };
+        for import in self.records.iter().take_while(|import| import.index <= upto) {
+            // Consecutive imports from one cluster on one day share a part.
+            let current = Some((import.cluster, import.day));
+            if last != current {
+                last = current;
+                let cluster = self.clusters.get(import.cluster).cloned().unwrap_or_default();
+                let part = pb::Imported { cluster, day: import.day, ..Default::default() };
                 parts.push(part);
             }
             if let Some(part) = parts.last_mut() {
-                let MessageId { second, counter, node } = taken.key.id();
+                let MessageId { second, counter, node } = import.key.id();
                 part.seconds.push(second);
                 part.counters.push(counter);
                 part.nodes.push(node.into());
-                part.indexes.push(taken.index);
+                part.indexes.push(import.index);
             }
         }
         parts
@@ -123,21 +139,16 @@ impl Imports {
     ///
     /// # Errors
     /// The reason why it is invalid.
-    pub(super) fn read(parts: Vec<pb::Imported>) -> Result<Self, String> {
+    pub(super) fn read(parts: Vec<pb::Imported>) -> Result<Self, FormatError> {
         let mut imports = Self::default();
         for part in parts {
             let cluster = imports.cluster(&part.cluster);
-            for (at, second) in part.seconds.iter().enumerate() {
-                let (counter, node) = (part.counters.get(at), part.nodes.get(at));
-                let node = node.and_then(|node| u16::try_from(*node).ok());
-                let id = counter.zip(node).map(|(counter, node)| MessageId {
-                    second: *second,
-                    counter: *counter,
-                    node,
-                });
-                let key = id.and_then(Key::of).ok_or("an imported message without a valid id")?;
+            for at in 0..part.seconds.len() {
+                let Some(key) = read_key(&part, at) else {
+                    return Err(FormatError::Invalid("an imported message without a valid id"));
+                };
                 let index = part.indexes.get(at).copied().unwrap_or_default();
-                imports.add(Taken { index, day: part.day, cluster, key });
+                imports.add(ImportRecord { index, day: part.day, cluster, key });
             }
         }
         Ok(imports)
@@ -151,12 +162,21 @@ impl Imports {
         })
     }
 
-    fn add(&mut self, taken: Taken) {
-        self.days.insert((taken.cluster, taken.key), taken.day);
-        self.taken.push_back(taken);
-        self.newest = self.newest.max(taken.day);
+    fn add(&mut self, import: ImportRecord) {
+        self.days.insert((import.cluster, import.key), import.day);
+        self.records.push_back(import);
+        self.newest = self.newest.max(import.day);
         self.changes += 1;
     }
+}
+
+/// Reads one message id from the parallel lists of a part.
+fn read_key(part: &pb::Imported, at: usize) -> Option<Key> {
+    Key::of(MessageId {
+        second: *part.seconds.get(at)?,
+        counter: *part.counters.get(at)?,
+        node: u16::try_from(*part.nodes.get(at)?).ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -173,7 +193,7 @@ mod tests {
     /// Applies an import, as the index does. Returns whether it was refused.
     fn import(imports: &mut Imports, index: u64, number: u64, day: u64) -> bool {
         let (former, at) = (former(number), UnixMs(day * DAY_MS + 5));
-        let refused = imports.contain(&former, at);
+        let refused = imports.contains(&former, at);
         if !refused {
             imports.take(index, &former, at);
         }
@@ -186,13 +206,13 @@ mod tests {
         assert!(!import(&mut imports, 7, 1, 100));
         assert!(import(&mut imports, 8, 1, 100 + IMPORT_DAYS));
         assert!(!import(&mut imports, 9, 3, 100 + IMPORT_DAYS), "another message");
-        assert!(imports.matter(UnixMs((100 + 2 * IMPORT_DAYS) * DAY_MS)));
+        assert!(imports.may_be_repeated(UnixMs((100 + 2 * IMPORT_DAYS) * DAY_MS)));
         assert!(!import(&mut imports, 10, 1, 101 + IMPORT_DAYS));
         assert_eq!(imports.len(), 3);
         imports.checkpoint(10);
         assert_eq!(imports.len(), 2, "the first import of the message is forgotten");
         assert!(import(&mut imports, 11, 1, 101 + IMPORT_DAYS));
-        assert!(!imports.matter(UnixMs((102 + 2 * IMPORT_DAYS) * DAY_MS)));
+        assert!(!imports.may_be_repeated(UnixMs((102 + 2 * IMPORT_DAYS) * DAY_MS)));
     }
 
     proptest! {

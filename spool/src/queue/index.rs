@@ -2,6 +2,10 @@
 //!
 //! It does not depend on the time or on who leads. The only exceptions are the takeover grace, the
 //! loans, the backlog and the totals, which matter only on the leader.
+//!
+//! An *upload* is a message that has chunks in the log, but is not accepted yet. The *pin* of
+//! a message or upload is the oldest entry that it needs. The *grace* is the time for which a new
+//! leader holds back the messages that its predecessor may still be delivering.
 
 mod apply;
 mod backlog;
@@ -38,7 +42,7 @@ pub use self::{
     holds::quarantine_key,
     totals::ClassTotal,
 };
-pub(super) use self::{key::Key, needed::Pin, written::Kept};
+pub(super) use self::{key::Key, needed::Pin, written::LoadedMessages};
 #[cfg(test)]
 pub(super) use view::View;
 
@@ -46,7 +50,7 @@ use ppsw_base::{MessageId, NodeId, UnixMs};
 use ppsw_proto::queue as pb;
 
 use super::{
-    entry::Tried,
+    entry::AttemptFlags,
     history::{History, Volume},
     imports::Imports,
     message::{Attempt, QueuedMessage, Turn},
@@ -61,7 +65,7 @@ pub(super) struct Index {
     term: u64,
     messages: BTreeMap<Key, Slot>,
     /// Uploads: chunks without an `Accept`.
-    partials: BTreeMap<MessageId, Partial>,
+    uploads: BTreeMap<MessageId, PendingUpload>,
     /// Queued messages by turn and due time, except those in `grace` and `loans`.
     due: BTreeSet<Due>,
     /// Messages that have an attempt without an outcome; the same as the flags in their slots.
@@ -88,12 +92,14 @@ pub(super) struct Index {
     changed: Changed,
 }
 
-/// Chunks of a message that is not yet accepted, with the index and length of each.
+/// The chunks of a message that is not yet accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Partial {
+struct PendingUpload {
+    /// The index and the length of each chunk of the body, by number.
     chunks: BTreeMap<u32, (u64, u64)>,
     /// Index and content of the chunks with the record of a rewrite.
     record_chunks: BTreeMap<u32, (u64, bytes::Bytes)>,
+    /// Index of the first chunk.
     pin: u64,
     /// Term of the first chunk.
     term: u64,
@@ -138,7 +144,7 @@ pub struct Summary {
     pub oldest: Option<UnixMs>,
 }
 
-/// Reason why an entry was refused.
+/// Why an entry was refused. The text is the reply to the entry's proposer.
 type Refusal = String;
 
 /// Iterates over all messages of a queue. `page` returns the next ones after an id, so that a long
@@ -159,7 +165,9 @@ impl Index {
     /// Creates an empty queue with the ids of a checkpoint.
     pub(super) fn restored(highest: Vec<MessageId>, imports: Imports) -> Self {
         let mut index = Self { imports, ..Self::default() };
-        highest.into_iter().for_each(|id| index.see(id));
+        for id in highest {
+            index.note_id(id);
+        }
         index
     }
 
@@ -232,10 +240,10 @@ impl Index {
 
     pub(super) fn get(&self, id: MessageId) -> Option<Arc<QueuedMessage>> {
         let (head, message) = self.open(id)?;
-        Some(self.shown(&head, message))
+        Some(self.with_grace(&head, message))
     }
 
-    pub(super) fn tried(&self, id: MessageId) -> Tried {
+    pub(super) fn tried(&self, id: MessageId) -> AttemptFlags {
         self.head(id).map(|head| head.tried).unwrap_or_default()
     }
 
@@ -260,7 +268,7 @@ impl Index {
             .range((from, Bound::Unbounded))
             .take(limit)
             .filter_map(|(key, slot)| slot.open(key.id()))
-            .map(|(head, message)| self.shown(&head, message))
+            .map(|(head, message)| self.with_grace(&head, message))
             .collect()
     }
 
@@ -273,16 +281,19 @@ impl Index {
 
     pub(super) fn summary(&self) -> Summary {
         let first = self.messages.first_key_value().and_then(|(key, slot)| slot.open(key.id()));
-        Summary { oldest: first.map(|(_, message)| message.envelope.received), ..self.figures() }
+        Summary {
+            oldest: first.map(|(_, message)| message.envelope.received),
+            ..self.quick_summary()
+        }
     }
 
     /// The summary without `oldest`, which would have to be decoded.
-    pub(super) fn figures(&self) -> Summary {
+    pub(super) fn quick_summary(&self) -> Summary {
         Summary {
             queued: self.messages.len() - self.held.len(),
             held: self.held.len(),
             for_review: self.holds.for_review.len(),
-            uploads: self.partials.len(),
+            uploads: self.uploads.len(),
             bytes: self.bytes,
             oldest: None,
         }
@@ -305,19 +316,26 @@ impl Index {
     }
 
     pub(super) fn next_due(&self) -> Option<UnixMs> {
-        let first_of = |turn| self.due.range(Due::first_of(turn)..).next().map(|due| due.due());
-        let first = [Turn::First, Turn::Again].into_iter().filter_map(first_of).min();
-        let waiting = (!self.grace.waiting.is_empty()).then_some(self.grace.until);
-        first.into_iter().chain(waiting).min()
+        let mut next = if self.grace.waiting.is_empty() { None } else { Some(self.grace.until) };
+        for turn in [Turn::First, Turn::Again] {
+            if let Some(first) = self.due.range(Due::first_of(turn)..).next()
+                && next.is_none_or(|next| first.due() < next)
+            {
+                next = Some(first.due());
+            }
+        }
+        next
     }
 
     /// Lets messages that may be in flight wait until `until`. Returns their number, including held
     /// ones.
     pub(super) fn begin_grace(&mut self, until: UnixMs) -> usize {
         self.end_grace();
-        let in_flight = self.begun.iter().filter_map(|key| Some((key, self.messages.get(key)?)));
-        let waiting: BTreeSet<_> =
-            in_flight.filter_map(|(key, slot)| slot.head()?.due_entry(*key)).collect();
+        let waiting: BTreeSet<_> = self
+            .begun
+            .iter()
+            .filter_map(|key| self.messages.get(key)?.head()?.due_entry(*key))
+            .collect();
         for due in &waiting {
             self.due.remove(due);
             self.backlog.note_tried(*due);
@@ -332,24 +350,27 @@ impl Index {
 
     /// Entries of the first `count` chunks of an upload. `None` if one is missing.
     pub(super) fn chunks(&self, id: MessageId, count: u32) -> Option<Vec<u64>> {
-        let partial = self.partials.get(&id);
-        let index = |number| Some(partial?.chunks.get(&number)?.0);
-        (0..count).map(index).collect()
+        let upload = self.uploads.get(&id);
+        let mut indexes = Vec::new();
+        for number in 0..count {
+            let (index, _) = upload?.chunks.get(&number)?;
+            indexes.push(*index);
+        }
+        Some(indexes)
     }
 
     /// Uploads in progress, each with the term in which it began.
     pub(super) fn uploads(&self) -> Vec<(MessageId, u64)> {
-        self.partials.iter().map(|(id, partial)| (*id, partial.term)).collect()
-    }
-}
-
-impl Index {
-    fn touch(&mut self, index: u64, id: MessageId, ends: bool) {
-        self.history.touch(index, id, ends);
-        self.see(id);
+        self.uploads.iter().map(|(id, upload)| (*id, upload.term)).collect()
     }
 
-    fn see(&mut self, id: MessageId) {
+    /// Notes that the entry at `index` concerns a message.
+    fn touch(&mut self, index: u64, id: MessageId, is_abort: bool) {
+        self.history.touch(index, id, is_abort);
+        self.note_id(id);
+    }
+
+    fn note_id(&mut self, id: MessageId) {
         let highest = self.highest.entry(id.node).or_insert(id);
         *highest = id.max(*highest);
     }
@@ -368,7 +389,7 @@ impl Index {
     }
 
     /// Adds a message. `pin` is the index of its oldest record, `record` that of its envelope.
-    fn insert(&mut self, message: QueuedMessage, pin: u64, record: u64, tried: Tried) {
+    fn insert(&mut self, message: QueuedMessage, pin: u64, record: u64, tried: AttemptFlags) {
         // Entries with invalid ids were refused before.
         let Some(key) = Key::of(message.id) else { return };
         let head = Head::new(&message, pin, record, tried);
@@ -391,8 +412,9 @@ impl Index {
 
     fn remove(&mut self, id: MessageId) {
         let Some(key) = Key::of(id) else { return };
-        let removed = self.messages.remove(&key).and_then(|slot| Some((slot.head()?, slot)));
-        let Some((head, slot)) = removed else { return };
+        let Some(slot) = self.messages.remove(&key) else { return };
+        let Some(head) = slot.head() else { return };
+
         self.bytes -= head.size;
         self.changed.note(key);
         self.live -= slot.weight(&head);
@@ -426,7 +448,9 @@ impl Index {
 
     /// Adds a message to the counters and due times.
     fn enter(&mut self, key: Key, head: &Head) {
-        self.held.extend(head.held.then_some(key));
+        if head.held {
+            self.held.insert(key);
+        }
         if let Some(due) = head.due_entry(key) {
             self.backlog.enter(due);
             if self.loans.has(key) {
@@ -450,14 +474,16 @@ impl Index {
     }
 
     /// Whether a message waits because of an unplanned change of leader.
-    fn is_waiting(&self, id: MessageId, head: &Head) -> bool {
+    fn is_in_grace(&self, id: MessageId, head: &Head) -> bool {
         let due = Key::of(id).and_then(|key| head.due_entry(key));
         due.is_some_and(|due| self.grace.waiting.contains(&due))
     }
 
     /// Adds a message to those that may be in flight and have to wait.
-    fn wait(&mut self, id: MessageId) {
-        if let Some(due) = self.due_entry(id).filter(|due| self.due.remove(due)) {
+    fn add_to_grace(&mut self, id: MessageId) {
+        if let Some(due) = self.due_entry(id)
+            && self.due.remove(&due)
+        {
             self.grace.waiting.insert(due);
             self.backlog.note_tried(due);
         }
@@ -465,11 +491,12 @@ impl Index {
 
     /// Stores the new state of a message, or removes it if all recipients are finished. Returns
     /// true if it was removed.
-    fn replace(&mut self, old: &Head, message: QueuedMessage, tried: Tried) -> bool {
+    fn replace(&mut self, old: &Head, message: QueuedMessage, tried: AttemptFlags) -> bool {
         if !message.recipients.iter().any(Attempt::is_open) {
             self.remove(message.id);
             return true;
         }
+
         let Some(key) = Key::of(message.id) else { return false };
         let was_tried = self.was_tried(message.id);
         self.leave(key, old);
@@ -478,13 +505,14 @@ impl Index {
         if head.due_entry(key) != old.due_entry(key) {
             self.loans.note_change(key);
         }
-        if let Some(due) = head.due_entry(key).filter(|_| was_tried) {
+        if was_tried && let Some(due) = head.due_entry(key) {
             self.backlog.note_tried(due);
         }
         self.changed.note(key);
         if !tried.begun {
             self.begun.remove(&key);
         }
+
         let slot = Slot::new(&head, message);
         self.live += slot.weight(&head);
         if let Some(stored) = self.messages.get(&key) {
@@ -500,22 +528,20 @@ impl Index {
         false
     }
 
-    fn take_partial(&mut self, id: MessageId) -> Option<Partial> {
-        let partial = self.partials.remove(&id)?;
-        self.pins.remove(partial.pin);
-        Some(partial)
+    fn take_upload(&mut self, id: MessageId) -> Option<PendingUpload> {
+        let upload = self.uploads.remove(&id)?;
+        self.pins.remove(upload.pin);
+        Some(upload)
     }
 
     /// Due entry of a message that waits for the end of the grace.
-    fn waits(&self, id: MessageId) -> Option<Due> {
-        let due = self.due_entry(id)?;
-        self.grace.waiting.contains(&due).then_some(due)
+    fn grace_entry(&self, id: MessageId) -> Option<Due> {
+        self.due_entry(id).filter(|due| self.grace.waiting.contains(due))
     }
 
     /// Adds the end of the grace to the message if it has to wait for it.
-    fn shown(&self, head: &Head, mut message: QueuedMessage) -> Arc<QueuedMessage> {
-        let due = Key::of(message.id).and_then(|key| head.due_entry(key));
-        if due.is_some_and(|due| self.grace.waiting.contains(&due)) {
+    fn with_grace(&self, head: &Head, mut message: QueuedMessage) -> Arc<QueuedMessage> {
+        if self.is_in_grace(message.id, head) {
             message.not_before = self.grace.until;
         }
         Arc::new(message)

@@ -17,8 +17,8 @@ use tracing::{debug, info, warn};
 
 use super::{
     QueueChange,
-    entry::{self, Change, Unread},
-    ids::Ids,
+    entry::{self, Change, EntryError},
+    ids::IdGenerator,
     imports::Imports,
     index::{Effects, Index},
     message::Turn,
@@ -41,9 +41,9 @@ pub(super) struct QueueMachine {
     clock: Arc<dyn Clock>,
     takeover_grace: Duration,
     observer: Option<Arc<dyn Observer>>,
-    ids: Arc<Ids>,
+    ids: Arc<IdGenerator>,
     state: Mutex<State>,
-    local: Mutex<Local>,
+    local: Mutex<LocalCheckpoint>,
     change: watch::Sender<QueueChange>,
     /// Counts the changes of leadership in all partitions of the node.
     elections: watch::Sender<u64>,
@@ -54,7 +54,7 @@ pub(super) struct QueueMachine {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) index: Index,
-    /// The term in which this replica leads. `None`: another node leads.
+    /// The term in which this replica leads, if it does.
     pub(super) leading: Option<u64>,
     /// Messages that the former leader may have been working on, until somebody takes them.
     pub(super) inherited: Vec<MessageId>,
@@ -64,17 +64,17 @@ pub(super) struct State {
 
 /// State of the local checkpoint.
 #[derive(Default)]
-enum Local {
+enum LocalCheckpoint {
     /// There is none, so changes are not tracked.
     #[default]
     Off,
     /// The checkpoint is being written, perhaps from scratch.
-    Kept,
+    Tracking,
     /// A checkpoint was read, with the note of the group. The group has not yet decided whether it
     /// fits.
     Offered(Box<Index>, Bytes),
     /// The group has accepted the checkpoint.
-    Taken,
+    Accepted,
 }
 
 /// Metrics of the queue. Zero while another node leads, so that the sum over all nodes is that of
@@ -90,7 +90,7 @@ impl QueueMachine {
         partition: PartitionId,
         node: NodeId,
         clock: Arc<dyn Clock>,
-        ids: Arc<Ids>,
+        ids: Arc<IdGenerator>,
         elections: watch::Sender<u64>,
     ) -> Self {
         let label = partition.to_string();
@@ -119,17 +119,17 @@ impl QueueMachine {
     /// tracks changes.
     pub(super) fn offer(&self, checkpoint: Option<(Index, Bytes)>) {
         *self.local() = match checkpoint {
-            Some((index, note)) => Local::Offered(Box::new(index), note),
-            None => Local::Kept,
+            Some((index, note)) => LocalCheckpoint::Offered(Box::new(index), note),
+            None => LocalCheckpoint::Tracking,
         };
     }
 
     /// Whether the group has accepted the offered checkpoint.
     pub(super) fn has_recalled(&self) -> bool {
-        matches!(*self.local(), Local::Taken)
+        matches!(*self.local(), LocalCheckpoint::Accepted)
     }
 
-    fn local(&self) -> MutexGuard<'_, Local> {
+    fn local(&self) -> MutexGuard<'_, LocalCheckpoint> {
         self.local.locked()
     }
 
@@ -160,7 +160,7 @@ impl QueueMachine {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         let state = self.state.lock();
-        // The node survives a panic of a library that was called for a session or an attempt. If the
+        // The node survives a panic in a library that a session or an attempt has called. If the
         // state was locked then, it may be half changed, and this panic ends the process.
         assert!(state.is_ok(), "a panic has interrupted a change of the queue");
         state.unwrap_or_else(PoisonError::into_inner)
@@ -197,13 +197,13 @@ impl QueueMachine {
     pub(super) fn retire(&self) {
         let mut state = self.lock();
         state.leading = None;
-        self.tell(state);
+        self.publish(state);
     }
 
     /// Notifies watchers and updates the metrics.
-    fn tell(&self, state: MutexGuard<'_, State>) {
+    fn publish(&self, state: MutexGuard<'_, State>) {
         let leading = state.leading.is_some();
-        let summary = if leading { state.index.figures() } else { Default::default() };
+        let summary = if leading { state.index.quick_summary() } else { Default::default() };
         drop(state);
         self.change.send_modify(|change| {
             change.changes = change.changes.wrapping_add(1);
@@ -243,39 +243,41 @@ impl Machine for QueueMachine {
     fn apply(&self, at: Position, payload: &Bytes) -> Reply {
         let bytes = payload.len() as u64;
         let change = entry::decode(payload);
-        // What this node does with a message as the leader, it writes to its mail log.
+        // Only followers report to the observer. A leader has the same events in its mail log.
         let observer = self.observer.as_ref().filter(|_| self.leading().is_none());
         let observed = observer.and_then(|observer| {
             let seen = MessageChange::of(change.as_ref().ok()?)?;
             Some((observer, observer.describe(self.partition, at.index, seen)))
         });
+
         let mut state = self.lock();
         let result = match change {
             Ok(change) => {
                 ids_of(&change).for_each(|id| self.ids.seen(id));
                 state.index.apply(at, bytes, change)
             }
-            Err(Unread::Newer(why)) => {
+            Err(EntryError::Newer(why)) => {
                 state.outdated = Some(why.clone());
                 return Reply::Refused(why);
             }
-            Err(Unread::Bad(why)) => {
+            Err(EntryError::Bad(why)) => {
                 warn!(partition = self.partition, index = at.index, "entry refused: {why}");
                 state.index.refuse(at, bytes);
                 return Reply::Refused(why);
             }
         };
+
         let leading = state.leading.is_some();
         match result {
             Ok(effects) => {
-                // While the state is locked, so that a local checkpoint contains no change that is
-                // not recorded.
+                // The state is still locked here, so a local checkpoint contains no change that the
+                // observer has not recorded.
                 if let Some((observer, description)) = observed {
                     observer.record(description);
                 }
                 // A follower's queue concerns nobody until it leads.
                 if leading {
-                    self.tell(state);
+                    self.publish(state);
                     count(effects);
                 }
                 Reply::Done
@@ -302,42 +304,42 @@ impl Machine for QueueMachine {
     }
 
     fn restore(&self, checkpoint: &Checkpoint) {
-        let read =
-            entry::read_checkpoint_state(&checkpoint.state).and_then(|(highest, imports)| {
-                Ok((highest, Imports::read(imports).map_err(Unread::Bad)?))
-            });
+        let read = entry::read_checkpoint_state(&checkpoint.state)
+            .and_then(|(highest, imports)| Ok((highest, Imports::read(imports)?)));
         let (highest, imports) = read.unwrap_or_else(|error| {
             warn!(partition = self.partition, "ids of the checkpoint are lost: {error}");
-            if let Unread::Newer(why) = error {
+            if let EntryError::Newer(why) = error {
                 self.lock().outdated = Some(why);
             }
             Default::default()
         });
+
         highest.iter().for_each(|id| self.ids.seen(*id));
         let mut state = self.lock();
         state.index = Index::restored(highest, imports);
-        if !matches!(*self.local(), Local::Off) {
+        if !matches!(*self.local(), LocalCheckpoint::Off) {
             state.index.track();
         }
-        self.tell(state);
+        self.publish(state);
     }
 
     fn recall(&self, fits: &mut dyn FnMut(&Bytes) -> bool) -> bool {
         let offered = std::mem::take(&mut *self.local());
-        let Local::Offered(mut index, note) = offered else {
+        let LocalCheckpoint::Offered(mut index, note) = offered else {
             *self.local() = offered;
             return false;
         };
-        let taken = fits(&note);
-        *self.local() = if taken { Local::Taken } else { Local::Kept };
-        if taken {
+        let is_accepted = fits(&note);
+        *self.local() =
+            if is_accepted { LocalCheckpoint::Accepted } else { LocalCheckpoint::Tracking };
+        if is_accepted {
             index.highest().for_each(|id| self.ids.seen(id));
             index.none_changed();
             let mut state = self.lock();
             state.index = *index;
-            self.tell(state);
+            self.publish(state);
         }
-        taken
+        is_accepted
     }
 
     fn stake(&self, entry: u64, is_applied: bool) -> Stake {
@@ -374,7 +376,7 @@ impl Machine for QueueMachine {
                 state.inherited = Vec::new();
             }
         }
-        self.tell(state);
+        self.publish(state);
         self.elections.send_modify(|count| *count = count.wrapping_add(1));
         self.wake_upkeep();
     }

@@ -1,5 +1,7 @@
 //! Attempt marks in the log (docs/internals/spool.md, "Why a crash may deliver twice").
 //!
+//! A mark is a `Begin` entry. It tells a future leader that a message may have been delivered.
+//!
 //! A mark must be committed before the final dot, not before the connection, so it does not delay a
 //! delivery. Marks that are requested at about the same time share one entry, which saves work.
 
@@ -54,10 +56,11 @@ impl Replica {
             // An earlier attempt, perhaps of another leader, ended without an outcome.
             return true;
         }
-        let (tell, told) = oneshot::channel();
+
+        let (sender, receiver) = oneshot::channel();
         let first = {
             let mut waiting = self.marks.lock();
-            waiting.ids.push((id, tell));
+            waiting.ids.push((id, sender));
             !mem::replace(&mut waiting.writing, true)
         };
         if first {
@@ -66,7 +69,7 @@ impl Replica {
             tokio::spawn(write(Arc::clone(self)));
         }
         // The task sends nothing; it drops the sender.
-        let _ = told.await;
+        let _ = receiver.await;
         self.is_begun(id)
     }
 

@@ -1,10 +1,10 @@
-//! A Raft group in memory, for tests of the queue and of code that uses it. The queue above it is the
-//! real one, and a test decides which proposals wait or fail.
+//! A Raft group in memory, for tests of the queue and of code that uses it. The queue above it is
+//! the real one, and a test decides which proposals wait or fail.
 
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{
     entry::{self, BodyBytes, Change},
-    ids::Ids,
+    ids::IdGenerator,
     machine::QueueMachine,
     message::{Expand, Outcome},
     proposals::Proposals,
@@ -34,7 +34,10 @@ pub const NODE: NodeId = 1;
 /// Permits of a new group: more than a test uses.
 const PERMITS: usize = 10_000;
 
-/// Fate of a proposal.
+/// Transfers to this node fail, as if it lagged behind.
+const LAGGING_NODE: NodeId = 9;
+
+/// What happens to a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// It is applied and answered. Each proposal needs a permit of the gate.
@@ -49,7 +52,7 @@ pub enum Mode {
 pub struct MemoryGroup {
     machine: Arc<QueueMachine>,
     #[cfg(test)]
-    pub(super) ids: Arc<Ids>,
+    pub(super) ids: Arc<IdGenerator>,
     pub(super) log: Mutex<Vec<Bytes>>,
     pub(super) mode: Mutex<Mode>,
     /// One permit for each proposal that may be committed.
@@ -88,15 +91,17 @@ impl Proposals for MemoryGroup {
     ) -> Result<Reply, ProposeError> {
         if let Ok(Change::Begin { .. }) = entry::decode(&payload) {
             take_permit(&self.marks, deadline).await?;
-        } else if let Some(error) = lock(&self.errors).pop_front() {
+        } else if let Some(error) = self.errors.locked().pop_front() {
             return Err(error);
         }
+
         let waiting = self.waiting.fetch_add(1, Ordering::SeqCst) + 1;
         self.waiting_most.fetch_max(waiting, Ordering::SeqCst);
         let permit = take_permit(&self.gate, deadline).await;
         self.waiting.fetch_sub(1, Ordering::SeqCst);
         permit?;
-        let mode = *lock(&self.mode);
+
+        let mode = *self.mode.locked();
         if mode == Mode::Elsewhere {
             return Err(ProposeError::NotLeader { leader: Some(2) });
         }
@@ -109,7 +114,7 @@ impl Proposals for MemoryGroup {
     }
 
     async fn forward(&self, payload: Bytes, _: Duration) -> Result<Reply, ProposeError> {
-        if !*lock(&self.leader_known) {
+        if !*self.leader_known.locked() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         Ok(self.append(payload))
@@ -119,14 +124,16 @@ impl Proposals for MemoryGroup {
         if self.unreadable.load(Ordering::SeqCst) {
             return Err(LogError::Misuse("another entry stands there".to_owned()));
         }
-        let log = lock(&self.log);
+        let log = self.log.locked();
         let trimmed = self.trimmed.load(Ordering::SeqCst);
-        let entry = log.get(index as usize).filter(|_| trimmed == 0 || index > trimmed).cloned();
-        entry.ok_or(LogError::Missing { group: 1, index })
+        match log.get(index as usize) {
+            Some(entry) if trimmed == 0 || index > trimmed => Ok(entry.clone()),
+            _ => Err(LogError::Missing { group: 1, index }),
+        }
     }
 
     async fn transfer(&self, to: NodeId, _deadline: Duration) -> Result<(), ChangeError> {
-        if to == 9 {
+        if to == LAGGING_NODE {
             return Err(ChangeError::Unfit { node: to, why: "far behind".into() });
         }
         if to != NODE {
@@ -140,7 +147,7 @@ impl Proposals for MemoryGroup {
     }
 
     fn has_lease(&self) -> bool {
-        self.lease.load(Ordering::SeqCst) && *lock(&self.mode) != Mode::Elsewhere
+        self.lease.load(Ordering::SeqCst) && *self.mode.locked() != Mode::Elsewhere
     }
 
     fn expects_lease(&self) -> bool {
@@ -167,7 +174,7 @@ impl Proposals for MemoryGroup {
 impl MemoryGroup {
     /// Creates a group, and its replica of partition 1. The replica follows until [`Self::elect`].
     pub fn with_replica(clock: Arc<dyn Clock>) -> (Arc<Self>, Arc<Replica>) {
-        let ids = Arc::new(Ids::new(NODE));
+        let ids = Arc::new(IdGenerator::new(NODE));
         let elections = watch::Sender::new(0);
         let machine = QueueMachine::new(1, NODE, Arc::clone(&clock), Arc::clone(&ids), elections);
         let machine = Arc::new(machine);
@@ -225,20 +232,24 @@ impl MemoryGroup {
     }
 
     fn find<T>(&self, wanted: impl Fn(Change) -> Option<T>) -> Vec<T> {
-        lock(&self.log).iter().filter_map(|payload| wanted(entry::decode(payload).ok()?)).collect()
+        self.log
+            .locked()
+            .iter()
+            .filter_map(|payload| wanted(entry::decode(payload).ok()?))
+            .collect()
     }
 
     /// Commits an entry as if another node had proposed it.
     pub fn append(&self, payload: Bytes) -> Reply {
-        let mut log = lock(&self.log);
+        let mut log = self.log.locked();
         let at = Position { term: self.term.load(Ordering::SeqCst), index: log.len() as u64 };
         log.push(payload.clone());
         self.machine.apply(at, &payload)
     }
 
-    /// Chooses the fate of later proposals.
+    /// Chooses what happens to later proposals.
     pub fn set(&self, mode: Mode) {
-        *lock(&self.mode) = mode;
+        *self.mode.locked() = mode;
     }
 
     /// Calls `work` while the state of the queue is locked.
@@ -260,13 +271,11 @@ impl MemoryGroup {
     }
 }
 
-/// Uses up a permit. Without one in time, no majority has answered.
+/// Uses up a permit. If none arrives in time, fails as if no majority had answered.
 async fn take_permit(permits: &Semaphore, deadline: Duration) -> Result<(), ProposeError> {
-    let permit = tokio::time::timeout(deadline, permits.acquire()).await;
-    permit.ok().and_then(Result::ok).ok_or(ProposeError::Timeout(deadline))?.forget();
+    let Ok(Ok(permit)) = tokio::time::timeout(deadline, permits.acquire()).await else {
+        return Err(ProposeError::Timeout(deadline));
+    };
+    permit.forget();
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.locked()
 }

@@ -13,6 +13,9 @@ use ppsw_base::{Envelope, Expansion, MessageId, Obstacle, Reason, Recipient, Sen
 use super::waits::{FinalAddress, Wait};
 use crate::limits::{EXPAND_PART_BYTES, OUTCOME_TEXT_BYTES_MAX};
 
+/// Approximate size of an encoded recipient, besides its strings.
+const RECIPIENT_OVERHEAD_BYTES: usize = 16;
+
 /// The id that an imported message had in its former cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Former {
@@ -67,13 +70,13 @@ pub struct Attempt {
     /// or expanded. Once the recipient is finished, its own address is left out, and an empty set
     /// means that only this address was used.
     pub done: BTreeSet<String>,
-    /// The finished addresses that did not get the message. In the state `Failed`, an empty set means the
-    /// recipient's own address.
+    /// The finished addresses that did not get the message. In the state `Failed`, an empty set
+    /// means the recipient's own address.
     pub failed: BTreeSet<String>,
-    /// The state of each address, if several are left. `attempts`, `last_error`, `reason` and `next_due` then
-    /// sum them up.
+    /// The state of each address, if several are left. `attempts`, `last_error`, `reason` and
+    /// `next_due` then sum them up.
     pub waits: BTreeMap<String, Wait>,
-    /// Number of the expansion that created this recipient. `None`: the SMTP server accepted it.
+    /// Number of the expansion that created this recipient, unless the SMTP server accepted it.
     pub expansion: Option<u32>,
 }
 
@@ -96,7 +99,8 @@ impl Attempt {
         }
     }
 
-    /// Makes the record of the recipient shorter. The reasons stay, because they decide what wakes an address.
+    /// Drops the error texts, to make the record shorter. The reasons stay, because they decide
+    /// what wakes an address.
     pub(super) fn forget_error(&mut self) {
         self.last_error.clear();
         self.obstacle = None;
@@ -203,7 +207,8 @@ pub struct Delivered {
     pub obstacle: Option<Box<Obstacle>>,
     /// Name of the host that answered; empty if none did.
     pub host: String,
-    /// When the transaction of a deferred address began. If the address was made due later, it stays due.
+    /// When the transaction of a deferred address began. If the address was woken after that, the
+    /// deferral does not postpone it.
     pub began: Option<UnixMs>,
     /// Whether the recipient leads to other addresses too, which this result does not concern.
     pub has_siblings: bool,
@@ -224,8 +229,8 @@ pub struct Outcome {
     pub warned: bool,
     /// Partial outcome: the attempt continues, so its mark in the log stays.
     pub partial: bool,
-    /// Waits that no address needs any more. A result for one of several addresses keeps its recipient due, until
-    /// this lists the recipient's [`FinalAddress::others`].
+    /// Waits that no address needs any more. A result for one of several addresses keeps its
+    /// recipient due, until this lists the recipient's [`FinalAddress::others`].
     pub obsolete: Vec<FinalAddress>,
 }
 
@@ -301,17 +306,24 @@ impl Created {
 }
 
 impl Outcome {
-    /// Whether this outcome ends something that is still open in `message`: a recipient, an address,
+    /// Whether this outcome ends something still open in `message`: a recipient, an address,
     /// or the wait for the delay warning. If not, recording it again must create no messages.
     pub(super) fn is_news_for(&self, message: &QueuedMessage) -> bool {
-        let open = |number: u32| message.recipients.get(number as usize).filter(|a| a.is_open());
-        let settles = |result: &Delivered| {
-            result.is_final()
-                && open(result.recipient).is_some_and(|a| !a.done.contains(&result.address))
-        };
-        (self.warned && !message.warned)
-            || self.finished.iter().any(|number| open(*number).is_some())
-            || self.results.iter().any(settles)
+        if self.warned && !message.warned {
+            return true;
+        }
+        if self.finished.iter().any(|number| message.open_recipient(*number).is_some()) {
+            return true;
+        }
+        self.results.iter().filter(|result| result.is_final()).any(|result| {
+            let attempt = message.open_recipient(result.recipient);
+            attempt.is_some_and(|attempt| !attempt.done.contains(&result.address))
+        })
+    }
+
+    /// The numbers of the recipients that have a result or are finished, with repetitions.
+    pub(super) fn named_recipients(&self) -> impl Iterator<Item = u32> {
+        self.results.iter().map(|result| result.recipient).chain(self.finished.iter().copied())
     }
 }
 
@@ -346,6 +358,10 @@ impl Delivered {
 }
 
 impl QueuedMessage {
+    fn open_recipient(&self, number: u32) -> Option<&Attempt> {
+        self.recipients.get(number as usize).filter(|attempt| attempt.is_open())
+    }
+
     /// Whether the message is in the quarantine of its recipients, who may release it.
     #[must_use]
     pub fn is_held_as_spam(&self) -> bool {
@@ -377,7 +393,8 @@ impl QueuedMessage {
     /// first. Empty for a recipient that the SMTP server accepted.
     #[must_use]
     pub fn ancestors(&self, recipient: u32) -> Vec<&str> {
-        let (mut found, mut number) = (Vec::new(), recipient);
+        let mut found = Vec::new();
+        let mut number = recipient;
         // This ends, because an expansion always belongs to an earlier recipient.
         while let Some(from) = self.expansion_of(number).filter(|from| from.recipient < number) {
             found.push(from.address.as_str());
@@ -396,7 +413,8 @@ impl Expand {
         let mut room = 0;
         let empty = Self { into: Vec::new(), partial: true, ..self.clone() };
         for to in self.into {
-            let bytes = to.address.len() + to.notify.len() + to.original.len() + 16;
+            let bytes =
+                to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD_BYTES;
             if room < bytes {
                 let first = parts.iter().map(|part| part.into.len()).sum::<usize>();
                 let first = self.first.saturating_add(u32::try_from(first).unwrap_or(u32::MAX));
@@ -408,6 +426,7 @@ impl Expand {
                 part.into.push(to);
             }
         }
+
         if parts.is_empty() {
             parts.push(empty);
         }
@@ -419,7 +438,7 @@ impl Expand {
 }
 
 /// Truncates `text` to the length that the index keeps.
-pub(super) fn cut(text: &str) -> &str {
+pub(super) fn truncate_text(text: &str) -> &str {
     let mut end = text.len().min(OUTCOME_TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;

@@ -35,15 +35,17 @@ pub enum MessageChange<'a> {
     },
 }
 
-/// Records the changes that a replica applies while another node leads. The queue waits for each call except
-/// [`Self::write`].
+/// Records the changes that a replica applies while another node leads. Every call except
+/// [`Self::write`] holds up the queue, so it must be quick.
 pub trait Observer: Send + Sync + 'static {
     /// Describes a change that the entry at `index` contains, before it is applied.
     fn describe(&self, partition: PartitionId, index: u64, change: MessageChange<'_>) -> Vec<u8>;
+
     /// Records the description of a change that was applied. After a restart, a replica applies the
     /// last entries again, so the same description may come twice.
     fn record(&self, description: Vec<u8>);
-    /// Writes everything recorded so far, because a restart may begin behind it. Blocks.
+
+    /// Writes everything recorded so far, because a restart may not replay these entries. Blocks.
     fn write(&self);
 }
 

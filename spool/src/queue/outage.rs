@@ -1,5 +1,7 @@
-//! Measures for how long a node has been unable to store new messages. Clients wait for the end of an
-//! election or a handover. After that, they should hear at once that they have to try again later.
+//! Measures how long a node has been unable to store new messages.
+//!
+//! Clients are kept waiting during a short outage, such as an election or a handover. During a
+//! longer one, they are told at once to try again later.
 
 use std::{
     sync::{Mutex, Weak},
@@ -27,17 +29,18 @@ impl LastUsable {
         *self.0.locked() = now;
     }
 
-    /// Returns the length of the outage. `majority_age`: how long ago a majority has last answered a
-    /// partition that takes messages, if there is one.
+    /// Returns the length of the outage. `majority_age` is the time since a majority last answered
+    /// in any partition that takes messages, if there is one.
     pub(super) fn outage(&self, now: Instant, majority_age: Option<Duration>) -> Duration {
         let mut last = self.0.locked();
-        let answered = majority_age.and_then(|age| now.checked_sub(age));
-        *last = answered.map_or(*last, |answered| answered.max(*last));
+        if let Some(answered) = majority_age.and_then(|age| now.checked_sub(age)) {
+            *last = answered.max(*last);
+        }
         now.saturating_duration_since(*last)
     }
 }
 
-/// Runs until the spool is dropped.
+/// Keeps the measurement up to date until the spool is dropped.
 pub(super) async fn run(inner: Weak<Inner>) {
     while let Some(inner) = inner.upgrade() {
         Spool::from_inner(inner).outage();

@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::{
     entry::{self, DERIVE_VERSION, WAITS_VERSION},
-    message::{Created, Delivered, Outcome},
+    message::{Created, Delivered, Outcome, QueuedMessage},
     replica::Replica,
 };
 use crate::{
@@ -22,8 +22,7 @@ use crate::{
 /// Reason why an outcome is not recorded, or is not known to be.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// After `Timeout`, record the same outcome again. `NotLeader` names the node to which it should
-    /// be forwarded.
+    /// After `Timeout`, record the same outcome again. `NotLeader` names the node to forward it to.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// The queue will never take this outcome. Its addresses are still open, and the messages that
@@ -37,18 +36,19 @@ impl Replica {
     /// recorded now or was before, or the message has left the queue.
     ///
     /// # Errors
-    /// See [`RecordError`]. If the outcome needs several entries, those before the error remain, and
-    /// none is proposed after it.
+    /// See [`RecordError`]. If the outcome needs several entries, those before the error remain,
+    /// and none is proposed after it.
     pub async fn record(
         &self,
         outcome: impl Borrow<Outcome>,
         deadline: Duration,
     ) -> Result<(), RecordError> {
         let outcome = outcome.borrow();
-        // Only one in eight, because anyone would notice a relay that records no outcome at all.
+        // This deliberate bug drops only one outcome in eight, so that it is not trivial to detect.
         if faults::active(Fault::DropOutcome) && outcome.message.counter.is_multiple_of(8) {
             return Ok(());
         }
+
         let shared;
         let outcome = if self.may_write(WAITS_VERSION) {
             outcome
@@ -62,6 +62,7 @@ impl Replica {
             let reply = self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await?;
             return self.check(&whole, reply);
         }
+
         for part in parts_of(whole.into_owned()) {
             let part = self.guarded(&part);
             let reply = self.propose(entry::outcome(&part), deadline).await?;
@@ -81,21 +82,17 @@ impl Replica {
             || outcome.results.iter().any(Delivered::is_final);
         let once = ends && self.may_write(DERIVE_VERSION);
         let mut outcome = outcome.clone();
-        outcome.creates.iter_mut().for_each(|created| created.once = once);
+        for created in &mut outcome.creates {
+            created.once = once;
+        }
         Cow::Owned(outcome)
     }
 
     /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
     fn check(&self, outcome: &Outcome, reply: Reply) -> Result<(), RecordError> {
         let Reply::Refused(why) = reply else { return Ok(()) };
-        let is_needed = self.get(outcome.message).is_some_and(|message| {
-            let is_closed = |number: &u32| {
-                message.recipients.get(*number as usize).is_some_and(|a| !a.is_open())
-            };
-            let results = outcome.results.iter().map(|result| &result.recipient);
-            let mut named = results.chain(&outcome.finished).peekable();
-            named.peek().is_none() || !named.all(is_closed)
-        });
+        let is_needed =
+            self.get(outcome.message).is_some_and(|message| !is_superseded(outcome, &message));
         if is_needed && !faults::active(Fault::IgnoreRefusal) {
             return Err(RecordError::Refused(why));
         }
@@ -104,22 +101,41 @@ impl Replica {
     }
 }
 
+/// Whether an outcome names some recipients, and all of them are already finished.
+fn is_superseded(outcome: &Outcome, message: &QueuedMessage) -> bool {
+    for number in outcome.named_recipients() {
+        if message.recipients.get(number as usize).is_none_or(|attempt| attempt.is_open()) {
+            return false;
+        }
+    }
+    outcome.named_recipients().next().is_some()
+}
+
+/// Returns one group of results for each created message, which reports them, and a last group with
+/// the results that no message reports.
+fn group_by_report(results: Vec<Delivered>, creates: &[Created]) -> Vec<Vec<Delivered>> {
+    let mut reporter = HashMap::new();
+    for (number, created) in creates.iter().enumerate() {
+        for (recipient, address) in &created.about {
+            reporter.insert((*recipient, address.as_str()), number);
+        }
+    }
+
+    let mut groups = vec![Vec::new(); creates.len() + 1];
+    for result in results {
+        let group = reporter.get(&(result.recipient, result.address.as_str()));
+        groups[group.copied().unwrap_or(creates.len())].push(result);
+    }
+    groups
+}
+
 /// Splits an outcome that is too long for one entry. Each new message is followed by the results
 /// that it reports, so a result is never recorded before its message, and normally in the same
 /// entry.
 fn parts_of(outcome: Outcome) -> Vec<Outcome> {
     let Outcome { message, results, finished, creates, warned, partial, obsolete } = outcome;
-    let mut reporter = HashMap::new();
-    for (number, created) in creates.iter().enumerate() {
-        let about = created.about.iter();
-        reporter.extend(about.map(|(recipient, address)| ((*recipient, address.as_str()), number)));
-    }
-    // Results that no message names come after all messages.
-    let mut groups: Vec<Vec<Delivered>> = vec![Vec::new(); creates.len() + 1];
-    for result in results {
-        let group = reporter.get(&(result.recipient, result.address.as_str()));
-        groups[group.copied().unwrap_or(creates.len())].push(result);
-    }
+    let groups = group_by_report(results, &creates);
+
     let empty = Outcome { message, partial: true, ..Outcome::default() };
     let mut parts = Parts { done: Vec::new(), last: empty.clone(), empty, bytes: 0 };
     let mut creates = creates.into_iter();
@@ -130,7 +146,9 @@ fn parts_of(outcome: Outcome) -> Vec<Outcome> {
         }
     }
     let Parts { done: mut parts, mut last, empty, .. } = parts;
-    // These come behind all results, each of which would bring the wait of its siblings back.
+
+    // Obsolete waits are removed after all results, because a later result would recreate the wait
+    // of its siblings.
     for obsolete in obsolete.chunks(ADDRESSES_PER_ENTRY_MAX) {
         let next = Outcome { obsolete: obsolete.to_vec(), ..empty.clone() };
         parts.push(std::mem::replace(&mut last, next));

@@ -60,8 +60,9 @@ impl Partition {
     /// # Errors
     /// An error of the log.
     pub async fn unconfirmed(&self) -> Result<Arc<Unconfirmed>, LogError> {
-        let (replica, group) = (Arc::clone(&self.replica), self.group.clone());
-        // A task, so that the work is not lost if its caller gives up.
+        let replica = Arc::clone(&self.replica);
+        let group = self.group.clone();
+        // This runs as a task, so that the work is not lost if the caller gives up.
         let copied = tokio::spawn(async move {
             replica.copy.get(&replica.machine, &group, replica.clock.instant()).await
         });
@@ -124,18 +125,18 @@ impl Partition {
     /// Whether this message of another cluster was imported into this partition.
     pub fn has_imported(&self, former: &Former) -> bool {
         let now = self.replica.clock.now();
-        self.replica.machine.lock().index.imports().contain(former, now)
+        self.replica.machine.lock().index.imports().contains(former, now)
     }
 
-    /// Whether this replica has applied an entry of another log ([`super::Salvage::fingerprint`]). False
-    /// also if the entry was purged or cannot be read.
+    /// Whether this replica has applied an entry of another log ([`super::Salvage::fingerprint`]).
+    /// Also returns false if the entry was purged or cannot be read.
     pub async fn has_applied(&self, index: u64, checksum: u32) -> bool {
         self.group.status().applied_index >= Some(index)
             && self.group.read(index).await.is_ok_and(|read| crc32c::crc32c(&read) == checksum)
     }
 
-    /// How many imported messages this partition remembers. With [`IMPORTS_MAX`], it should get no
-    /// more.
+    /// How many imported messages this partition remembers. It should get no more once this reaches
+    /// [`crate::limits::IMPORTS_MAX`].
     pub fn imports(&self) -> usize {
         self.replica.machine.lock().index.imports().len()
     }
@@ -143,14 +144,12 @@ impl Partition {
     /// Whether this node leads with a lease, the queue is empty, and nothing can enter it any more
     /// under this leader: the partition is closed to new messages, and none is being written. Also
     /// false while the partition has to refuse repeated imports.
-    ///
-    /// [`IMPORTS_MAX`]: crate::limits::IMPORTS_MAX
     pub fn is_idle(&self) -> bool {
-        let still = self.replica.is_still();
+        let still = self.replica.is_drained();
         let now = self.replica.clock.now();
         let empty = {
             let state = self.replica.machine.lock();
-            let repeated = state.index.imports().matter(now);
+            let repeated = state.index.imports().may_be_repeated(now);
             state.index.len() == 0 && state.index.uploads().is_empty() && !repeated
         };
         still && empty && self.group.has_lease()
@@ -168,7 +167,7 @@ impl Partition {
     }
 
     /// Whether this node leads, has not handed over, and accepts new messages.
-    pub(super) fn takes(&self) -> bool {
+    pub(super) fn accepts_messages(&self) -> bool {
         self.leading().is_some() && !self.replica.machine.handed_over() && self.is_open()
     }
 
@@ -179,7 +178,9 @@ impl Partition {
 
     /// Begins a message. `None` if the partition accepts no new ones.
     pub(super) fn writer(&self, id: MessageId, term: u64) -> Option<MessageWriter> {
-        let admitted = self.replica.admit(id);
-        admitted.then(|| MessageWriter::new(Arc::clone(&self.replica), id, term))
+        if !self.replica.admit(id) {
+            return None;
+        }
+        Some(MessageWriter::new(Arc::clone(&self.replica), id, term))
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 use crate::limits::{
     CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
     CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
-    LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
+    LONG_UPLOADS_THROTTLED, SHORT_MESSAGE_WINDOW,
 };
 
 /// The permits of one partition.
@@ -39,7 +39,9 @@ pub(super) struct LongUpload(Arc<()>);
 enum Pace {
     /// No small messages arrive.
     Free,
+    /// Small messages arrive, and there are few long uploads.
     Shared,
+    /// Small messages arrive, and there are many long uploads.
     Throttled,
 }
 
@@ -78,11 +80,11 @@ impl ChunkPermits {
     /// their calls.
     pub(super) async fn take(&self, number: u32, bytes: usize) -> ChunkPermit {
         let kib = bytes.div_ceil(1024).max(1);
-        let count = match (self.pace(), number) {
-            (Pace::Free, _) => kib,
-            (Pace::Shared, _) => kib * CHUNKS_BESIDE_SHORT_DIVISOR,
-            (Pace::Throttled, 0) => kib * CHUNKS_THROTTLED_DIVISOR,
-            (Pace::Throttled, _) => CHUNKS_PER_PARTITION_KIB_MAX,
+        let count = match self.pace() {
+            Pace::Free => kib,
+            Pace::Shared => kib * CHUNKS_BESIDE_SHORT_DIVISOR,
+            Pace::Throttled if number == 0 => kib * CHUNKS_THROTTLED_DIVISOR,
+            Pace::Throttled => CHUNKS_PER_PARTITION_KIB_MAX,
         };
         // A chunk that needs more than all permits gets all of them.
         let count = u32::try_from(count.min(CHUNKS_PER_PARTITION_KIB_MAX)).unwrap_or(1);
@@ -102,7 +104,9 @@ impl ChunkPermits {
 
     fn pace(&self) -> Pace {
         let last = *self.short_at.locked();
-        if last.is_none_or(|at| self.clock.instant().saturating_duration_since(at) >= SHORT_ABOUT) {
+        if last.is_none_or(|at| {
+            self.clock.instant().saturating_duration_since(at) >= SHORT_MESSAGE_WINDOW
+        }) {
             Pace::Free
         } else if Arc::strong_count(&self.long_uploads.0) - 1 < LONG_UPLOADS_THROTTLED {
             Pace::Shared
@@ -168,7 +172,7 @@ mod tests {
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 2 * CHUNK, "eight, and two");
         permits.note_short();
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 10 * 2 * CHUNK);
-        sleep(SHORT_ABOUT).await;
+        sleep(SHORT_MESSAGE_WINDOW).await;
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 2 * CHUNK, "no short ones for a while");
     }
 

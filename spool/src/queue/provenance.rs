@@ -18,9 +18,9 @@ pub fn decode_provenance(bytes: &[u8]) -> Result<Provenance, prost::DecodeError>
     pb::Provenance::decode(bytes).map(read_provenance)
 }
 
-/// Converts between an enum and its twin in the log. A value from a newer version reads as the
-/// first one, which grants nothing.
-macro_rules! twins {
+/// Defines the conversions between an enum and the protobuf enum of the same name. A value from a
+/// newer version reads as the first one, which grants nothing.
+macro_rules! enum_conversions {
     ($write:ident, $read:ident, $name:ident: $($value:ident),+) => {
         fn $write(value: $name) -> i32 {
             match value {
@@ -36,9 +36,9 @@ macro_rules! twins {
     };
 }
 
-twins!(write_kind, read_kind, SenderKind: Stranger, RelayHost, User, ListPost, Notice);
-twins!(write_auth, read_auth, AuthResult: None, Pass, Fail, SoftFail, Neutral, TempError, PermError);
-twins!(write_verdict, read_verdict, FilterVerdict: Unchecked, Clean, Spam, Malware);
+enum_conversions!(write_kind, read_kind, SenderKind: Stranger, RelayHost, User, ListPost, Notice);
+enum_conversions!(write_auth, read_auth, AuthResult: None, Pass, Fail, SoftFail, Neutral, TempError, PermError);
+enum_conversions!(write_verdict, read_verdict, FilterVerdict: Unchecked, Clean, Spam, Malware);
 
 pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
     let Provenance {

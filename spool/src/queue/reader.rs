@@ -25,11 +25,11 @@ pub struct BodyReader {
     record: Option<u64>,
     body: Body,
     /// Number of body parts read so far.
-    read: usize,
+    parts_read: usize,
     /// An inline body that was read together with the header fields.
-    ahead: Option<Bytes>,
+    inline_body: Option<Bytes>,
     /// Whether the added header fields were read.
-    headed: bool,
+    has_read_headers: bool,
 }
 
 impl BodyReader {
@@ -53,9 +53,16 @@ impl BodyReader {
         copy: Option<Arc<Unconfirmed>>,
         message: &QueuedMessage,
     ) -> Self {
-        let (id, body) = (message.id, message.body.clone());
-        let mut reader =
-            Self { replica, copy, id, record: None, body, read: 0, ahead: None, headed: false };
+        let mut reader = Self {
+            replica,
+            copy,
+            id: message.id,
+            record: None,
+            body: message.body.clone(),
+            parts_read: 0,
+            inline_body: None,
+            has_read_headers: false,
+        };
         reader.record = match message.body {
             Body::Inline { index } => Some(index),
             Body::Chunks { .. } => reader.find(Index::record_of),
@@ -86,16 +93,17 @@ impl BodyReader {
         let record = self.record.ok_or(gone)?;
         let (record, payload) = match self.replica.raft.read(record).await {
             Ok(payload) => (record, payload),
-            Err(LogError::Missing { .. }) if self.moved(record) => {
+            Err(LogError::Missing { .. }) if self.relocate_envelope(record) => {
                 let record = self.record.unwrap_or(record);
                 (record, self.replica.raft.read(record).await?)
             }
             Err(error) => return Err(error),
         };
+
         let (prepend, inline) =
             entry::contents_of(payload, self.id).map_err(|why| self.misuse(record, &why))?;
-        self.ahead = inline.filter(|_| matches!(self.body, Body::Inline { .. }));
-        self.headed = true;
+        self.inline_body = if matches!(self.body, Body::Inline { .. }) { inline } else { None };
+        self.has_read_headers = true;
         Ok(prepend)
     }
 
@@ -105,45 +113,46 @@ impl BodyReader {
     /// `Missing` if the message has left the queue and its entries were purged; otherwise an error
     /// of the log.
     pub async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        if !self.headed {
+        if !self.has_read_headers {
             let prepend = self.prepend().await?;
             if !prepend.is_empty() {
                 return Ok(Some(prepend));
             }
         }
-        if let Some(body) = self.ahead.take() {
-            self.read += 1;
+        if let Some(body) = self.inline_body.take() {
+            self.parts_read += 1;
             return Ok(Some(body));
         }
+
         let Some((index, part)) = self.piece() else { return Ok(None) };
         let bytes = match self.replica.raft.read(index).await {
             Ok(payload) => self.extract(index, payload, part)?,
             // The message was rewritten meanwhile: the same parts have other indexes.
-            Err(LogError::Missing { .. }) if self.carried(index) => {
+            Err(LogError::Missing { .. }) if self.relocate_body(index) => {
                 let (index, part) = self.piece().ok_or_else(|| self.misuse(index, "no piece"))?;
                 let payload = self.replica.raft.read(index).await?;
                 self.extract(index, payload, part)?
             }
             Err(error) => return Err(error),
         };
-        self.read += 1;
+        self.parts_read += 1;
         Ok(Some(bytes))
     }
 
     /// Place of the next part.
     fn piece(&self) -> Option<(u64, Part)> {
         match &self.body {
-            Body::Inline { index } if self.read == 0 => Some((*index, Part::Whole)),
+            Body::Inline { index } if self.parts_read == 0 => Some((*index, Part::Whole)),
             Body::Inline { .. } => None,
             Body::Chunks { indexes } => {
-                let number = u32::try_from(self.read).ok()?;
-                indexes.get(self.read).map(|index| (*index, Part::Chunk(number)))
+                let number = u32::try_from(self.parts_read).ok()?;
+                indexes.get(self.parts_read).map(|index| (*index, Part::Chunk(number)))
             }
         }
     }
 
     /// Looks up the envelope again. Returns true if it is no longer at `record`.
-    fn moved(&mut self, record: u64) -> bool {
+    fn relocate_envelope(&mut self, record: u64) -> bool {
         let Some((message, now)) = self.look_up() else { return false };
         self.body = message.body.clone();
         self.record = Some(now);
@@ -151,7 +160,7 @@ impl BodyReader {
     }
 
     /// Looks up the message again. Returns true if its next part is no longer at `index`.
-    fn carried(&mut self, index: u64) -> bool {
+    fn relocate_body(&mut self, index: u64) -> bool {
         let Some((message, _)) = self.look_up() else { return false };
         self.body = message.body.clone();
         self.piece().is_some_and(|(now, _)| now != index)
@@ -161,7 +170,7 @@ impl BodyReader {
         entry::body_of(payload, self.id, part).map_err(|why| self.misuse(index, &why))
     }
 
-    fn misuse(&self, index: u64, why: &str) -> LogError {
+    fn misuse(&self, index: u64, why: impl std::fmt::Display) -> LogError {
         LogError::Misuse(format!(
             "entry {index} of partition {}: {why}",
             self.replica.machine.partition()

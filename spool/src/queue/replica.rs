@@ -59,10 +59,17 @@ impl Replica {
         clock: Arc<dyn Clock>,
         entry_version: EntryVersion,
     ) -> Self {
-        let (marks, sessions) = (Marks::default(), Mutex::default());
-        let permits = ChunkPermits::new(Arc::clone(&clock));
-        let copy = LastCopy::default();
-        Self { machine, raft, clock, marks, permits, copy, entry_version, witness: false, sessions }
+        Self {
+            machine,
+            raft,
+            marks: Marks::default(),
+            permits: ChunkPermits::new(Arc::clone(&clock)),
+            clock,
+            copy: LastCopy::default(),
+            entry_version,
+            witness: false,
+            sessions: Mutex::default(),
+        }
     }
 
     /// Sets whether this replica is on a witness, which neither accepts nor delivers messages.
@@ -105,8 +112,9 @@ impl Replica {
         self.machine.lock().index.get(id)
     }
 
-    /// Whether the message is not held, and still has to be delivered to all of these addresses. Each comes with the
-    /// number of the recipient that led to it. Cheap even for messages with very many recipients.
+    /// Whether the message is not held, and still has to be delivered to all of these addresses.
+    /// Each comes with the number of the recipient that led to it. This is cheap even for messages
+    /// with very many recipients.
     pub fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool {
         self.machine.lock().index.are_open(id, addresses)
     }
@@ -119,10 +127,11 @@ impl Replica {
         index::all(move |after| replica.machine.lock().index.page(after, LIST_PAGE_MESSAGES))
     }
 
-    /// Adds to [`Self::classes`] all messages whose ids are not newer than `until`. From then on, their changes are followed.
+    /// Adds to [`Self::classes`] all messages whose ids are not newer than `until`. From then on,
+    /// their changes are tracked.
     pub async fn count(&self, until: UnixMs) {
         while !self.machine.lock().index.count(until, LIST_PAGE_MESSAGES) {
-            // The lock is not fair, so after a mere yield, new entries might not get it for seconds.
+            // The lock is not fair, so a mere yield could starve new entries for seconds.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -134,7 +143,7 @@ impl Replica {
         drop(totals);
     }
 
-    /// Iterates over the classes of the messages that were [counted](Self::count), a page at a time.
+    /// Iterates over the classes of the [counted](Self::count) messages, a page at a time.
     pub fn classes(self: &Arc<Self>) -> impl Iterator<Item = ClassTotal> + Send + use<> {
         let replica = Arc::clone(self);
         let mut after = None;
@@ -179,7 +188,7 @@ impl Replica {
         self.machine.lock().index.spam_recipients_after(last, limit)
     }
 
-    /// Returns the newest messages that are held as spam for one of these addresses.
+    /// Returns the newest messages that are held as spam for an address.
     pub fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {
         self.machine.lock().index.spam_for(address, limit)
     }
@@ -202,8 +211,8 @@ impl Replica {
         due.into_iter().filter_map(|id| self.get(id)).collect()
     }
 
-    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first. A message is not lent
-    /// again until it is given back or the leader changes.
+    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first. A message is
+    /// not lent again until it is given back or the leader changes.
     pub fn lend(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
         // Their clients got `451`, so they are delivered only if the abort is refused.
         let aborting = self.sessions().pending_aborts.clone();
@@ -215,13 +224,13 @@ impl Replica {
         self.machine.lock().index.give_back(id);
     }
 
-    /// Notes that the borrower keeps a message, and knows all its changes so far. Returns its turn, if it
-    /// is still in the queue.
+    /// Notes that the borrower keeps a message, and knows all its changes so far. Returns its turn,
+    /// if it is still in the queue.
     pub fn renew_loan(&self, id: MessageId) -> Option<Turn> {
         self.machine.lock().index.renew_loan(id)
     }
 
-    /// Returns the lent messages that have got another due time, or have left the queue, since the last call.
+    /// Returns the lent messages that were rescheduled or have left the queue since the last call.
     pub fn take_changed_loans(&self) -> Vec<MessageId> {
         self.machine.lock().index.take_changed_loans()
     }
@@ -317,7 +326,7 @@ impl Replica {
     /// Reason why the leadership was not transferred.
     pub async fn hand_over(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
         // Also runs if the caller drops this future.
-        let undo = Undo { replica: self, armed: true };
+        let guard = ResumeGuard { replica: self, armed: true };
         self.quiesce();
         let begun = self.clock.instant();
         if let Reply::Refused(why) = self.propose(entry::handover(to), deadline).await? {
@@ -327,7 +336,7 @@ impl Replica {
         self.raft.transfer(to, deadline.saturating_sub(waited)).await?;
         // After a transfer to itself, this node still leads and may deliver.
         if to != self.machine.node() {
-            undo.disarm();
+            guard.disarm();
         }
         Ok(())
     }
@@ -366,7 +375,7 @@ impl Replica {
     }
 
     /// Whether the partition is closed, no message is being written, and no abort is pending.
-    pub(super) fn is_still(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         let sessions = self.sessions();
         sessions.closed && sessions.writing.is_empty() && sessions.pending_aborts.is_empty()
     }
@@ -382,7 +391,7 @@ impl Replica {
         self.sessions().writing.insert(id);
     }
 
-    /// Removes a writer. `aborts`: its message must be aborted.
+    /// Removes a writer. With `aborts`, also schedules the abort of its message.
     pub(super) fn leave(&self, id: MessageId, aborts: bool) {
         let mut sessions = self.sessions();
         sessions.writing.remove(&id);
@@ -439,14 +448,14 @@ impl Replica {
         quiesced.is_some() && quiesced == self.machine.leading()
     }
 
-    /// Whether this node may deliver from this partition: it has the lease, is not handing over, and
-    /// is no witness.
+    /// Whether this node may deliver from this partition: it has the lease, is not handing over,
+    /// and is not a witness.
     pub fn may_deliver(&self) -> bool {
         self.is_deliverer() && (self.raft.has_lease() || faults::active(Fault::DeliverWithoutLease))
     }
 
-    /// Whether an attempt may go on up to its final dot. Unlike [`Self::may_deliver`], this allows a
-    /// short gap in the lease.
+    /// Whether an attempt may go on up to its final dot. Unlike [`Self::may_deliver`], this allows
+    /// a short gap in the lease.
     pub fn may_prepare(&self) -> bool {
         self.is_deliverer() && self.raft.expects_lease()
     }
@@ -464,18 +473,18 @@ impl Replica {
 }
 
 /// Resumes deliveries unless the handover succeeded.
-struct Undo<'a> {
+struct ResumeGuard<'a> {
     replica: &'a Replica,
     armed: bool,
 }
 
-impl Undo<'_> {
+impl ResumeGuard<'_> {
     fn disarm(mut self) {
         self.armed = false;
     }
 }
 
-impl Drop for Undo<'_> {
+impl Drop for ResumeGuard<'_> {
     fn drop(&mut self) {
         if self.armed {
             self.replica.resume();

@@ -78,7 +78,8 @@ impl Spool {
     #[must_use]
     pub fn log_report(&self) -> LogReport {
         let log = self.groups().log();
-        let (usage, retention) = (log.usage(), log.retention());
+        let usage = log.usage();
+        let retention = log.retention();
         let live_bytes = self.live_bytes();
         let mut kept: Vec<Kept> =
             retention.holds.iter().map(|hold| self.kept(*hold, &retention)).collect();
@@ -94,13 +95,15 @@ impl Spool {
         let live = self.live_bytes();
         let bound = self.bound_bytes(live);
         self.groups().log().keep_files(bound);
+
         gauge!("ppsw_log_bytes").set(bytes as f64);
         gauge!("ppsw_log_live_bytes").set(live as f64);
         for hold in &retention.holds {
-            let segments = kept_segments(*hold, &retention).0;
+            let (segments, _) = kept_segments(*hold, &retention);
             gauge!("ppsw_log_oldest_entry_segments", "group" => hold.group.to_string())
                 .set(segments as f64);
         }
+
         let Some(needed) = first_needed(&retention, bound) else { return false };
         for hold in retention.holds.iter().filter(|hold| hold.generation < needed) {
             let Some(upto) = self.groups().log().last_before(hold.group, needed) else { continue };
@@ -120,6 +123,7 @@ impl Spool {
             // The entries are about to be purged.
             return;
         }
+
         let Some(partition) = self.get(hold.group) else {
             // The checkpoint of the control group contains its whole state.
             return take_checkpoint(&group).await;
@@ -154,17 +158,21 @@ impl Spool {
         if let Some(reason) = voter_that_lags(&partition.group(), hold.first) {
             return reason;
         }
-        let oldest_ends = self.groups().log().last_before(hold.group, hold.generation + 1);
-        match partition.first_pin() {
+
+        let last_in_oldest = self.groups().log().last_before(hold.group, hold.generation + 1);
+        let (first_needed, pin) = partition.first_pin();
+        if Some(first_needed) > last_in_oldest {
             // The oldest segment could be freed.
-            (first, _) if Some(first) > oldest_ends => {
-                KeptFor::Checkpoint { entries: first.saturating_sub(hold.first) }
-            }
-            (_, Pin::Message(id)) => partition.get(id).map_or(KeptFor::History, |message| {
-                KeptFor::Message { id, received: message.envelope.received }
-            }),
-            (_, Pin::Upload(id)) => KeptFor::Upload { id },
-            (_, Pin::History | Pin::Nobody) => KeptFor::History,
+            return KeptFor::Checkpoint { entries: first_needed.saturating_sub(hold.first) };
+        }
+
+        match pin {
+            Pin::Message(id) => match partition.get(id) {
+                Some(message) => KeptFor::Message { id, received: message.envelope.received },
+                None => KeptFor::History,
+            },
+            Pin::Upload(id) => KeptFor::Upload { id },
+            Pin::History | Pin::Nobody => KeptFor::History,
         }
     }
 }
@@ -181,14 +189,24 @@ fn voter_that_lags(group: &Group, first: u64) -> Option<KeptFor> {
     let status = group.status();
     let checkpoint = status.checkpoint_index.filter(|index| *index >= first)?;
     let (node, matched) = status.matched.iter().min_by_key(|(_, matched)| **matched)?;
+    if *matched >= Some(checkpoint) {
+        return None;
+    }
     let silent_ms = status.heard_ms.get(node).copied().flatten();
-    (*matched < Some(checkpoint)).then_some(KeptFor::Voter { node: *node, silent_ms })
+    Some(KeptFor::Voter { node: *node, silent_ms })
 }
 
 /// Number and size of the segments from the one with a group's first entry on.
 fn kept_segments(hold: Hold, retention: &Retention) -> (u64, u64) {
-    let behind = retention.segments.iter().filter(|(generation, _)| *generation >= hold.generation);
-    behind.fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
+    let mut count = 0;
+    let mut total_bytes = 0;
+    for &(generation, bytes) in &retention.segments {
+        if generation >= hold.generation {
+            count += 1;
+            total_bytes += bytes;
+        }
+    }
+    (count, total_bytes)
 }
 
 /// The first generation to keep, so that the log is not longer than `bound`. `None` if it is short
@@ -200,8 +218,10 @@ fn first_needed(retention: &Retention, bound: u64) -> Option<u64> {
         if bytes <= bound {
             break;
         }
-        bytes -= pair[0].1;
-        needed = Some(pair[1].0);
+        let (_, oldest_bytes) = pair[0];
+        let (next_generation, _) = pair[1];
+        bytes -= oldest_bytes;
+        needed = Some(next_generation);
     }
     needed
 }

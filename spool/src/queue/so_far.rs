@@ -11,31 +11,34 @@ use super::{
 };
 use crate::log::LogError;
 
-/// The bytes that a [`MessageWriter`](super::MessageWriter) has got so far. They can be read as long as
-/// it exists.
+/// The bytes that a [`MessageWriter`](super::MessageWriter) has received so far. They can be read
+/// as long as the writer exists.
 pub struct SoFar {
     pub(super) replica: Arc<Replica>,
     pub(super) id: MessageId,
     /// Entries of the chunks in the log.
     pub(super) indexes: Vec<u64>,
-    /// The bytes behind them.
+    /// The bytes after the last chunk, which are only in memory.
     pub(super) tail: Bytes,
 }
 
 impl SoFar {
-    /// Returns the part with this number, from 0, or `None` behind the last one.
+    /// Returns the part with this number, counted from 0, or `None` after the last one.
     ///
     /// # Errors
     /// An error of the log.
     pub async fn part(&self, number: usize) -> Result<Option<Bytes>, LogError> {
         let Some(&index) = self.indexes.get(number) else {
             let is_tail = number == self.indexes.len() && !self.tail.is_empty();
-            return Ok(is_tail.then(|| self.tail.clone()));
+            return Ok(if is_tail { Some(self.tail.clone()) } else { None });
         };
+
         let payload = self.replica.raft.read(index).await?;
         let part = Part::Chunk(u32::try_from(number).unwrap_or(u32::MAX));
-        let misuse = |why| LogError::Misuse(format!("entry {index}: {why}"));
-        entry::body_of(payload, self.id, part).map(Some).map_err(misuse)
+        match entry::body_of(payload, self.id, part) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(why) => Err(LogError::Misuse(format!("entry {index}: {why}"))),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     AcceptError, Checkpoints, EntryVersion, MessageWriter, Observer, Partition,
     checkpoint::{Continued, Loaded},
     entry,
-    ids::Ids,
+    ids::IdGenerator,
     machine::QueueMachine,
     outage::{self, LastUsable},
     replica::Replica,
@@ -68,7 +68,7 @@ pub(super) struct Inner {
     groups: Groups,
     clock: Arc<dyn Clock>,
     takeover_grace: Duration,
-    ids: Arc<Ids>,
+    ids: Arc<IdGenerator>,
     elections: watch::Sender<u64>,
     checkpoints: Option<Checkpoints>,
     observer: Option<Arc<dyn Observer>>,
@@ -86,7 +86,9 @@ pub(super) struct Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.tasks.get().into_iter().flatten().for_each(AbortHandle::abort);
+        for task in self.tasks.get().into_iter().flatten() {
+            task.abort();
+        }
     }
 }
 
@@ -113,7 +115,7 @@ impl Spool {
             last_usable: LastUsable::new(clock.instant()),
             clock,
             takeover_grace,
-            ids: Arc::new(Ids::new(node)),
+            ids: Arc::new(IdGenerator::new(node)),
             elections: watch::Sender::new(0),
             checkpoints,
             observer,
@@ -137,7 +139,7 @@ impl Spool {
     /// # Errors
     /// An error of the log.
     pub async fn open(&self, id: PartitionId) -> Result<Partition, LogError> {
-        // Another partition may be changed for a long time.
+        // Check before taking the lock, which a change of another partition may hold for long.
         if let Some(partition) = self.get(id) {
             return Ok(partition);
         }
@@ -146,10 +148,8 @@ impl Spool {
         if let Some(partition) = self.get(id) {
             return Ok(partition);
         }
-        let (clock, ids) = (Arc::clone(&inner.clock), Arc::clone(&inner.ids));
-        let machine = QueueMachine::new(id, inner.node, clock, ids, inner.elections.clone());
-        let machine = machine.with_takeover_grace(inner.takeover_grace);
-        let machine = Arc::new(machine.observed_by(inner.observer.clone()));
+
+        let machine = Arc::new(self.new_machine(id));
         let continued = self.offer_checkpoint(&machine).await;
         let group = inner.groups.open(id, Arc::clone(&machine) as Arc<dyn Machine>).await?;
         if let Some(checkpoints) = &inner.checkpoints {
@@ -158,18 +158,27 @@ impl Spool {
             let note = Box::new(move |at| noting.note(at));
             checkpoints.keep(Arc::clone(&machine), continued, note);
         }
-        let (clock, version) = (Arc::clone(&inner.clock), Arc::clone(&inner.entry_version));
+
+        let clock = Arc::clone(&inner.clock);
+        let version = Arc::clone(&inner.entry_version);
         let replica = Replica::new(machine, Arc::new(group.clone()), clock, version);
         let partition = Partition::start(Arc::new(replica.on_witness(inner.witness)), group);
         self.partitions_mut().insert(id, partition.clone());
         self.inner.tasks.get_or_init(|| {
-            let inner = || Arc::downgrade(&self.inner);
             [
-                tokio::spawn(retention::run(inner())).abort_handle(),
-                tokio::spawn(outage::run(inner())).abort_handle(),
+                tokio::spawn(retention::run(Arc::downgrade(&self.inner))).abort_handle(),
+                tokio::spawn(outage::run(Arc::downgrade(&self.inner))).abort_handle(),
             ]
         });
         Ok(partition)
+    }
+
+    fn new_machine(&self, id: PartitionId) -> QueueMachine {
+        let inner = &self.inner;
+        let clock = Arc::clone(&inner.clock);
+        QueueMachine::new(id, inner.node, clock, Arc::clone(&inner.ids), inner.elections.clone())
+            .with_takeover_grace(inner.takeover_grace)
+            .observed_by(inner.observer.clone())
     }
 
     /// Stops this node's replica of a partition and removes its data.
@@ -182,8 +191,8 @@ impl Spool {
         self.inner.groups.close(id).await
     }
 
-    /// Stops this node's replica of a partition, and runs `change` on its records before anybody can
-    /// open it again.
+    /// Stops this node's replica of a partition, and runs `change` on its records before anybody
+    /// can open it again.
     pub async fn while_stopped<T>(&self, id: PartitionId, change: impl Future<Output = T>) -> T {
         let _changing = self.inner.changing.lock().await;
         self.stop(id).await;
@@ -225,7 +234,7 @@ impl Spool {
     }
 
     /// Begins a message in the home partition if this node leads it, otherwise in another one that
-    /// it leads. `max_wait`: how long to wait for leadership.
+    /// it leads. Waits up to `max_wait` for leadership.
     ///
     /// # Errors
     /// `NoPartition` if this node leads none, `NoMajority` if it has no lease, `NoSpace` (without
@@ -254,13 +263,13 @@ impl Spool {
         let checkpoints = self.inner.checkpoints.clone()?;
         let partition = machine.partition();
         // If the thread panicked, that was reported. Without a checkpoint, the log is replayed.
-        let loaded = tokio::task::spawn_blocking(move || checkpoints.load(partition)).await.ok();
-        let (offer, continued) = match loaded.flatten().map(Loaded::split) {
-            Some((index, note, continued)) => (Some((index, note)), Some(continued)),
-            None => (None, None),
+        let loaded = tokio::task::spawn_blocking(move || checkpoints.load(partition)).await;
+        let Ok(Some(Loaded { index, note, file })) = loaded else {
+            machine.offer(None);
+            return None;
         };
-        machine.offer(offer);
-        continued
+        machine.offer(Some((index, note)));
+        Some(file)
     }
 
     /// Writes the local checkpoints before an orderly end, so that the next start need not replay
@@ -274,7 +283,8 @@ impl Spool {
 
     fn try_begin(&self) -> Result<MessageWriter, AcceptError> {
         let inner = &self.inner;
-        let mut led: Vec<_> = self.partitions().into_iter().filter(Partition::takes).collect();
+        let mut led: Vec<_> =
+            self.partitions().into_iter().filter(Partition::accepts_messages).collect();
         // Prefers partitions that are not about to be handed over, and among these the home
         // partition.
         led.sort_by_key(|partition| {
@@ -296,7 +306,7 @@ impl Spool {
     /// # Errors
     /// As for `begin`.
     pub fn begin_in(&self, partition: PartitionId) -> Result<MessageWriter, AcceptError> {
-        let partition = self.get(partition).filter(Partition::takes);
+        let partition = self.get(partition).filter(Partition::accepts_messages);
         self.begin_at(&partition.ok_or(AcceptError::NoPartition)?)
     }
 
@@ -346,7 +356,7 @@ impl Spool {
 
     /// Groups of the partitions that take messages here, perhaps without a majority.
     fn usable(&self) -> Vec<Group> {
-        self.partitions().iter().filter(|p| p.takes()).map(Partition::group).collect()
+        self.partitions().iter().filter(|p| p.accepts_messages()).map(Partition::group).collect()
     }
 
     /// Returns a new message id, for a message that an [`super::Outcome`] creates. `None` if the

@@ -64,39 +64,41 @@ impl LastCopy {
         group: &Group,
         now: Instant,
     ) -> Result<Arc<Unconfirmed>, LogError> {
-        let mut kept = self.0.lock().await;
+        let mut cached = self.0.lock().await;
         let last = group.last();
         let applied = machine.lock().index.applied();
-        if let Some((copy, used)) = &mut *kept
+        if let Some((copy, used)) = &mut *cached
             && copy.basis == (Basis { applied, last })
         {
             *used = now;
             return Ok(Arc::clone(copy));
         }
-        // Frees its memory before more is needed.
-        *kept = None;
+
+        // Free the old copy before the new one needs the memory.
+        *cached = None;
         let mut index = machine.lock().index.clone();
         let applied = index.applied();
         let after = applied.max(group.last_checkpoint().upto);
-        group.replay(after, |at, payload| follow(&mut index, at, payload)).await?;
+        group.replay(after, |at, payload| apply(&mut index, at, payload)).await?;
         let copy = Arc::new(Unconfirmed { index, basis: Basis { applied, last } });
-        *kept = Some((Arc::clone(&copy), now));
+        *cached = Some((Arc::clone(&copy), now));
         Ok(copy)
     }
 
     /// Drops the copy if nobody needs it any more.
     pub(super) fn forget_idle(&self, now: Instant) {
         // Somebody is using it if it is locked.
-        let Ok(mut kept) = self.0.try_lock() else { return };
-        let idle = |used: Instant| now.saturating_duration_since(used) >= IDLE_MAX;
-        if kept.as_ref().is_some_and(|(_, used)| idle(*used)) {
-            *kept = None;
+        let Ok(mut cached) = self.0.try_lock() else { return };
+        if let Some((_, used)) = &*cached
+            && now.saturating_duration_since(*used) >= IDLE_MAX
+        {
+            *cached = None;
         }
     }
 }
 
 /// Applies an entry as [`QueueMachine`] would.
-fn follow(index: &mut Index, at: Position, payload: &Bytes) {
+fn apply(index: &mut Index, at: Position, payload: &Bytes) {
     let bytes = payload.len() as u64;
     match entry::decode(payload) {
         // An entry that is refused changes nothing.

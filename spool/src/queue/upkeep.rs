@@ -23,6 +23,7 @@ pub(super) async fn run(replica: Weak<Replica>) {
         };
         let wanted = tokio::time::timeout(pause(), machine.upkeep_wanted()).await.is_ok();
         drop(machine);
+
         let Some(replica) = replica.upgrade() else { return };
         replica.copy.forget_idle(replica.clock.instant());
         if let Err(error) = settle(&replica).await {
@@ -38,24 +39,26 @@ fn pause() -> Duration {
     UPKEEP_PERIOD.mul_f64(rand::rng().random_range(0.5..1.0))
 }
 
-/// Proposes the pending entries one after the other, until one fails. Most of them are only for the
-/// leader.
+/// Revokes a failed handover, and aborts the messages and uploads that were given up. Stops at the
+/// first proposal that fails. A follower only forwards its pending aborts.
 pub(super) async fn settle(replica: &Replica) -> Result<(), ProposeError> {
     let Some(term) = replica.machine.leading() else { return forward_aborts(replica).await };
-    let propose = |payload| replica.raft.propose(payload, ABORT_COMMIT_MAX);
     if replica.machine.handed_over() && !replica.is_quiesced() {
-        propose(entry::handover(replica.machine.node())).await?;
+        // A handover to this node itself revokes the earlier one.
+        replica.raft.propose(entry::handover(replica.machine.node()), ABORT_COMMIT_MAX).await?;
     }
+
     for id in replica.pending_aborts() {
         // Refused if the message was tried or never committed. In both cases nothing is left to do.
-        propose(entry::abort(id, false)).await?;
+        replica.raft.propose(entry::abort(id, false), ABORT_COMMIT_MAX).await?;
         replica.aborted(id);
     }
+
     let uploads = replica.machine.lock().index.uploads();
     for (id, began) in uploads {
         // The client of an earlier term's session got `451`.
         if began < term || !replica.is_writing(id) {
-            propose(entry::abort(id, true)).await?;
+            replica.raft.propose(entry::abort(id, true), ABORT_COMMIT_MAX).await?;
         }
     }
     Ok(())
@@ -83,6 +86,7 @@ pub(super) async fn trim(replica: &Replica) -> Result<(), ChangeError> {
         let entries = upto.saturating_add(1).saturating_sub(first);
         (entries, state.index.bytes_between(purged, upto))
     };
+
     let little = entries < TRIM_ENTRIES_MIN && bytes < TRIM_BYTES_MIN;
     if entries == 0 || (little && !replica.raft.is_low()) {
         return Ok(());

@@ -1,14 +1,22 @@
-//! The due time and the reason of each final address, and how results and wake-ups change them. Pure.
+//! The retry state of each final address, and how delivery results and wake-ups change it.
 //!
-//! A recipient with a single address left keeps that state in its own fields, which costs no further memory.
+//! Through aliases, one recipient can lead to several *final addresses*. Each has a [`Wait`], which
+//! says when it is due and why. A recipient with a single address left keeps that state in its own
+//! fields, which costs no further memory.
+//!
+//! An address is *parked* while the reply to its final dot is outstanding. The next hop may already
+//! have the message, so a wake-up must not make it due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ppsw_base::{Obstacle, Reason, UnixMs};
 
-use super::message::{Attempt, Delivered, Outcome, QueuedMessage, RecipientState, Verdict, cut};
+use super::message::{
+    Attempt, Delivered, Outcome, QueuedMessage, RecipientState, Verdict, truncate_text,
+};
 
-/// The key of the wait that stands for all addresses without one of their own. Only routing knows which these are.
+/// The key of the wait that stands for all addresses without one of their own. Only routing knows
+/// which addresses these are.
 const OTHERS: &str = "";
 
 /// Until when, and why, one of a recipient's addresses waits.
@@ -57,7 +65,8 @@ impl Schedule {
         self.reason == Reason::Unanswered && self.due > now
     }
 
-    /// An attempt is counted when it parks the address, and not again for each renewal or for its answer.
+    /// The number of attempts once a result is recorded. An attempt that has parked the address was
+    /// counted then, so neither a renewal nor its final answer counts again.
     fn attempts_after_result(self) -> u32 {
         if self.reason == Reason::Unanswered {
             return self.attempts;
@@ -79,7 +88,7 @@ impl Wait {
 }
 
 impl Attempt {
-    /// Returns the schedule of one address. An address that the recipient has only just gained is due.
+    /// Returns the schedule of one address. One that is new to the recipient is due at once.
     #[must_use]
     pub fn schedule_of(&self, address: &str) -> Schedule {
         if self.waits.is_empty() {
@@ -91,7 +100,7 @@ impl Attempt {
 
     /// Returns all schedules of the recipient, each with its [`FinalAddress::address`].
     pub fn schedules(&self) -> impl Iterator<Item = (&str, Schedule)> {
-        let own = self.waits.is_empty().then(|| (OTHERS, self.own_schedule()));
+        let own = if self.waits.is_empty() { Some((OTHERS, self.own_schedule())) } else { None };
         own.into_iter().chain(self.waits.iter().map(|(key, wait)| (key.as_str(), wait.schedule())))
     }
 
@@ -110,11 +119,14 @@ impl Attempt {
         if self.waits.is_empty() && !self.own_schedule().is_parked(due) {
             self.next_due = due;
         }
-        self.waits.values_mut().for_each(|wait| wait.wake(due));
+        for wait in self.waits.values_mut() {
+            wait.wake(due);
+        }
         self.sum_up();
     }
 
-    /// Makes sure that the addresses without a wait stay as they are.
+    /// Creates the wait for [`OTHERS`] if it is missing, so that a change to one address leaves the
+    /// other addresses as they are.
     fn keep_others(&mut self) {
         if self.waits.contains_key(OTHERS) {
             return;
@@ -129,14 +141,15 @@ impl Attempt {
         self.waits.insert(OTHERS.to_owned(), others);
     }
 
-    /// Returns the wait of an address, which has its own afterwards.
+    /// Returns the wait of an address. If it has none, it gets a copy of the one for [`OTHERS`].
     fn wait_of(&mut self, address: &str) -> &mut Wait {
         self.keep_others();
         let others = self.waits.get(OTHERS).cloned().unwrap_or_default();
         self.waits.entry(address.to_owned()).or_insert(others)
     }
 
-    /// Describes the waits in the recipient's own fields, which replace them if only one is left.
+    /// Summarises the waits in the recipient's own fields. If only one wait is left, the summary
+    /// replaces it.
     fn sum_up(&mut self) {
         let waits = self.waits.values();
         let Some(first) = waits.clone().map(|wait| wait.due).min() else { return };
@@ -155,7 +168,7 @@ impl Attempt {
     }
 
     fn note_error(&mut self, result: &Delivered) {
-        cut(&result.text).clone_into(&mut self.last_error);
+        truncate_text(&result.text).clone_into(&mut self.last_error);
         self.reason = result.reason;
     }
 
@@ -178,7 +191,7 @@ impl Attempt {
         let before = wait.schedule();
         wait.due = due_after(result, before, next_due);
         wait.attempts = before.attempts_after_result();
-        cut(&result.text).clone_into(&mut wait.error);
+        truncate_text(&result.text).clone_into(&mut wait.error);
         wait.reason = result.reason;
         wait.obstacle.clone_from(&result.obstacle);
     }
@@ -190,15 +203,20 @@ impl Attempt {
         let is_for_one = results.iter().any(|result| result.has_siblings)
             || only_delivers && !self.waits.is_empty();
         if is_for_one {
-            results.iter().for_each(|result| self.record_for_one(result));
+            for result in results {
+                self.record_for_one(result);
+            }
             return;
         }
+
         self.waits.clear();
-        // The addresses that are left inherit this count, and deliveries to the others are no attempts of theirs.
+        // The remaining addresses inherit this count, so a delivery to another address must not
+        // raise it.
         let before = self.own_schedule();
         if finishes || !only_delivers || self.attempts == 0 {
             self.attempts = before.attempts_after_result();
         }
+
         let mut due = None;
         for result in results {
             match result.verdict {
@@ -216,10 +234,8 @@ impl Attempt {
 
     fn finish(&mut self) {
         let own = &self.recipient.address;
-        self.state = match self.failed.is_empty() {
-            true => RecipientState::Delivered,
-            false => RecipientState::Failed,
-        };
+        self.state =
+            if self.failed.is_empty() { RecipientState::Delivered } else { RecipientState::Failed };
         self.waits.clear();
         self.obstacle = None;
         // Keep finished addresses, because other recipients may lead to them, too. The
@@ -234,8 +250,10 @@ impl Attempt {
     }
 }
 
-/// Returns the due time after a deferral. A transaction begins only for an address that is due, so a later `stored`
-/// time was set while it ran. That was a wake-up, unless the transaction has parked the address itself.
+/// Returns the due time after a deferral, which must not undo a wake-up.
+///
+/// A transaction begins only for an address that is due, so a later `stored` time was set while it
+/// ran. That was a wake-up, unless the transaction has parked the address itself.
 fn due_after(result: &Delivered, stored: Schedule, next_due: UnixMs) -> UnixMs {
     let has_changed = result.began.is_some_and(|began| began < stored.due);
     if has_changed && stored.reason != Reason::Unanswered {
@@ -249,7 +267,7 @@ impl QueuedMessage {
         self.recipients.get_mut(recipient as usize).filter(|attempt| attempt.is_open())
     }
 
-    /// Returns the named recipients that have an address for which a former leader still expects an answer.
+    /// Returns those of `recipients` with an address for which a former leader awaits an answer.
     pub fn parked<'a>(
         &'a self,
         recipients: &'a [u32],
@@ -272,6 +290,7 @@ impl QueuedMessage {
                 attempt.record(results, finished.contains(number));
             }
         }
+
         for FinalAddress { recipient, address } in &outcome.obsolete {
             if let Some(attempt) = self.open_mut(*recipient) {
                 attempt.waits.remove(address);
@@ -279,8 +298,11 @@ impl QueuedMessage {
             }
         }
         for number in named.into_keys() {
-            self.open_mut(number).into_iter().for_each(Attempt::sum_up);
+            if let Some(attempt) = self.open_mut(number) {
+                attempt.sum_up();
+            }
         }
+
         for number in finished {
             if let Some(attempt) = self.open_mut(number) {
                 attempt.finish();
@@ -292,10 +314,12 @@ impl QueuedMessage {
     /// Sets the due time of these addresses, or of all if there are none.
     pub(super) fn wake(&mut self, addresses: &[FinalAddress], due: UnixMs) {
         if addresses.is_empty() {
-            let open = self.recipients.iter_mut().filter(|attempt| attempt.is_open());
-            open.for_each(|attempt| attempt.wake_all(due));
+            for attempt in self.recipients.iter_mut().filter(|attempt| attempt.is_open()) {
+                attempt.wake_all(due);
+            }
             return;
         }
+
         let mut split = BTreeSet::new();
         for FinalAddress { recipient, address } in addresses {
             let Some(attempt) = self.open_mut(*recipient) else { continue };
@@ -314,14 +338,16 @@ impl QueuedMessage {
             split.insert(*recipient);
         }
         for number in split {
-            self.open_mut(number).into_iter().for_each(Attempt::sum_up);
+            if let Some(attempt) = self.open_mut(number) {
+                attempt.sum_up();
+            }
         }
     }
 }
 
 impl Outcome {
-    /// Returns the outcome as nodes before 0.6.0 can apply it. They keep one due time for all addresses of a
-    /// recipient, so it stays due until each of them has a result.
+    /// Returns the outcome as nodes before 0.6.0 can apply it. They keep one due time for all
+    /// addresses of a recipient, so it stays due until each of them has a result.
     pub(super) fn with_shared_due_times(&self) -> Self {
         let mut outcome = self.clone();
         let obsolete = std::mem::take(&mut outcome.obsolete);
@@ -330,7 +356,8 @@ impl Outcome {
         for result in &mut outcome.results {
             let began = result.began.take();
             let has_siblings = std::mem::take(&mut result.has_siblings);
-            if let (Verdict::Deferred { next_due }, Some(began)) = (&mut result.verdict, began)
+            if let Verdict::Deferred { next_due } = &mut result.verdict
+                && let Some(began) = began
                 && has_siblings
                 && !complete.contains(&result.recipient)
             {

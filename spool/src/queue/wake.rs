@@ -51,6 +51,7 @@ impl Replica {
                 Err(RecordError::Propose(error)) => Err(error),
             };
         }
+
         for part in addresses.chunks(ADDRESSES_PER_ENTRY_MAX) {
             let reply = self.propose(entry::wake(id, part, due), deadline).await?;
             if let Reply::Refused(_) = reply {
@@ -60,8 +61,8 @@ impl Replica {
         Ok(Reply::Done)
     }
 
-    /// Repeats the last deferral of each recipient with another due time. Older nodes know no other way to make mail due
-    /// that leaves a hold alone.
+    /// Repeats the last deferral of each recipient with another due time. For older nodes, this is
+    /// the only way to make mail due without also ending its hold.
     fn deferral_until(&self, id: MessageId, addresses: &[FinalAddress], due: UnixMs) -> Outcome {
         let mut outcome = Outcome { message: id, partial: true, ..Outcome::default() };
         let Some(message) = self.get(id) else { return outcome };

@@ -35,15 +35,17 @@ pub struct MessageWriter {
     term: u64,
     buffer: BytesMut,
     /// Total size of the chunks so far.
-    chunked: u64,
+    chunked_bytes: u64,
     chunks: u32,
+    /// Set once the message counts as a long upload.
     long: Option<LongUpload>,
+    /// The proposals of chunks that are not yet committed.
     in_flight: JoinSet<Result<Reply, ProposeError>>,
     /// Whether the log may contain parts of the message, so that a failure needs an abort.
     proposed: bool,
     /// Whether the message comes from another cluster. It is never aborted: once it is committed, a
     /// repeated import is refused. Chunks without it are left to the sweep of uploads.
-    imports: bool,
+    is_import: bool,
     /// The error that ended this message.
     failed: Option<AcceptError>,
 }
@@ -56,12 +58,12 @@ impl MessageWriter {
             id,
             term,
             buffer: BytesMut::new(),
-            chunked: 0,
+            chunked_bytes: 0,
             chunks: 0,
             long: None,
             in_flight: JoinSet::new(),
             proposed: false,
-            imports: false,
+            is_import: false,
             failed: None,
         }
     }
@@ -84,14 +86,15 @@ impl MessageWriter {
         self.check()?;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let begun = self.buffer.len();
+            let buffered = self.buffer.len();
             // The chunk size may change while small messages arrive, so check it whenever a chunk
             // could end.
-            let end = match begun < CHUNK_BESIDE_SHORT_BYTES {
-                true => CHUNK_BESIDE_SHORT_BYTES,
-                false => CHUNK_BYTES_MAX,
+            let end = if buffered < CHUNK_BESIDE_SHORT_BYTES {
+                CHUNK_BESIDE_SHORT_BYTES
+            } else {
+                CHUNK_BYTES_MAX
             };
-            let (now, later) = rest.split_at((end - begun).min(rest.len()));
+            let (now, later) = rest.split_at((end - buffered).min(rest.len()));
             self.buffer.extend_from_slice(now);
             rest = later;
             if self.buffer.len() == end && end >= self.replica.permits.chunk_bytes(self.chunks) {
@@ -108,7 +111,7 @@ impl MessageWriter {
     /// As for `write`.
     pub async fn so_far(&mut self) -> Result<SoFar, AcceptError> {
         while !self.in_flight.is_empty() {
-            self.reap().await?;
+            self.wait_for_chunk().await?;
         }
         self.check()?;
         let indexes = self.replica.machine.lock().index.chunks(self.id, self.chunks);
@@ -147,10 +150,10 @@ impl MessageWriter {
         import: &Import,
         deadline: Duration,
     ) -> Result<Reply, AcceptError> {
-        self.imports = true;
+        self.is_import = true;
         let at = self.replica.clock.now();
-        let entry = |id, body| entry::import(id, &import.former, at, import.record.clone(), body);
-        self.finish(deadline, entry).await
+        let Import { former, record, .. } = import;
+        self.finish(deadline, |id, body| entry::import(id, former, at, record.clone(), body)).await
     }
 
     /// Aborts the message.
@@ -184,13 +187,14 @@ impl MessageWriter {
             BodyBytes::Inline(std::mem::take(&mut self.buffer).freeze())
         } else {
             Box::pin(self.flush_all()).await?;
-            BodyBytes::Chunks { count: self.chunks, bytes: self.chunked }
+            BodyBytes::Chunks { count: self.chunks, bytes: self.chunked_bytes }
         };
         let payload = entry(self.id, body);
         if payload.len() > ENTRY_BYTES_MAX {
             let bytes = payload.len();
             return Err(self.fail(AcceptError::TooLarge { bytes, limit: ENTRY_BYTES_MAX }));
         }
+
         self.check()?;
         self.check_space()?;
         self.proposed = true;
@@ -206,7 +210,7 @@ impl MessageWriter {
     }
 
     /// Commits everything as chunks, for an outcome that creates the message, and returns their
-    /// number. From now on the writer must not abort the message, which the outcome may have created.
+    /// number. From now on the writer must not abort the message, as an outcome may create it.
     /// If none does, the sweep of uploads removes the chunks after the writer is dropped.
     pub(super) async fn commit_chunks(&mut self, deadline: Duration) -> Result<u32, AcceptError> {
         self.check()?;
@@ -222,7 +226,7 @@ impl MessageWriter {
             self.flush().await?;
         }
         while !self.in_flight.is_empty() {
-            self.reap().await?;
+            self.wait_for_chunk().await?;
         }
         Ok(())
     }
@@ -230,37 +234,40 @@ impl MessageWriter {
     /// Proposes the buffer as a chunk.
     async fn flush(&mut self) -> Result<(), AcceptError> {
         while self.in_flight.len() >= CHUNKS_IN_FLIGHT_MAX {
-            self.reap().await?;
+            self.wait_for_chunk().await?;
         }
+        let permit = self.replica.permits.take(self.chunks, self.buffer.len()).await;
+
         // Check only after the wait, because the state may have changed meanwhile.
-        let place = self.replica.permits.take(self.chunks, self.buffer.len()).await;
         self.check()?;
         self.check_space()?;
         if self.chunks >= CHUNKS_PER_MESSAGE_MAX {
-            let limit = usize::try_from(self.chunked).unwrap_or(usize::MAX - 1);
+            let limit = usize::try_from(self.chunked_bytes).unwrap_or(usize::MAX - 1);
             return Err(self.fail(AcceptError::TooLarge { bytes: limit + 1, limit }));
         }
+
         let data = self.buffer.split().freeze();
-        self.chunked += data.len() as u64;
-        if self.chunked >= LONG_UPLOAD_BYTES {
+        self.chunked_bytes += data.len() as u64;
+        if self.chunked_bytes >= LONG_UPLOAD_BYTES {
             self.long.get_or_insert_with(|| self.replica.permits.long_upload());
         }
         // The entry is a copy, so the next chunk can use the same buffer.
         let payload = entry::chunk(self.id, self.chunks, data);
         self.chunks += 1;
         self.proposed = true;
+
         // Runs as a task, so that the chunk proceeds while the client is slow to send more.
         let replica = Arc::clone(&self.replica);
         self.in_flight.spawn(async move {
             let result = replica.raft.propose(payload, CHUNK_COMMIT_MAX).await;
-            tokio::spawn(async move { replica.permits.give_back(place).await });
+            tokio::spawn(async move { replica.permits.give_back(permit).await });
             result
         });
         Ok(())
     }
 
     /// Waits until one chunk is committed.
-    async fn reap(&mut self) -> Result<(), AcceptError> {
+    async fn wait_for_chunk(&mut self) -> Result<(), AcceptError> {
         match self.in_flight.join_next().await {
             None => Ok(()),
             Some(Ok(result)) => self.committed(result),
@@ -311,6 +318,6 @@ impl MessageWriter {
 impl Drop for MessageWriter {
     fn drop(&mut self) {
         self.in_flight.abort_all();
-        self.replica.leave(self.id, self.proposed && !self.imports);
+        self.replica.leave(self.id, self.proposed && !self.is_import);
     }
 }

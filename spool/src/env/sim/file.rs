@@ -17,6 +17,11 @@ pub(super) struct File {
 }
 
 impl File {
+    /// A file whose whole content is durable.
+    pub(super) fn synced(content: Vec<u8>) -> Self {
+        Self { cached: content.clone(), durable: content, pending: Vec::new() }
+    }
+
     pub(super) fn write(&mut self, at: usize, bytes: &[u8]) {
         put(&mut self.cached, at, bytes);
         self.pending.push((at, bytes.to_vec()));
@@ -45,6 +50,7 @@ impl File {
 
     /// Lets an arbitrary part of the pending writes reach the medium.
     pub(super) fn persist_some(&mut self, rng: &mut StdRng) {
+        // What survives is either everything, nothing, a prefix of each write, or random sectors.
         let mode = rng.random_range(0..4);
         for (at, bytes) in std::mem::take(&mut self.pending) {
             let prefix = rng.random_range(0..=bytes.len());
@@ -68,6 +74,7 @@ impl File {
         }
     }
 
+    /// Simulates a power cut, which loses the cache.
     pub(super) fn lose(&mut self, rng: &mut StdRng) {
         self.persist_some(rng);
         if rng.random() {

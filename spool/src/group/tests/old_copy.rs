@@ -95,16 +95,16 @@ async fn process_that_goes_back_in_time_is_detected() {
         store::Store::written(|done| log.save_vote(GROUP, "vote".into(), done)).await.unwrap();
     };
     let from_node_1 = |yours| ppsw_proto::raft::LogEnds { node: 1, own: None, yours };
-    ends.heard(Some(&from_node_1(None))).unwrap();
+    ends.receive(Some(&from_node_1(None))).unwrap();
     write().await;
-    let told = ends.answer(1).unwrap().own;
-    ends.heard(Some(&from_node_1(told))).unwrap();
+    let told = ends.for_reply(1).unwrap().own;
+    ends.receive(Some(&from_node_1(told))).unwrap();
 
     // Node 1 has seen one more byte, in a future that this process has forgotten. The log has grown beyond that since.
     let seen = told.map(|told| ppsw_proto::raft::LogEnd { at: told.at + 1, ..told });
     write().await;
-    assert_eq!(ends.tell(1).unwrap().own, told, "node 1 has not been heard since");
-    let error = ends.heard(Some(&from_node_1(seen))).unwrap_err();
+    assert_eq!(ends.for_request(1).unwrap().own, told, "node 1 has not been heard since");
+    let error = ends.receive(Some(&from_node_1(seen))).unwrap_err();
     assert!(matches!(error, LogError::OldCopy { node: 1, .. }), "{error}");
     assert!(crate::log::is_old_copy(&SystemDisk, dir.path()));
 }

@@ -130,7 +130,7 @@ async fn failed_transfer_ends_with_an_election() {
     cluster.stop_all().await;
 }
 
-/// Measures the figure in docs/benchmarks.md: the longest pause between commits during a transfer.
+/// Measures the longest pause between commits during a transfer. Run with `--nocapture` to see it.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfers_under_load_pause_commits_briefly() {
     const TRANSFERS: usize = 30;

@@ -175,7 +175,7 @@ fn append_without_asking_for_room_blocks_while_the_queue_is_full() {
         }
         tell.send(()).unwrap();
     });
-    until("the queue to be full", || log.inner.shared.lock().crowded);
+    until("the queue to be full", || log.inner.shared.lock().has_blocked_caller);
     assert!(ended.try_recv().is_err(), "more than the bound was taken");
     disk.limit(4 * SEGMENT);
     ended.recv_timeout(patient(PATIENCE)).unwrap();

@@ -18,7 +18,7 @@ use proptest::{
 
 use super::{
     super::{
-        record::{ALIGN, Kind, Parsed, Stamp, padded, parse, u32_at},
+        record::{ALIGN, Kind, RecordHeader, Stamp, padded, parse, u32_at},
         segment::{SEGMENT_HEADER, free_generation_of, generation_of, name},
         *,
     },
@@ -209,7 +209,7 @@ fn states(files: &Files) -> Vec<(Place, Model)> {
     all
 }
 
-fn change(parsed: &Parsed, payload: &[u8]) -> Change {
+fn change(parsed: &RecordHeader, payload: &[u8]) -> Change {
     let position = Position { term: parsed.term, index: parsed.index };
     let payload = Bytes::copy_from_slice(payload);
     match parsed.kind {

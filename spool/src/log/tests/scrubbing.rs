@@ -87,7 +87,7 @@ proptest! {
         let scrub = scrub(&log);
         let segments: Vec<u64> = (1..=ends.len() as u64).collect();
         for generation in &segments {
-            prop_assert!(scrub.check(&scrub.subject(*generation).unwrap().unwrap()).is_ok());
+            prop_assert!(scrub.check(&scrub.target(*generation).unwrap().unwrap()).is_ok());
         }
         let all: usize = ends.iter().map(|(_, end)| end).sum();
         let mut at = (place * all as f64) as usize;
@@ -99,8 +99,8 @@ proptest! {
             at -= end;
         }
         let found = segments.iter().any(|generation| {
-            let subject = scrub.subject(*generation).unwrap().unwrap();
-            matches!(scrub.check(&subject), Err(Stop::Fault { .. }))
+            let target = scrub.target(*generation).unwrap().unwrap();
+            matches!(scrub.check(&target), Err(Stop::Fault { .. }))
         });
         prop_assert!(found, "bit {bit} at {at}");
     }

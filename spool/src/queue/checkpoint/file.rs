@@ -1,6 +1,9 @@
 //! The file of a local checkpoint. Each frame continues the checksum of the previous one, so
 //! whatever is read was written in this order, by one process, into one file
 //! (docs/internals/spool.md, "Local checkpoints").
+//!
+//! A file is a header followed by *rounds*. Each round has any number of *pieces*, which contain
+//! messages, and ends with a *mark*, which contains the rest of the index.
 
 use std::{
     io,
@@ -15,8 +18,11 @@ use prost::Message as _;
 
 use crate::{
     env::{Disk, DiskFile},
-    limits::{KEPT_FRAME_BYTES_MAX, KEPT_SYNC_BYTES},
-    queue::index::{Index, Kept},
+    limits::{LOCAL_FRAME_BYTES_MAX, LOCAL_SYNC_BYTES},
+    queue::{
+        entry::FormatError,
+        index::{Index, LoadedMessages},
+    },
 };
 
 const MAGIC: &[u8; 8] = b"ppswckp\n";
@@ -24,11 +30,12 @@ const MAGIC: &[u8; 8] = b"ppswckp\n";
 /// Version of the format, including frames, messages and marks.
 const VERSION: u32 = 1;
 
-/// Magic, version, salt, node, partition, identity of the log, zeros, checksum.
+/// Length of the file's header: magic number, version, salt, node, partition, identity of the log,
+/// padding and checksum.
 const HEADER: usize = 64;
 const HEADER_CRC: usize = HEADER - 4;
 
-/// Checksum, length, kind, zeros, number.
+/// Length of a frame's header: checksum, length, kind, padding and sequence number.
 const FRAME: usize = 16;
 
 /// Kind of a frame with messages.
@@ -49,7 +56,7 @@ pub(super) struct Owner {
 
 /// Reason why a file is not used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unusable {
+pub(super) enum LoadError {
     #[error("it cannot be read: {0}")]
     Disk(#[from] io::Error),
     #[error("it has format {found}, this program reads format {VERSION}: a newer ppswd wrote it")]
@@ -59,7 +66,7 @@ pub(super) enum Unusable {
     )]
     Foreign { found: Owner, expected: Owner },
     #[error("it is damaged: {0}")]
-    Damaged(String),
+    Damaged(#[from] FormatError),
 }
 
 /// Content of a file.
@@ -71,18 +78,39 @@ pub(super) struct Read {
     pub(super) writer: Writer,
 }
 
+/// The place in a file at which the next frame begins.
+#[derive(Clone, Copy)]
+struct Cursor {
+    offset: u64,
+    /// Checksum of the previous frame, or of the file's header.
+    crc: u32,
+    /// Sequence number of the next frame.
+    number: u32,
+}
+
+impl Cursor {
+    const fn after_header(crc: u32) -> Self {
+        Self { offset: HEADER as u64, crc, number: 0 }
+    }
+
+    /// Moves past a frame with this length and checksum.
+    const fn advance(&mut self, bytes: u64, crc: u32) {
+        self.offset += bytes;
+        self.crc = crc;
+        self.number = self.number.wrapping_add(1);
+    }
+}
+
 /// A file that is being written.
 pub(super) struct Writer {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    offset: u64,
-    /// Checksum of the last frame.
-    crc: u32,
-    number: u32,
+    cursor: Cursor,
+    /// Bytes written since the last sync.
     unsynced: u64,
     /// Approximate size of a new file with the same messages.
     base: u64,
-    /// The change of the imported messages that the last mark contains (`Imports::changes`).
+    /// The value of `Imports::changes` at the last mark.
     imports: Option<u64>,
 }
 
@@ -98,10 +126,11 @@ impl Writer {
         head[28..44].copy_from_slice(&owner.identity);
         let crc = crc32c::crc32c(&head[..HEADER_CRC]);
         head[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
+
         let file = disk.create(&path)?;
         file.write_at(0, &[&head])?;
-        let offset = HEADER as u64;
-        Ok(Self { file, path, offset, crc, number: 0, unsynced: offset, base: 0, imports: None })
+        let cursor = Cursor::after_header(crc);
+        Ok(Self { file, path, cursor, unsynced: cursor.offset, base: 0, imports: None })
     }
 
     pub(super) fn piece(&mut self, piece: &[u8]) -> io::Result<()> {
@@ -112,36 +141,38 @@ impl Writer {
     /// there may be very many, and they hardly ever change.
     pub(super) fn mark(&mut self, mut rest: pb::IndexState, imports: u64) -> io::Result<()> {
         if self.imports == Some(imports) {
-            (rest.imports, rest.same_imports) = (Vec::new(), true);
+            rest.imports = Vec::new();
+            rest.same_imports = true;
         }
         self.push(MARK, &rest.encode_to_vec())?;
         self.sync()?;
         self.imports = Some(imports);
         if self.base == 0 {
-            self.base = self.offset;
+            self.base = self.cursor.offset;
         }
         Ok(())
     }
 
     fn push(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        if payload.len() > KEPT_FRAME_BYTES_MAX {
+        if payload.len() > LOCAL_FRAME_BYTES_MAX {
             return Err(io::Error::other(format!(
-                "a frame of {len} bytes; at most {KEPT_FRAME_BYTES_MAX} may be"
+                "a frame of {len} bytes; at most {LOCAL_FRAME_BYTES_MAX} may be"
             )));
         }
+
         let mut head = [0; FRAME];
         head[4..8].copy_from_slice(&len.to_le_bytes());
         head[8] = kind;
-        head[12..].copy_from_slice(&self.number.to_le_bytes());
-        let crc = continued(self.crc, &head, payload);
+        head[12..].copy_from_slice(&self.cursor.number.to_le_bytes());
+        let crc = frame_checksum(self.cursor.crc, &head, payload);
         head[..4].copy_from_slice(&crc.to_le_bytes());
-        self.file.write_at(self.offset, &[&head, payload])?;
+        self.file.write_at(self.cursor.offset, &[&head, payload])?;
+
         let bytes = (FRAME + payload.len()) as u64;
-        self.offset += bytes;
+        self.cursor.advance(bytes, crc);
         self.unsynced += bytes;
-        (self.crc, self.number) = (crc, self.number.wrapping_add(1));
-        if self.unsynced >= KEPT_SYNC_BYTES { self.sync() } else { Ok(()) }
+        if self.unsynced >= LOCAL_SYNC_BYTES { self.sync() } else { Ok(()) }
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -161,7 +192,7 @@ impl Writer {
 
     /// Size that a new file would save.
     pub(super) const fn waste(&self) -> u64 {
-        self.offset.saturating_sub(self.base)
+        self.cursor.offset.saturating_sub(self.base)
     }
 
     /// Approximate size of a new file with the same messages.
@@ -170,44 +201,49 @@ impl Writer {
     }
 }
 
-fn continued(before: u32, head: &[u8; FRAME], payload: &[u8]) -> u32 {
+fn frame_checksum(before: u32, head: &[u8; FRAME], payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(before, &head[4..]), payload)
 }
 
 /// Reads a file up to its last mark.
-pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, Unusable> {
+pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, LoadError> {
     let file = disk.open(path)?;
     let mut frames = Frames::begin(file, owner)?;
-    let mut kept = Kept::default();
+    let mut loaded = LoadedMessages::default();
     // Pieces after the last mark. They count only if another mark follows.
-    let mut ahead = Vec::new();
-    let mut last: Option<(pb::IndexState, u64, u32, u32)> = None;
+    let mut pending = Vec::new();
+    let mut last: Option<(pb::IndexState, Cursor)> = None;
     while let Some((kind, payload)) = frames.next()? {
         match kind {
-            PIECE if last.is_none() => kept.enter(&payload).map_err(Unusable::Damaged)?,
-            PIECE => ahead.push(payload),
+            PIECE if last.is_none() => loaded.enter(&payload)?,
+            PIECE => pending.push(payload),
             MARK => {
-                let mut rest = pb::IndexState::decode(payload)
-                    .map_err(|error| Unusable::Damaged(error.to_string()))?;
+                let mut rest = pb::IndexState::decode(payload).map_err(FormatError::from)?;
                 if rest.same_imports {
                     rest.imports =
                         last.take().map(|(before, ..)| before.imports).unwrap_or_default();
                 }
-                for piece in ahead.drain(..) {
-                    kept.enter(&piece).map_err(Unusable::Damaged)?;
+                for piece in pending.drain(..) {
+                    loaded.enter(&piece)?;
                 }
-                last = Some((rest, frames.offset, frames.crc, frames.number));
+                last = Some((rest, frames.cursor));
             }
-            _ => return Err(Unusable::Damaged(format!("a frame of the unknown kind {kind}"))),
+            _ => return Err(FormatError::UnknownFrame(kind).into()),
         }
     }
-    let (mut rest, offset, crc, number) =
-        last.ok_or_else(|| Unusable::Damaged("no round in it is complete".to_owned()))?;
-    let (file, path) = (frames.file, path.to_path_buf());
-    let base = kept.bytes + HEADER as u64;
+
+    let (mut rest, cursor) = last.ok_or(FormatError::Invalid("no round in it is complete"))?;
+    let base = loaded.bytes + HEADER as u64;
     let note = std::mem::take(&mut rest.group);
-    let index = Index::read(kept, rest).map_err(Unusable::Damaged)?;
-    let writer = Writer { file, path, offset, crc, number, unsynced: 0, base, imports: None };
+    let index = Index::read(loaded, rest)?;
+    let writer = Writer {
+        file: frames.file,
+        path: path.to_path_buf(),
+        cursor,
+        unsynced: 0,
+        base,
+        imports: None,
+    };
     Ok(Read { index, note, writer })
 }
 
@@ -215,57 +251,62 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
 struct Frames {
     file: Arc<dyn DiskFile>,
     len: u64,
-    offset: u64,
-    crc: u32,
-    number: u32,
+    cursor: Cursor,
 }
 
 impl Frames {
-    fn begin(file: Arc<dyn DiskFile>, owner: &Owner) -> Result<Self, Unusable> {
+    fn begin(file: Arc<dyn DiskFile>, owner: &Owner) -> Result<Self, LoadError> {
         let len = file.len()?;
-        let damaged = |what: &str| Err(Unusable::Damaged(what.to_owned()));
         if len < HEADER as u64 {
-            return damaged("it has no header");
+            return Err(FormatError::Invalid("it has no header").into());
         }
         let mut head = [0; HEADER];
         file.read_at(0, &mut head)?;
         let crc = crc32c::crc32c(&head[..HEADER_CRC]);
         if !head.starts_with(MAGIC) || head[HEADER_CRC..] != crc.to_le_bytes() {
-            return damaged("its header is not valid");
+            return Err(FormatError::Invalid("its header is not valid").into());
         }
+
         let found = u32_at(&head, 8);
         if found != VERSION {
-            return Err(Unusable::Version { found });
+            return Err(LoadError::Version { found });
         }
+
         let mut identity = [0; 16];
         identity.copy_from_slice(&head[28..44]);
         let node = u64::from(u32_at(&head, 16)) | u64::from(u32_at(&head, 20)) << 32;
         let found = Owner { node, partition: u32_at(&head, 24), identity };
         if found != *owner {
-            return Err(Unusable::Foreign { found, expected: *owner });
+            return Err(LoadError::Foreign { found, expected: *owner });
         }
-        Ok(Self { file, len, offset: HEADER as u64, crc, number: 0 })
+        Ok(Self { file, len, cursor: Cursor::after_header(crc) })
     }
 
     /// Returns the next frame. `None` at the end of the file or of its valid part.
     fn next(&mut self) -> io::Result<Option<(u8, Bytes)>> {
-        if self.len - self.offset < FRAME as u64 {
+        let cursor = self.cursor;
+        let remaining = self.len - cursor.offset;
+        if remaining < FRAME as u64 {
             return Ok(None);
         }
         let mut head = [0; FRAME];
-        self.file.read_at(self.offset, &mut head)?;
+        self.file.read_at(cursor.offset, &mut head)?;
         let bytes = u32_at(&head, 4) as usize;
-        let end = self.offset + (FRAME + bytes) as u64;
-        if bytes > KEPT_FRAME_BYTES_MAX || end > self.len || u32_at(&head, 12) != self.number {
+        let frame_len = (FRAME + bytes) as u64;
+        if bytes > LOCAL_FRAME_BYTES_MAX
+            || frame_len > remaining
+            || u32_at(&head, 12) != cursor.number
+        {
             return Ok(None);
         }
+
         let mut payload = vec![0; bytes];
-        self.file.read_at(self.offset + FRAME as u64, &mut payload)?;
-        let crc = continued(self.crc, &head, &payload);
+        self.file.read_at(cursor.offset + FRAME as u64, &mut payload)?;
+        let crc = frame_checksum(cursor.crc, &head, &payload);
         if head[..4] != crc.to_le_bytes() {
             return Ok(None);
         }
-        (self.offset, self.crc, self.number) = (end, crc, self.number.wrapping_add(1));
+        self.cursor.advance(frame_len, crc);
         Ok(Some((head[8], payload.into())))
     }
 }

@@ -30,7 +30,7 @@ use self::{
     writing::{CheckpointWriter, Note, Speed},
 };
 use super::{index::Index, machine::QueueMachine};
-use crate::{env::Disk, limits::KEEP_PERIOD, log::Log};
+use crate::{env::Disk, limits::LOCAL_CHECKPOINT_PERIOD, log::Log};
 
 /// The local checkpoints of a node. Clones share them. One thread writes them until the last clone
 /// is dropped.
@@ -51,9 +51,9 @@ struct Inner {
 #[derive(Default)]
 struct Shared {
     writers: Mutex<BTreeMap<PartitionId, Arc<Mutex<CheckpointWriter>>>>,
-    /// Wakes the thread to end it …
+    /// Wakes the thread when `ending` is set.
     end: Condvar,
-    /// … and ends a round that is in progress.
+    /// Tells the thread to stop, even in the middle of a round.
     ending: Arc<AtomicBool>,
 }
 
@@ -69,18 +69,11 @@ pub(super) struct Loaded {
     pub(super) index: Index,
     /// The note that the group stored with it.
     pub(super) note: Bytes,
-    writer: Writer,
+    pub(super) file: Continued,
 }
 
 /// The file of a checkpoint that was read and accepted, to continue it.
 pub(super) struct Continued(Writer);
-
-impl Loaded {
-    /// Separates the parts for the state machine from the file.
-    pub(super) fn split(self) -> (Index, Bytes, Continued) {
-        (self.index, self.note, Continued(self.writer))
-    }
-}
 
 impl Checkpoints {
     /// Opens the checkpoints in `dir` for the partitions of `node` on `log`. Creates the directory
@@ -93,19 +86,26 @@ impl Checkpoints {
         disk.create_dir(&dir)?;
         let shared = Arc::new(Shared::default());
         let directory = Directory { disk, dir };
-        let writing = Arc::clone(&shared);
+        let thread_shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("ppsw-keeper".to_owned())
-            .spawn(move || write(&writing))?;
-        let (identity, thread) = (log.identity(), Mutex::new(Some(thread)));
-        Ok(Self { inner: Arc::new(Inner { directory, node, identity, shared, thread }) })
+            .spawn(move || write(&thread_shared))?;
+
+        let inner = Inner {
+            directory,
+            node,
+            identity: log.identity(),
+            shared,
+            thread: Mutex::new(Some(thread)),
+        };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Writes all changes, for an orderly end. Blocks on the disk.
     pub fn save(&self) {
         let all: Vec<_> = self.inner.shared.lock().values().cloned().collect();
-        for writing in all {
-            lock(&writing).round(Speed::Hurried);
+        for writer in all {
+            writer.locked().round(Speed::Hurried);
         }
     }
 
@@ -122,7 +122,7 @@ impl Checkpoints {
                         applied = index.applied(),
                         "the local checkpoint was read"
                     );
-                    return Some(Loaded { index, note, writer });
+                    return Some(Loaded { index, note, file: Continued(writer) });
                 }
                 Err(why) => warn!(
                     partition,
@@ -146,19 +146,24 @@ impl Checkpoints {
         if continued.is_none() {
             machine.lock().index.track();
         }
-        let writer = continued.map(|Continued(writer)| writer);
-        let (directory, owner) = (self.inner.directory.clone(), self.owner(partition));
-        let ending = Arc::clone(&self.inner.shared.ending);
-        let writing =
-            CheckpointWriter { machine, note, directory, owner, writer, written: None, ending };
-        self.inner.shared.lock().insert(partition, Arc::new(Mutex::new(writing)));
+
+        let writer = CheckpointWriter {
+            machine,
+            note,
+            directory: self.inner.directory.clone(),
+            owner: self.owner(partition),
+            writer: continued.map(|Continued(writer)| writer),
+            written: None,
+            ending: Arc::clone(&self.inner.shared.ending),
+        };
+        self.inner.shared.lock().insert(partition, Arc::new(Mutex::new(writer)));
     }
 
     /// Removes the checkpoint of a partition that is no longer stored here.
     pub(super) fn forget(&self, partition: PartitionId) {
-        let writing = self.inner.shared.lock().remove(&partition);
-        match writing {
-            Some(writing) => lock(&writing).forget(),
+        let writer = self.inner.shared.lock().remove(&partition);
+        match writer {
+            Some(writer) => writer.locked().forget(),
             None => self.inner.directory.remove_others(partition, Path::new("")),
         }
     }
@@ -172,13 +177,13 @@ impl Drop for Inner {
     fn drop(&mut self) {
         {
             // Take the lock, so that the thread cannot miss the notification just before it waits.
-            let _keepers = self.shared.lock();
+            let _writers = self.shared.lock();
             self.shared.ending.store(true, Ordering::Release);
         }
         self.shared.end.notify_all();
         let thread = self.thread.locked().take();
-        // After this, groups and log have no more users here. If the thread panicked, that was
-        // reported.
+        // Joining ensures that the thread no longer uses the groups or the log. A panic of the
+        // thread was reported when it happened.
         let _ = thread.map(JoinHandle::join);
     }
 }
@@ -189,37 +194,41 @@ impl Shared {
     }
 }
 
-fn lock(writing: &Mutex<CheckpointWriter>) -> MutexGuard<'_, CheckpointWriter> {
-    writing.locked()
-}
-
 /// Main function of the writing thread.
 fn write(shared: &Shared) {
     let mut writers = shared.lock();
     while !shared.ending.load(Ordering::Acquire) {
-        let waited = shared.end.wait_timeout(writers, KEEP_PERIOD);
+        let waited = shared.end.wait_timeout(writers, LOCAL_CHECKPOINT_PERIOD);
         writers = waited.unwrap_or_else(PoisonError::into_inner).0;
         let all: Vec<_> = writers.values().cloned().collect();
         drop(writers);
-        for writing in all {
-            lock(&writing).round(Speed::Gentle);
+        for writer in all {
+            writer.locked().round(Speed::Gentle);
         }
         writers = shared.lock();
     }
     writers.clear();
 }
 
+/// Returns the partition and the generation in the name of a checkpoint file.
+fn parse_name(name: &str) -> Option<(PartitionId, u64)> {
+    let stem = name.strip_prefix("partition-")?.strip_suffix(".ckp")?;
+    let (partition, generation) = stem.split_once('-')?;
+    Some((partition.parse().ok()?, u64::from_str_radix(generation, 16).ok()?))
+}
+
 impl Directory {
     /// The files of a partition, by generation.
     fn files(&self, partition: PartitionId) -> io::Result<BTreeMap<u64, PathBuf>> {
-        let names = self.disk.list(&self.dir)?;
-        let ours = names.iter().filter_map(|name| {
-            let (number, rest) = name.strip_prefix("partition-")?.split_once('-')?;
-            let generation = rest.strip_suffix(".ckp")?;
-            let generation = u64::from_str_radix(generation, 16).ok()?;
-            (number.parse() == Ok(partition)).then(|| (generation, self.dir.join(name)))
-        });
-        Ok(ours.collect())
+        let mut files = BTreeMap::new();
+        for name in self.disk.list(&self.dir)? {
+            if let Some((owner, generation)) = parse_name(&name)
+                && owner == partition
+            {
+                files.insert(generation, self.dir.join(name));
+            }
+        }
+        Ok(files)
     }
 
     /// Path of the next file of a partition.
@@ -234,8 +243,11 @@ impl Directory {
         let _ = self.disk.remove(path);
     }
 
-    fn remove_others(&self, partition: PartitionId, kept: &Path) {
+    /// Removes all files of a partition but `except`.
+    fn remove_others(&self, partition: PartitionId, except: &Path) {
         let files = self.files(partition).unwrap_or_default();
-        files.values().filter(|path| *path != kept).for_each(|path| self.remove(path));
+        for path in files.values().filter(|path| *path != except) {
+            self.remove(path);
+        }
     }
 }

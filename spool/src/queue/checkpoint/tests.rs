@@ -10,10 +10,10 @@ use super::*;
 use crate::{
     env::{Disk as _, SystemDisk},
     group::{Checkpoint, Machine as _, Position},
-    limits::KEPT_GROWTH_MIN,
+    limits::LOCAL_GROWTH_MIN,
     queue::{
         entry::{self, BodyBytes},
-        ids::Ids,
+        ids::IdGenerator,
         index::View,
         observer::{MessageChange, Observer},
     },
@@ -36,7 +36,7 @@ impl World {
     /// Creates the observer with the directory of the checkpoint.
     fn observed(observer: impl FnOnce(&Path) -> Option<Arc<dyn Observer>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ids = Arc::new(Ids::new(1));
+        let ids = Arc::new(IdGenerator::new(1));
         let machine = QueueMachine::new(3, 1, Arc::new(SystemClock), ids, watch::Sender::new(0));
         let machine = Arc::new(machine.observed_by(observer(dir.path())));
         machine.offer(None);
@@ -93,7 +93,7 @@ fn id(counter: u64) -> MessageId {
     MessageId { second: 1_000, counter, node: 1 }
 }
 
-fn read(path: &Path) -> Result<file::Read, file::Unusable> {
+fn read(path: &Path) -> Result<file::Read, file::LoadError> {
     file::read(&SystemDisk, path, &OWNER)
 }
 
@@ -180,7 +180,7 @@ fn incomplete_round_does_not_count() {
     world.writing.note = Box::new(|_| None);
     world.round();
     let path = world.file();
-    assert!(matches!(read(&path), Err(file::Unusable::Damaged(_))));
+    assert!(matches!(read(&path), Err(file::LoadError::Damaged(_))));
     world.accept(2, "b@example.org");
     world.writing.note = Box::new(|_| Some(Bytes::new()));
     world.round();
@@ -209,13 +209,13 @@ fn file_that_has_grown_too_long_is_replaced() {
         for counter in 10 * ten..10 * ten + 10 {
             world.apply(&entry::abort(id(counter), false));
         }
-        if written > 2 * KEPT_GROWTH_MIN {
+        if written > 2 * LOCAL_GROWTH_MIN {
             break;
         }
     }
     world.round();
     assert_ne!(world.file(), first);
-    assert!(SystemDisk.open(&world.file()).unwrap().len().unwrap() < 2 * KEPT_GROWTH_MIN);
+    assert!(SystemDisk.open(&world.file()).unwrap().len().unwrap() < 2 * LOCAL_GROWTH_MIN);
     assert_eq!(read(&world.file()).unwrap().index.view(), world.view());
 }
 
@@ -260,7 +260,7 @@ fn file_is_only_valid_for_its_node_partition_and_log() {
     ];
     for other in others {
         let found = file::read(&SystemDisk, &path, &other);
-        assert!(matches!(found, Err(file::Unusable::Foreign { .. })));
+        assert!(matches!(found, Err(file::LoadError::Foreign { .. })));
     }
     let file = SystemDisk.open(&path).unwrap();
     let mut head = [0; 64];

@@ -1,4 +1,7 @@
 //! Writes the checkpoint of one partition, in rounds.
+//!
+//! A round appends the messages that have changed to the file, and ends with a *mark*, which makes
+//! them count. When the file has grown too much, a round begins a new one with all messages.
 
 use std::{
     io,
@@ -20,7 +23,7 @@ use super::{
 };
 use crate::{
     group::Position,
-    limits::{KEPT_GROWTH_MIN, KEPT_PIECE_MESSAGES, KEPT_PIECES_MAX},
+    limits::{LOCAL_GROWTH_MIN, LOCAL_PIECE_MESSAGES, LOCAL_PIECES_MAX},
     queue::machine::QueueMachine,
 };
 
@@ -76,8 +79,8 @@ impl CheckpointWriter {
         if applied.is_none() || (applied == self.written && !all) {
             return Ok(());
         }
-        let grown = |w: &Writer| w.is_begun() && w.waste() > w.base() + KEPT_GROWTH_MIN;
-        if all || self.writer.as_ref().is_none_or(grown) {
+
+        if all || self.writer.as_ref().is_none_or(is_bloated) {
             self.write_all(speed)?;
         }
         self.write_changes(speed)?;
@@ -92,6 +95,7 @@ impl CheckpointWriter {
         let path = self.directory.next(self.owner.partition)?;
         let mut writer = Writer::create(&*self.directory.disk, path, &self.owner)?;
         self.machine.lock().index.none_changed();
+
         let mut after = None;
         loop {
             if self.is_ending(speed) {
@@ -107,7 +111,7 @@ impl CheckpointWriter {
                 self.directory.remove(writer.path());
                 return Err(error);
             }
-            rest(speed, SystemClock.instant().saturating_duration_since(begun));
+            pause(speed, SystemClock.instant().saturating_duration_since(begun));
         }
         self.writer = Some(writer);
         Ok(())
@@ -116,17 +120,17 @@ impl CheckpointWriter {
     /// Writes most of the changes, so that few are left for the mark.
     fn write_changes(&mut self, speed: Speed) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        for _ in 0..KEPT_PIECES_MAX {
+        for _ in 0..LOCAL_PIECES_MAX {
             let begun = SystemClock.instant();
             let piece = {
                 let mut state = self.machine.lock();
-                if state.index.changed() <= KEPT_PIECE_MESSAGES {
+                if state.index.changed() <= LOCAL_PIECE_MESSAGES {
                     return Ok(());
                 }
                 state.index.changed_piece()
             };
             writer.piece(&piece)?;
-            rest(speed, SystemClock.instant().saturating_duration_since(begun));
+            pause(speed, SystemClock.instant().saturating_duration_since(begun));
         }
         Ok(())
     }
@@ -135,33 +139,35 @@ impl CheckpointWriter {
     /// round.
     fn mark(&mut self) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        let (rest, imports, pieces) = {
-            let mut state = self.machine.lock();
+        let mut state = self.machine.lock();
+        if state.index.all_changed() {
             // The index was restored, or too many messages have changed. The next round begins a
             // new file.
-            if state.index.all_changed() {
-                return Ok(());
-            }
-            let mut pieces = Vec::new();
-            while state.index.changed() > 0 {
-                pieces.push(state.index.changed_piece());
-            }
-            (state.index.rest(), state.index.imports().changes(), pieces)
-        };
+            return Ok(());
+        }
+        let mut pieces = Vec::new();
+        while state.index.changed() > 0 {
+            pieces.push(state.index.changed_piece());
+        }
+        let rest = state.index.rest();
+        let imports = state.index.imports().changes();
+        drop(state);
+
         for piece in pieces {
             writer.piece(&piece)?;
         }
         let Some(mut rest) = rest else { return Ok(()) };
         let at = Position { term: rest.applied_term, index: rest.applied_index };
-        // The group's own checkpoint is beyond this entry already. The pieces count as soon as
-        // another mark follows.
+        // There is no note if the group's own checkpoint is already beyond this entry. The pieces
+        // then count as soon as another mark follows.
         let Some(note) = (self.note)(at) else { return Ok(()) };
         rest.group = note;
         self.machine.write_observed();
-        let begun = !writer.is_begun();
+
+        let is_first_mark = !writer.is_begun();
         writer.mark(rest, imports)?;
         self.written = Some(at);
-        if begun {
+        if is_first_mark {
             debug!(partition = self.owner.partition, index = at.index, "a local checkpoint began");
             self.directory.remove_others(self.owner.partition, writer.path());
         }
@@ -179,7 +185,12 @@ impl CheckpointWriter {
     }
 }
 
-fn rest(speed: Speed, worked: Duration) {
+/// Whether a file has so many outdated records that a new one should replace it.
+const fn is_bloated(file: &Writer) -> bool {
+    file.is_begun() && file.waste() > file.base() + LOCAL_GROWTH_MIN
+}
+
+fn pause(speed: Speed, worked: Duration) {
     if speed == Speed::Gentle {
         std::thread::sleep(worked);
     }

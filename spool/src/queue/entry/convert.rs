@@ -8,11 +8,11 @@ use ppsw_base::{
 use ppsw_proto::queue as pb;
 
 use super::reason::{read_reason, take_obstacle, write_reason_at};
-use super::{Record, Tried};
+use super::{AttemptFlags, FormatError, Record};
 use crate::queue::{
     message::{
         Attempt, Created, CreatedBody, Delivered, Expand, MessageState, Outcome, RecipientState,
-        Verdict, cut,
+        Verdict, truncate_text,
     },
     provenance::{read_provenance, write_provenance},
     waits::{FinalAddress, Wait},
@@ -22,15 +22,11 @@ pub(in crate::queue) fn write_id(id: MessageId) -> pb::MessageId {
     pb::MessageId { second: id.second, counter: id.counter, node: u32::from(id.node) }
 }
 
-pub(in crate::queue) fn read_id(id: Option<pb::MessageId>) -> Result<MessageId, String> {
-    let id = id.ok_or("an entry without a message id")?;
-    let node = u16::try_from(id.node).map_err(|_| format!("no node has number {}", id.node))?;
+pub(in crate::queue) fn read_id(id: Option<pb::MessageId>) -> Result<MessageId, FormatError> {
+    let Some(id) = id else { return Err(FormatError::Invalid("an entry without a message id")) };
+    let node = u16::try_from(id.node).map_err(|_| FormatError::NodeNumber(id.node))?;
     let id = MessageId { second: id.second, counter: id.counter, node };
-    if id.is_writable() {
-        Ok(id)
-    } else {
-        Err(format!("{id:?} is not a message id: out of bounds"))
-    }
+    if id.is_writable() { Ok(id) } else { Err(FormatError::IdOutOfBounds(id)) }
 }
 
 pub(in crate::queue) fn write_recipient(recipient: Recipient) -> pb::Recipient {
@@ -89,8 +85,12 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
     }
 }
 
-pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<Envelope, String> {
-    let envelope = envelope.ok_or("a message without an envelope")?;
+pub(in crate::queue) fn read_envelope(
+    envelope: Option<pb::Envelope>,
+) -> Result<Envelope, FormatError> {
+    let Some(envelope) = envelope else {
+        return Err(FormatError::Invalid("a message without an envelope"));
+    };
     let tls = match envelope.tls() {
         pb::TlsDemand::Published => TlsDemand::Published,
         pb::TlsDemand::Required => TlsDemand::Required,
@@ -137,17 +137,23 @@ pub(super) fn write_delivered(result: &Delivered) -> pb::Delivered {
         Verdict::Failed => (pb::Verdict::Failed, 0),
         Verdict::Deferred { next_due } => (pb::Verdict::Deferred, next_due.0),
     };
-    let obstacle = result.obstacle.as_deref().filter(|_| !result.is_final());
+    let reason = match result.verdict {
+        Verdict::Delivered => None,
+        Verdict::Failed => Some(write_reason_at(result.reason, None)),
+        Verdict::Deferred { .. } => {
+            Some(write_reason_at(result.reason, result.obstacle.as_deref()))
+        }
+    };
+
     pb::Delivered {
         recipient: result.recipient,
         address: result.address.clone(),
         verdict: verdict.into(),
         next_due_ms,
-        text: cut(&result.text).to_owned(),
-        reason: (result.verdict != Verdict::Delivered)
-            .then(|| write_reason_at(result.reason, obstacle)),
+        text: truncate_text(&result.text).to_owned(),
+        reason,
         host: result.host.clone(),
-        began_ms: result.began.filter(|_| !result.is_final()).map(|began| began.0),
+        began_ms: if result.is_final() { None } else { result.began.map(|began| began.0) },
         has_siblings: result.has_siblings && result.verdict != Verdict::Delivered,
     }
 }
@@ -179,69 +185,66 @@ fn read_wait(wait: pb::Wait) -> (String, Wait) {
 
 /// Returns `None` for a message that is in the queue already.
 pub(super) fn write_created(created: &Created) -> Option<pb::Created> {
-    let (body, chunks, chunked_bytes) = match &created.body {
-        CreatedBody::Inline(content) => (content.clone(), 0, 0),
-        CreatedBody::Chunks { count, bytes } => (Bytes::new(), *count, *bytes),
+    let mut stored = pb::Created { once: created.once, ..pb::Created::default() };
+    match &created.body {
+        CreatedBody::Inline(content) => stored.body = content.clone(),
+        CreatedBody::Chunks { count, bytes } => {
+            stored.chunks = *count;
+            stored.chunked_bytes = *bytes;
+        }
         CreatedBody::Accepted { .. } => return None,
+    }
+    stored.message = Some(write_id(created.id));
+    stored.envelope = Some(write_envelope(created.envelope.clone()));
+    Some(stored)
+}
+
+fn read_created(stored: pb::Created) -> Result<Created, FormatError> {
+    let body = match stored.chunks {
+        0 => CreatedBody::Inline(stored.body),
+        count => CreatedBody::Chunks { count, bytes: stored.chunked_bytes },
     };
-    Some(pb::Created {
-        message: Some(write_id(created.id)),
-        envelope: Some(write_envelope(created.envelope.clone())),
-        body,
-        chunks,
-        chunked_bytes,
-        once: created.once,
+    let id = read_id(stored.message)?;
+    let envelope = read_envelope(stored.envelope)?;
+    Ok(Created { once: stored.once, ..Created::with_body(id, envelope, body) })
+}
+
+fn read_delivered(mut stored: pb::Delivered) -> Result<Delivered, FormatError> {
+    let verdict = match stored.verdict() {
+        pb::Verdict::Delivered => Verdict::Delivered,
+        pb::Verdict::Failed => Verdict::Failed,
+        pb::Verdict::Deferred => Verdict::Deferred { next_due: UnixMs(stored.next_due_ms) },
+        pb::Verdict::Unspecified => return Err(FormatError::UnknownVerdict(stored.verdict)),
+    };
+    let obstacle = take_obstacle(&mut stored.reason);
+    let reason = match verdict {
+        Verdict::Delivered => Reason::Other,
+        Verdict::Failed | Verdict::Deferred { .. } => read_reason(stored.reason, &stored.text),
+    };
+
+    Ok(Delivered {
+        recipient: stored.recipient,
+        address: stored.address,
+        verdict,
+        text: stored.text,
+        reason,
+        obstacle,
+        host: stored.host,
+        began: stored.began_ms.map(UnixMs),
+        has_siblings: stored.has_siblings,
     })
 }
 
-pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, String> {
+pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, FormatError> {
     let mut results = Vec::with_capacity(outcome.results.len());
     for result in outcome.results {
-        let verdict = match result.verdict() {
-            pb::Verdict::Delivered => Verdict::Delivered,
-            pb::Verdict::Failed => Verdict::Failed,
-            pb::Verdict::Deferred => Verdict::Deferred { next_due: UnixMs(result.next_due_ms) },
-            pb::Verdict::Unspecified => {
-                return Err(format!("unknown verdict {}", result.verdict));
-            }
-        };
-        let pb::Delivered {
-            recipient,
-            address,
-            text,
-            mut reason,
-            host,
-            began_ms,
-            has_siblings,
-            ..
-        } = result;
-        let obstacle = take_obstacle(&mut reason);
-        let reason = match verdict {
-            Verdict::Delivered => Reason::Other,
-            Verdict::Failed | Verdict::Deferred { .. } => read_reason(reason, &text),
-        };
-        let began = began_ms.map(UnixMs);
-        results.push(Delivered {
-            recipient,
-            address,
-            verdict,
-            text,
-            reason,
-            obstacle,
-            host,
-            began,
-            has_siblings,
-        });
+        results.push(read_delivered(result)?);
     }
     let mut creates = Vec::with_capacity(outcome.creates.len());
-    for made in outcome.creates {
-        let body = match made.chunks {
-            0 => CreatedBody::Inline(made.body),
-            count => CreatedBody::Chunks { count, bytes: made.chunked_bytes },
-        };
-        let (id, envelope) = (read_id(made.message)?, read_envelope(made.envelope)?);
-        creates.push(Created { once: made.once, ..Created::with_body(id, envelope, body) });
+    for created in outcome.creates {
+        creates.push(read_created(created)?);
     }
+
     Ok(Outcome {
         message: read_id(outcome.message)?,
         results,
@@ -267,12 +270,14 @@ pub(in crate::queue) fn write_progress(attempt: &Attempt) -> pb::Attempt {
         RecipientState::Failed => pb::RecipientState::Failed,
     };
     let has_error = !attempt.last_error.is_empty() || attempt.reason != Reason::Other;
+    let obstacle = attempt.obstacle.as_deref();
+
     pb::Attempt {
         recipient: None,
         state: state.into(),
         attempts: attempt.attempts,
         last_error: attempt.last_error.clone(),
-        reason: has_error.then(|| write_reason_at(attempt.reason, attempt.obstacle.as_deref())),
+        reason: if has_error { Some(write_reason_at(attempt.reason, obstacle)) } else { None },
         next_due_ms: attempt.next_due.0,
         done: attempt.done.iter().cloned().collect(),
         failed: attempt.failed.iter().cloned().collect(),
@@ -285,7 +290,7 @@ pub(in crate::queue) fn write_progress(attempt: &Attempt) -> pb::Attempt {
 pub(in crate::queue) fn read_attempts(
     attempts: Vec<pb::Attempt>,
     accepted: &[Recipient],
-) -> Result<Vec<Attempt>, String> {
+) -> Result<Vec<Attempt>, FormatError> {
     let mut recipients = Vec::with_capacity(attempts.len());
     for (number, mut attempt) in attempts.into_iter().enumerate() {
         let state = match attempt.state() {
@@ -294,7 +299,7 @@ pub(in crate::queue) fn read_attempts(
             pb::RecipientState::Delivered => RecipientState::Delivered,
             pb::RecipientState::Failed => RecipientState::Failed,
             pb::RecipientState::Unspecified => {
-                return Err(format!("unknown state {} of a recipient", attempt.state));
+                return Err(FormatError::UnknownState(attempt.state));
             }
         };
         let recipient = attempt.recipient.map(read_recipient);
@@ -344,23 +349,27 @@ pub(super) fn write_expand(expand: &Expand) -> pb::Expand {
     }
 }
 
-pub(super) fn read_expand(e: pb::Expand) -> Result<Expand, String> {
-    let (recipient, address) = (e.recipient, e.address);
+pub(super) fn read_expand(expand: pb::Expand) -> Result<Expand, FormatError> {
     Ok(Expand {
-        message: read_id(e.message)?,
-        from: Expansion { recipient, address, parents: e.parents, errors_to: e.errors_to },
-        into: e.into.into_iter().map(read_recipient).collect(),
-        due: UnixMs(e.due_ms),
-        first: e.first,
-        partial: e.partial,
+        message: read_id(expand.message)?,
+        from: Expansion {
+            recipient: expand.recipient,
+            address: expand.address,
+            parents: expand.parents,
+            errors_to: expand.errors_to,
+        },
+        into: expand.into.into_iter().map(read_recipient).collect(),
+        due: UnixMs(expand.due_ms),
+        first: expand.first,
+        partial: expand.partial,
     })
 }
 
-pub(in crate::queue) fn read_record(record: pb::Record) -> Result<Record, String> {
+pub(in crate::queue) fn read_record(record: pb::Record) -> Result<Record, FormatError> {
     let recipients = read_attempts(record.recipients, &[])?;
     let state = if record.held { MessageState::Held } else { MessageState::Queued };
     let envelope = read_envelope(record.envelope)?;
-    let tried = Tried { recorded: record.tried, begun: record.begun };
+    let tried = AttemptFlags { recorded: record.tried, begun: record.begun };
     let expansions = record.expansions.into_iter().map(read_expansion).collect();
     Ok(Record { envelope, state, recipients, expansions, warned: record.warned, tried })
 }

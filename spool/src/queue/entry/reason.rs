@@ -67,7 +67,7 @@ pub fn take_obstacle(reason: &mut Option<pb::Reason>) -> Option<Box<Obstacle>> {
     }))
 }
 
-/// Reads a reason. If there is none, an older version has written the text.
+/// Reads a reason. Older versions stored none, so it is then derived from the error's `text`.
 #[must_use]
 pub fn read_reason(reason: Option<pb::Reason>, text: &str) -> Reason {
     let Some(reason) = reason else { return Reason::of_old_text(text) };
@@ -80,11 +80,12 @@ pub fn read_reason(reason: Option<pb::Reason>, text: &str) -> Reason {
     if reason.unanswered {
         return Reason::Unanswered;
     }
-    match (u16::try_from(reason.code), Status::from_number(reason.status)) {
-        (Ok(code @ 1..), Some(status)) => Reason::Reply { code, status },
-        (_, Some(status)) if reason.unreached => Reason::Unreached { status },
-        (_, Some(status)) => Reason::Local { status },
-        (_, None) => Reason::Other,
+
+    let Some(status) = Status::from_number(reason.status) else { return Reason::Other };
+    match u16::try_from(reason.code) {
+        Ok(code @ 1..) => Reason::Reply { code, status },
+        _ if reason.unreached => Reason::Unreached { status },
+        _ => Reason::Local { status },
     }
 }
 

@@ -1,19 +1,22 @@
-//! Effects of each kind of entry on the index.
+//! The effect of each kind of entry on the index.
+//!
+//! Every replica must reach the same decisions, including one that replays only the end of the log.
+//! So whenever a refusal depends on an earlier entry, the history is told, and no checkpoint will
+//! then fall between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ppsw_base::{Envelope, Expansion, MessageId, Owner, UnixMs};
 
-use super::{Effects, Handover, Index, Key, Partial, Refusal};
+use super::{Effects, Handover, Index, Key, PendingUpload, Refusal};
 use crate::{
     group::Position,
     limits::CHUNKS_PER_MESSAGE_MAX,
     queue::{
-        entry::{Change, NewBody, Record, Rest, Tried},
+        entry::{AttemptFlags, Change, NewBody, Record, RecordChunks},
         message::{
-            Attempt, Body, Created, Expand, Former, MessageState, Outcome, QueuedMessage,
-            RecipientState,
+            Attempt, Body, Expand, Former, MessageState, Outcome, QueuedMessage, RecipientState,
         },
     },
 };
@@ -54,7 +57,8 @@ impl Index {
                 result.map(|()| Effects { aborted: 1, ..Effects::default() })
             }
             Change::Outcome(outcome) => {
-                let (id, created) = (outcome.message, created_ids(&outcome));
+                let id = outcome.message;
+                let created = created_ids(&outcome);
                 let result = self.outcome(at.index, outcome);
                 for made in created {
                     self.touch(at.index, made, false);
@@ -63,12 +67,12 @@ impl Index {
                 result
             }
             Change::Carry { id, made_at, record, rest, body } => {
-                let result = self.carry(at.index, id, made_at, (record, rest), body);
+                let result = self.carry(at.index, id, made_at, record, rest, body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects::default())
             }
             Change::Import { id, former, at: time, record, body } => {
-                let result = self.import(at.index, id, (&former, time), record, body);
+                let result = self.import(at.index, id, &former, time, record, body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
@@ -105,7 +109,7 @@ impl Index {
         at: Position,
         id: MessageId,
         number: u32,
-    ) -> Result<&mut Partial, Refusal> {
+    ) -> Result<&mut PendingUpload, Refusal> {
         if number >= CHUNKS_PER_MESSAGE_MAX {
             return Err(format!("chunk {number} of {id} is one too many"));
         }
@@ -113,9 +117,9 @@ impl Index {
             self.history.refused(at.index, ended);
             return Err(format!("{id} was aborted before its chunk {number}"));
         }
-        Ok(self.partials.entry(id).or_insert_with(|| {
+        Ok(self.uploads.entry(id).or_insert_with(|| {
             self.pins.add(at.index);
-            Partial { pin: at.index, term: at.term, ..Partial::default() }
+            PendingUpload { pin: at.index, term: at.term, ..PendingUpload::default() }
         }))
     }
 
@@ -126,13 +130,14 @@ impl Index {
         envelope: Envelope,
         body: NewBody,
     ) -> Result<(), Refusal> {
-        let partial = self.take_partial(id);
+        let partial = self.take_upload(id);
         self.check_new(index, id)?;
         if envelope.recipients.is_empty() {
             return Err(format!("{id} has no recipient"));
         }
-        let (body, bytes, pin) = place(index, id, body, partial)?;
-        self.insert(fresh(id, envelope, body, bytes), pin, index, Tried::default());
+
+        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
+        self.insert(fresh(id, envelope, body, bytes), pin, index, AttemptFlags::default());
         Ok(())
     }
 
@@ -153,21 +158,27 @@ impl Index {
         &mut self,
         index: u64,
         id: MessageId,
-        (former, at): (&Former, UnixMs),
+        former: &Former,
+        at: UnixMs,
         mut record: Record,
         body: NewBody,
     ) -> Result<(), Refusal> {
-        // This cluster may have nodes that cannot keep them. All addresses are then due with the first one.
-        record.recipients.iter_mut().for_each(|attempt| attempt.waits.clear());
-        let partial = self.take_partial(id);
+        // Older nodes of this cluster may not support a due time for each address. Without the
+        // waits, all addresses of a recipient are due with the earliest one.
+        for attempt in &mut record.recipients {
+            attempt.waits.clear();
+        }
+
+        let partial = self.take_upload(id);
         self.check_new(index, id)?;
-        if self.imports.contain(former, at) {
+        if self.imports.contains(former, at) {
             return Err(format!("{former} was imported before"));
         }
         if !record.recipients.iter().any(Attempt::is_open) {
             return Err(format!("the record of {former} has no unfinished recipient"));
         }
-        let (body, bytes, pin) = place(index, id, body, partial)?;
+
+        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
         let (message, tried) = recorded(id, record, body, bytes);
         self.insert(message, pin, index, tried);
         self.imports.take(index, former, at);
@@ -175,7 +186,7 @@ impl Index {
     }
 
     fn abort(&mut self, id: MessageId, upload_only: bool) -> Result<(), Refusal> {
-        let upload = self.take_partial(id).is_some();
+        let upload = self.take_upload(id).is_some();
         match self.head(id) {
             Some(head) if !upload_only && (head.tried.recorded || head.tried.begun) => {
                 Err(format!("{id} cannot be aborted: an attempt has begun"))
@@ -196,12 +207,16 @@ impl Index {
             self.remove(id);
             return Ok(Effects { completed: 1, ..Effects::default() });
         }
+
         // Whatever becomes of the outcome, it ends the uploads of its messages.
-        let mut upload_of = |created: &Created| match NewBody::from(created) {
-            NewBody::Chunks { .. } => self.take_partial(created.id),
-            NewBody::Inline { .. } => None,
-        };
-        let uploads: Vec<_> = outcome.creates.iter().map(&mut upload_of).collect();
+        let mut uploads = Vec::with_capacity(outcome.creates.len());
+        for created in &outcome.creates {
+            uploads.push(match NewBody::from(created) {
+                NewBody::Chunks { .. } => self.take_upload(created.id),
+                NewBody::Inline { .. } => None,
+            });
+        }
+
         let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
         check_outcome(&message, &outcome)?;
         let new = self.new_messages(index, &message, &outcome, uploads)?;
@@ -212,29 +227,30 @@ impl Index {
                 self.history.refused(index, first);
             }
             self.history.made(index, created.id);
-            self.insert(created, head.pin.min(first), index, Tried::default());
+            self.insert(created, head.pin.min(first), index, AttemptFlags::default());
             effects.accepted += 1;
         }
+
         message.record(&outcome);
         let begun = head.tried.begun && outcome.partial;
-        let tried = Tried { recorded: true, begun };
-        let waits = begun && self.is_waiting(id, &head);
+        let tried = AttemptFlags { recorded: true, begun };
+        let waits = begun && self.is_in_grace(id, &head);
         effects.completed += u64::from(self.replace(&head, message, tried));
         if waits {
             // The attempt of the former leader continues.
-            self.wait(id);
+            self.add_to_grace(id);
         }
         Ok(effects)
     }
 
-    /// Returns the messages that an outcome adds to the queue, each with the first index that its body
-    /// needs. If one of them is incomplete, the whole outcome is refused, so its addresses stay open.
+    /// Returns the messages that an outcome adds to the queue, each with the pin of its body. If
+    /// one of them is incomplete, the whole outcome is refused, so its addresses stay open.
     fn new_messages(
         &mut self,
         index: u64,
         parent: &QueuedMessage,
         outcome: &Outcome,
-        uploads: Vec<Option<Partial>>,
+        uploads: Vec<Option<PendingUpload>>,
     ) -> Result<Vec<(QueuedMessage, u64)>, Refusal> {
         let mut new: Vec<(QueuedMessage, u64)> = Vec::new();
         let is_repeated = !outcome.creates.is_empty() && !outcome.is_news_for(parent);
@@ -250,8 +266,8 @@ impl Index {
             if let Some(because) = present.or_else(|| self.history.created(id)) {
                 self.history.refused(index, because);
             } else if !created.envelope.recipients.is_empty() && ids.insert(id) {
-                let (body, bytes, first) = place(index, id, created.into(), upload)?;
-                new.push((fresh(id, created.envelope.clone(), body, bytes), first));
+                let PlacedBody { body, bytes, pin } = place(index, id, created.into(), upload)?;
+                new.push((fresh(id, created.envelope.clone(), body, bytes), pin));
             }
         }
         Ok(new)
@@ -272,6 +288,7 @@ impl Index {
                 return Err(format!("{id} has no unfinished recipient {recipient}"));
             }
         }
+
         match change {
             Change::Hold { quarantine, .. } => {
                 message.state = MessageState::Held;
@@ -307,15 +324,9 @@ impl Index {
         Ok(Effects { completed, ..Effects::default() })
     }
 
-    fn carry(
-        &mut self,
-        index: u64,
-        id: MessageId,
-        made_at: u64,
-        (mut record, rest): (Record, Option<Rest>),
-        body: NewBody,
-    ) -> Result<(), Refusal> {
-        let partial = self.take_partial(id);
+    /// Refuses a rewrite at `index` unless its record, which was made after the entry at `made_at`,
+    /// is known to be still up to date.
+    fn check_carry(&mut self, index: u64, id: MessageId, made_at: u64) -> Result<(), Refusal> {
         if made_at >= index || index - made_at > self.history.entries() {
             return Err(format!("the record of {id} as of {made_at} comes too late at {index}"));
         }
@@ -334,20 +345,39 @@ impl Index {
             self.history.refused(index, last);
             return Err(format!("{id} has changed at {last}, its record is as of {made_at}"));
         }
+        Ok(())
+    }
+
+    /// Replaces a message by its rewritten copy.
+    fn carry(
+        &mut self,
+        index: u64,
+        id: MessageId,
+        made_at: u64,
+        mut record: Record,
+        rest: Option<RecordChunks>,
+        body: NewBody,
+    ) -> Result<(), Refusal> {
+        let partial = self.take_upload(id);
+        self.check_carry(index, id, made_at)?;
+
         let mut first = index;
         if let Some(rest) = rest {
             let found = partial.as_ref().and_then(|upload| joined(&upload.record_chunks, rest));
             let (bytes, at) =
                 found.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
-            record.complete(&bytes)?;
+            record.complete(&bytes).map_err(|error| error.to_string())?;
             first = at;
         }
         if !record.recipients.iter().any(Attempt::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
-        let (body, bytes, pin) = place(index, id, body, partial)?;
+        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
         let pin = pin.min(first);
-        let (waits, was_tried) = (self.waits(id), self.was_tried(id));
+
+        // The state that only the leader has must survive the replacement.
+        let grace_entry = self.grace_entry(id);
+        let was_tried = self.was_tried(id);
         let lent = Key::of(id).filter(|key| self.loans.suspend(*key));
         self.remove(id);
         if let Some(key) = lent {
@@ -358,14 +388,14 @@ impl Index {
         if was_tried {
             self.note_tried(id);
         }
-        if let Some(due) = waits.filter(|due| self.due.remove(due)) {
+        if let Some(due) = grace_entry
+            && self.due.remove(&due)
+        {
             self.grace.waiting.insert(due);
         }
         Ok(())
     }
-}
 
-impl Index {
     fn settle(&mut self, index: u64, upto: u64) -> Result<Effects, Refusal> {
         if upto >= index {
             return Err(format!("a settle at {index} cannot reach up to {upto}"));
@@ -375,30 +405,44 @@ impl Index {
     }
 }
 
-/// Joins the record chunks of a rewrite. `None` if one is missing, or belongs to another rewrite.
-fn joined(chunks: &BTreeMap<u32, (u64, Bytes)>, rest: Rest) -> Option<(Vec<u8>, u64)> {
-    let (mut all, mut first) = (Vec::new(), u64::MAX);
+/// Joins the record chunks of a rewrite, and also returns the lowest index among them. Returns
+/// `None` if one is missing, or belongs to another rewrite.
+fn joined(chunks: &BTreeMap<u32, (u64, Bytes)>, rest: RecordChunks) -> Option<(Vec<u8>, u64)> {
+    let mut all = Vec::new();
+    let mut first = u64::MAX;
     for number in 0..rest.count {
         let (index, data) = chunks.get(&number)?;
         all.extend_from_slice(data);
         first = first.min(*index);
     }
-    (crc32c::crc32c(&all) == rest.checksum).then_some((all, first))
+    if crc32c::crc32c(&all) == rest.checksum { Some((all, first)) } else { None }
 }
 
-/// Returns the place of a new body, its length, and the first index that it needs.
+/// A new body that was found in the log.
+struct PlacedBody {
+    body: Body,
+    bytes: u64,
+    /// The first index that it needs.
+    pin: u64,
+}
+
+/// Finds the body of the entry at `index`, and checks that it is complete.
 fn place(
     index: u64,
     id: MessageId,
     body: NewBody,
-    partial: Option<Partial>,
-) -> Result<(Body, u64, u64), Refusal> {
+    partial: Option<PendingUpload>,
+) -> Result<PlacedBody, Refusal> {
     let (count, bytes) = match body {
-        NewBody::Inline { bytes } => return Ok((Body::Inline { index }, bytes, index)),
+        NewBody::Inline { bytes } => {
+            return Ok(PlacedBody { body: Body::Inline { index }, bytes, pin: index });
+        }
         NewBody::Chunks { count, bytes } => (count, bytes),
     };
+
     let chunks = partial.map(|partial| partial.chunks).unwrap_or_default();
-    let (mut indexes, mut found) = (Vec::new(), 0_u64);
+    let mut indexes = Vec::new();
+    let mut found = 0_u64;
     for number in 0..count {
         let (at, length) = chunks.get(&number).ok_or_else(|| {
             format!("chunk {number} of {count} of {id} is not there: aborted, or never written")
@@ -410,9 +454,10 @@ fn place(
         return Err(format!("{id} has {bytes} bytes by its entry, {found} in its chunks"));
     }
     let pin = indexes.iter().copied().min().map_or(index, |first| first.min(index));
-    Ok((Body::Chunks { indexes }, bytes, pin))
+    Ok(PlacedBody { body: Body::Chunks { indexes }, bytes, pin })
 }
 
+/// Returns a message that has not been tried yet.
 pub(super) fn fresh(
     id: MessageId,
     envelope: Envelope,
@@ -441,7 +486,12 @@ pub(super) fn fresh(
 }
 
 /// Returns a message with the state of a record.
-fn recorded(id: MessageId, record: Record, body: Body, body_bytes: u64) -> (QueuedMessage, Tried) {
+fn recorded(
+    id: MessageId,
+    record: Record,
+    body: Body,
+    body_bytes: u64,
+) -> (QueuedMessage, AttemptFlags) {
     let Record { envelope, state, recipients, expansions, warned, tried } = record;
     let message = fresh(id, envelope, body, body_bytes);
     (QueuedMessage { state, recipients, expansions, warned, ..message }, tried)
@@ -460,6 +510,7 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         message.recipients.extend(into.into_iter().map(|to| Attempt::untried(to, due)));
         return Ok(());
     }
+
     let key = Expansion::key(&from.address);
     if attempt.done.contains(&key) {
         return Err(format!("<{}> of {} is expanded already", from.address, message.id));
@@ -470,6 +521,7 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
     if !partial {
         attempt.done.insert(key);
     }
+
     let number = match message.expansions.iter().position(|one| *one == from) {
         Some(number) => number,
         None => {
@@ -478,28 +530,21 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         }
     };
     let expansion = u32::try_from(number).ok();
-    let attempt = |to| Attempt { expansion, ..Attempt::untried(to, due) };
-    message.recipients.extend(into.into_iter().map(attempt));
+    let attempts = into.into_iter().map(|to| Attempt { expansion, ..Attempt::untried(to, due) });
+    message.recipients.extend(attempts);
     Ok(())
 }
 
 /// Refuses an outcome that names unknown recipients, or that is recorded already.
 fn check_outcome(message: &QueuedMessage, outcome: &Outcome) -> Result<(), Refusal> {
-    let named = || {
-        outcome
-            .results
-            .iter()
-            .map(|result| result.recipient)
-            .chain(outcome.finished.iter().copied())
-    };
     let mut open = false;
-    for number in named() {
+    for number in outcome.named_recipients() {
         let attempt = message.recipients.get(number as usize).ok_or_else(|| {
             format!("an outcome names recipient {number} of {}, which it has not", message.id)
         })?;
         open |= attempt.is_open();
     }
-    if !open && named().next().is_some() {
+    if !open && outcome.named_recipients().next().is_some() {
         return Err(format!("this outcome of {} is recorded already", message.id));
     }
     Ok(())

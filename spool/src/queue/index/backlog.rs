@@ -25,25 +25,31 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    /// Whether a message is due for its first attempt by the horizon.
     fn reaches(&self, due: Due) -> bool {
         due <= Due::last_at(Turn::First, self.horizon)
     }
 
     /// Notes a message that has got a due time.
     pub(super) fn enter(&mut self, due: Due) {
-        self.count += usize::from(self.reaches(due));
+        if self.reaches(due) {
+            self.count += 1;
+        }
     }
 
     /// Forgets a message that has lost its due time.
     pub(super) fn leave(&mut self, due: Due) {
         let was_tried = self.tried.remove(&due.key());
-        self.count -= usize::from(!was_tried && self.reaches(due));
+        if !was_tried && self.reaches(due) {
+            self.count -= 1;
+        }
     }
 
     /// Notes that an attempt has begun for a message that has entered.
     pub(super) fn note_tried(&mut self, due: Due) {
-        if due < Due::first_of(Turn::Again) && self.tried.insert(due.key()) {
-            self.count -= usize::from(self.reaches(due));
+        let is_first_attempt = due < Due::first_of(Turn::Again);
+        if is_first_attempt && self.tried.insert(due.key()) && self.reaches(due) {
+            self.count -= 1;
         }
     }
 }
@@ -53,10 +59,10 @@ impl Index {
     /// the last call, so each message costs one step, however long the queue is.
     pub(in crate::queue) fn backlog(&mut self, now: UnixMs) -> usize {
         let Backlog { horizon, count, tried } = &mut self.backlog;
-        let [from, to] = [now.min(*horizon), now.max(*horizon)];
-        let from = Bound::Excluded(Due::last_at(Turn::First, from));
-        let between = self.due.range((from, Bound::Included(Due::last_at(Turn::First, to))));
-        let crossed = between.filter(|due| !tried.contains(&due.key())).count();
+        let from = Bound::Excluded(Due::last_at(Turn::First, now.min(*horizon)));
+        let to = Bound::Included(Due::last_at(Turn::First, now.max(*horizon)));
+        let crossed = self.due.range((from, to)).filter(|due| !tried.contains(&due.key())).count();
+
         // The clock may have been set back.
         *count = if now >= *horizon { *count + crossed } else { *count - crossed };
         *horizon = now;

@@ -1,4 +1,7 @@
-//! The facts by which operators group messages. Messages that share all of them are counted together. Pure.
+//! Classes of queued messages, for the summaries that operators see.
+//!
+//! A class consists of the properties by which a summary can group messages. Messages that share
+//! all of them are counted together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +10,8 @@ use ppsw_mail::AddrSpec;
 
 use crate::queue::message::{MessageState, QueuedMessage, RecipientState};
 
-/// The groups into which [`Class::coarse`] divides senders, and mailboxes. The verdict needs an example of five of each.
+/// The number of groups into which [`Class::coarse`] divides senders, and likewise mailboxes. The
+/// health verdict needs to be able to tell five of each apart.
 const GROUPS: u32 = 8;
 
 /// Messages that differ only in their ids, times, clients and the local parts of their recipients.
@@ -19,7 +23,7 @@ pub struct Class {
     pub is_from_own_sender: bool,
     pub is_held: bool,
     pub is_held_as_spam: bool,
-    /// The open recipients, each kind with its number.
+    /// The kinds of open recipients, and how many there are of each.
     pub recipients: Vec<(Recipients, u64)>,
     /// The next hops at which they wait, without times.
     pub obstacles: Vec<Obstacle>,
@@ -56,14 +60,15 @@ impl Class {
                 obstacles.insert(Obstacle { at: UnixMs(0), ..obstacle.clone() });
             }
         }
+
         let class = Self {
             sender: message.envelope.sender.clone(),
             user: message.envelope.origin.authenticated.clone(),
             is_from_own_sender: message.is_from_own_sender(),
             is_held: message.state == MessageState::Held,
             is_held_as_spam: message.is_held_as_spam(),
-            recipients: exact(recipients.into_iter()),
-            obstacles: exact(obstacles.into_iter()),
+            recipients: collect_exact(recipients.into_iter()),
+            obstacles: collect_exact(obstacles.into_iter()),
             sender_group: None,
         };
         (class, latest)
@@ -78,15 +83,15 @@ impl Class {
         let sender_group = crc32c::crc32c(self.sender.as_bytes()) % GROUPS;
         Self {
             sender: String::new(),
-            sender_group: (!self.sender.is_empty()).then_some(sender_group),
-            obstacles: exact(obstacles.into_iter()),
+            sender_group: if self.sender.is_empty() { None } else { Some(sender_group) },
+            obstacles: collect_exact(obstacles.into_iter()),
             ..self.clone()
         }
     }
 }
 
 /// Collects without spare room, because there may be very many classes.
-fn exact<T>(items: impl ExactSizeIterator<Item = T>) -> Vec<T> {
+fn collect_exact<T>(items: impl ExactSizeIterator<Item = T>) -> Vec<T> {
     let mut all = Vec::with_capacity(items.len());
     all.extend(items);
     all

@@ -36,9 +36,14 @@ pub fn quarantine_key(recipient: &Recipient) -> String {
 
 /// Decodes a message only if it is held, so that other mail costs nothing.
 fn held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
-    head.held.then(|| slot.open(key.id()))?.map(|(_, message)| message)
+    if !head.held {
+        return None;
+    }
+    let (_, message) = slot.open(key.id())?;
+    Some(message)
 }
 
+/// The addresses in whose quarantine a message is. There are none unless it is held as spam.
 fn addresses(message: &QueuedMessage) -> impl Iterator<Item = String> {
     let open = message.recipients.iter().filter(|it| it.is_open() && message.is_held_as_spam());
     open.map(|attempt| quarantine_key(&attempt.recipient))
@@ -80,21 +85,25 @@ impl Index {
         keys.filter_map(|key| self.get(key.id())).collect()
     }
 
+    /// The first `limit` addresses with this prefix for which spam is held.
     pub(in crate::queue) fn spam_recipients(&self, prefix: &str, limit: usize) -> Vec<String> {
         let found = self.holds.spam.range(prefix.to_owned()..).map(|(address, _)| address);
         found.take_while(|address| address.starts_with(prefix)).take(limit).cloned().collect()
     }
 
+    /// The next `limit` addresses after `last` for which spam is held.
     pub(in crate::queue) fn spam_recipients_after(&self, last: &str, limit: usize) -> Vec<String> {
         let later = self.holds.spam.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
         later.map(|(address, _)| address).take(limit).cloned().collect()
     }
 
+    /// The newest `limit` messages that are held as spam for an address.
     pub(in crate::queue) fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {
         let keys = self.holds.spam.get(address).into_iter().flatten();
         keys.rev().take(limit).map(|key| key.id()).collect()
     }
 
+    /// When the oldest message that is not held was received.
     pub(in crate::queue) fn oldest_queued(&self) -> Option<UnixMs> {
         // Both are sorted, so the first difference is the first message that is not held.
         let mut held = self.held.iter();

@@ -45,7 +45,7 @@ impl Key {
 
     /// `None` if the id has no text form. The log contains no such id.
     pub(in crate::queue) fn of(id: MessageId) -> Option<Self> {
-        id.is_writable().then(|| Self(id.pack()))
+        if id.is_writable() { Some(Self(id.pack())) } else { None }
     }
 
     pub(in crate::queue) const fn id(self) -> MessageId {
@@ -55,7 +55,7 @@ impl Key {
     /// Reads the key from a checkpoint. `None` if it is invalid.
     pub(super) fn read(bytes: [u8; 16]) -> Option<Self> {
         let key = Self(u128::from_be_bytes(bytes));
-        (key <= Self::MAX && key.id().is_writable()).then_some(key)
+        if key <= Self::MAX && key.id().is_writable() { Some(key) } else { None }
     }
 
     pub(super) fn write(self) -> [u8; 16] {
@@ -71,7 +71,7 @@ impl Due {
 
     /// Lower than all entries of a turn.
     pub(super) fn first_of(turn: Turn) -> Self {
-        Self(Self::new(turn, UnixMs(0), Key::MAX).0 & !Key::MAX.0)
+        Self::new(turn, UnixMs(0), Key::MIN)
     }
 
     /// Higher than all entries of a turn that are due at `now`.

@@ -1,5 +1,7 @@
-//! Lends due messages to the deliverer. A lent message leaves the due times until it is given back, so
-//! the deliverer gets it only once, however long it keeps it waiting.
+//! Lends due messages to the deliverer.
+//!
+//! A lent message is taken off the list of due messages until it is given back. So the deliverer
+//! gets it only once, however long the delivery takes to start.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +34,8 @@ impl Loans {
         }
     }
 
-    /// Hides a loan from the removal of a message that is only rewritten. Returns whether there is one.
+    /// Sets a loan aside while its message is rewritten, so that the rewrite does not look like a
+    /// removal. Returns whether there was a loan, which [`Self::resume`] must then restore.
     pub(super) fn suspend(&mut self, key: Key) -> bool {
         self.lent.remove(&key)
     }

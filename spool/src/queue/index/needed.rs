@@ -23,10 +23,8 @@ pub(in crate::queue) enum Pin {
 impl Index {
     /// Approximate size of the log entries that messages and uploads need.
     pub(in crate::queue) fn live(&self) -> u64 {
-        let lengths = |chunks: &std::collections::BTreeMap<u32, (u64, u64)>| {
-            chunks.values().map(|(_, bytes)| bytes).sum::<u64>()
-        };
-        let uploads: u64 = self.partials.values().map(|partial| lengths(&partial.chunks)).sum();
+        let chunks = self.uploads.values().flat_map(|upload| upload.chunks.values());
+        let uploads: u64 = chunks.map(|(_, bytes)| bytes).sum();
         self.live.saturating_add(uploads)
     }
 
@@ -35,13 +33,7 @@ impl Index {
     pub(in crate::queue) fn first_pin(&mut self, applied: u64) -> (u64, Pin) {
         let first = self.checkpoint(applied).map_or(0, |start| start.saturating_add(1));
         let first_pin = if self.pins.first() == Some(first) {
-            let upload = self.partials.iter().find(|(_, partial)| partial.pin == first);
-            let pinned = |slot: &super::Slot| slot.head().is_some_and(|head| head.pin == first);
-            let message = || self.messages.iter().find(|(_, slot)| pinned(slot));
-            match upload {
-                Some((id, _)) => Pin::Upload(*id),
-                None => message().map_or(Pin::History, |(key, _)| Pin::Message(key.id())),
-            }
+            self.holder_of(first)
         } else if first <= applied {
             Pin::History
         } else {
@@ -50,37 +42,62 @@ impl Index {
         (first, first_pin)
     }
 
-    /// Checks the next `look` messages after `after`. Returns those with records up to `upto`, each
+    /// Finds the upload or message whose oldest entry is at `pin`.
+    fn holder_of(&self, pin: u64) -> Pin {
+        for (id, upload) in &self.uploads {
+            if upload.pin == pin {
+                return Pin::Upload(*id);
+            }
+        }
+        for (key, slot) in &self.messages {
+            if slot.head().is_some_and(|head| head.pin == pin) {
+                return Pin::Message(key.id());
+            }
+        }
+        Pin::History
+    }
+
+    /// Checks the next `limit` messages after `after`. Returns those pinned up to `upto`, each
     /// with its first index, and where to continue. Works in steps, because there may be a million
     /// messages.
     pub(in crate::queue) fn pinning(
         &self,
         upto: u64,
         after: Option<MessageId>,
-        look: usize,
+        limit: usize,
     ) -> (Vec<(u64, MessageId)>, Option<MessageId>) {
         let from = after.and_then(Key::of).map_or(Bound::Unbounded, Bound::Excluded);
-        let (mut found, mut last, mut seen) = (Vec::new(), None, 0);
-        for (key, slot) in self.messages.range((from, Bound::Unbounded)).take(look) {
-            (last, seen) = (Some(key.id()), seen + 1);
+        let mut found = Vec::new();
+        let mut last = None;
+        let mut seen = 0;
+        for (key, slot) in self.messages.range((from, Bound::Unbounded)).take(limit) {
+            last = Some(key.id());
+            seen += 1;
             if let Some(head) = slot.head().filter(|head| head.pin <= upto) {
                 found.push((head.pin, key.id()));
             }
         }
-        (found, last.filter(|_| seen == look))
+
+        let continue_after = if seen == limit { last } else { None };
+        (found, continue_after)
     }
 
     /// The messages that have bytes in an entry.
     pub(in crate::queue) fn stored_in(&self, index: u64) -> Vec<MessageId> {
-        let spanning = self.messages.iter().filter(|(_, slot)| {
-            slot.head().is_some_and(|head| (head.pin..=head.record).contains(&index))
-        });
-        let stored =
-            spanning.filter_map(|(key, slot)| slot.open(key.id())).filter(|(head, message)| {
-                head.record == index
-                    || matches!(&message.body, Body::Chunks { indexes } if indexes.contains(&index))
-            });
-        stored.map(|(_, message)| message.id).collect()
+        let mut ids = Vec::new();
+        for (key, slot) in &self.messages {
+            // Only messages whose entries surround this one are worth decoding.
+            if !slot.head().is_some_and(|head| (head.pin..=head.record).contains(&index)) {
+                continue;
+            }
+            let Some((head, message)) = slot.open(key.id()) else { continue };
+            let has_chunk =
+                matches!(&message.body, Body::Chunks { indexes } if indexes.contains(&index));
+            if head.record == index || has_chunk {
+                ids.push(message.id);
+            }
+        }
+        ids
     }
 
     /// The first index that a message needs.
@@ -105,7 +122,7 @@ impl Index {
 
     /// Uploads that began up to `upto`.
     pub(in crate::queue) fn uploads_upto(&self, upto: u64) -> Vec<MessageId> {
-        let old = self.partials.iter().filter(|(_, partial)| partial.pin <= upto);
+        let old = self.uploads.iter().filter(|(_, upload)| upload.pin <= upto);
         old.map(|(id, _)| *id).collect()
     }
 }

@@ -1,12 +1,14 @@
-//! Log entries at which the records of live messages begin. Uses one bit for each, because most pin
-//! only one message.
+//! The set of *pinned* log indexes: those of the oldest entry of each live message. The log cannot
+//! be trimmed beyond the lowest one.
+//!
+//! Most indexes are pinned by only one message, so the set is a sparse bitmap.
 
 use std::collections::BTreeMap;
 
 /// Pinned indexes, with the number of pins of each.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pins {
-    /// One bit for each of 64 indexes.
+    /// Blocks of 64 bits, by `index / 64`. Empty blocks are removed.
     blocks: BTreeMap<u64, u64>,
     /// Number of pins beyond the first. A bounce has the same pin as the message that caused it.
     more: BTreeMap<u64, u32>,

@@ -22,8 +22,8 @@ use crate::{
     limits::ENTRY_OVERHEAD_BYTES,
     queue::{
         entry::{
-            Tried, read_attempts, read_envelope, read_expansion, write_envelope, write_expansion,
-            write_progress, write_recipient,
+            AttemptFlags, read_attempts, read_envelope, read_expansion, write_envelope,
+            write_expansion, write_progress, write_recipient,
         },
         message::{Attempt, Body, MessageState, Outcome, QueuedMessage, Turn},
     },
@@ -52,11 +52,13 @@ pub(in crate::queue) struct Slot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) held: bool,
-    pub(super) tried: Tried,
+    pub(super) tried: AttemptFlags,
     warned: bool,
+    /// Whether the body is in `Chunk` entries.
     chunked: bool,
+    /// Whether the message has expansions.
     expanded: bool,
-    /// Due time of the next attempt. `None`: all recipients are finished.
+    /// Due time of the next attempt, unless all recipients are finished.
     next: Option<UnixMs>,
     pub(super) size: u64,
     /// The oldest entry that a replay needs to restore this message.
@@ -68,7 +70,7 @@ pub(super) struct Head {
 impl Head {
     /// Due time of the next attempt; `None` while the message is held.
     fn due(&self) -> Option<UnixMs> {
-        self.next.filter(|_| !self.held)
+        if self.held { None } else { self.next }
     }
 
     /// Entry in the list of due messages.
@@ -82,7 +84,7 @@ impl Head {
 
     /// Creates the head of a message. `pin` is the index of its oldest record, `record` that of its
     /// envelope.
-    pub(super) fn new(message: &QueuedMessage, pin: u64, record: u64, tried: Tried) -> Self {
+    pub(super) fn new(message: &QueuedMessage, pin: u64, record: u64, tried: AttemptFlags) -> Self {
         let open = message.recipients.iter().filter(|attempt| attempt.is_open());
         Self {
             held: message.state == MessageState::Held,
@@ -97,8 +99,9 @@ impl Head {
         }
     }
 
+    /// The numbers that are stored for the head. Zero stands for no due time, and `record` is
+    /// relative to `pin`, which keeps its varint short.
     fn fields(&self) -> [u64; 5] {
-        let flag = |set: bool, flag: u64| if set { flag } else { 0 };
         let flags = flag(self.held, HELD)
             | flag(self.tried.recorded, TRIED)
             | flag(self.tried.begun, BEGUN)
@@ -109,27 +112,37 @@ impl Head {
         [flags, next, self.size, self.pin, self.record.wrapping_sub(self.pin)]
     }
 
+    /// Decodes the numbers of [`Self::fields`], and advances `bytes` past them.
     fn read(bytes: &mut &[u8]) -> Option<Self> {
-        let mut next = || decode_varint(bytes).ok();
-        let [flags, due, size, pin, behind] = [next()?, next()?, next()?, next()?, next()?];
+        let flags = decode_varint(bytes).ok()?;
+        let due = decode_varint(bytes).ok()?;
+        let size = decode_varint(bytes).ok()?;
+        let pin = decode_varint(bytes).ok()?;
+        let distance = decode_varint(bytes).ok()?;
         if flags & !FLAGS != 0 {
             return None;
         }
+
         Some(Self {
             held: flags & HELD != 0,
-            tried: Tried { recorded: flags & TRIED != 0, begun: flags & BEGUN != 0 },
+            tried: AttemptFlags { recorded: flags & TRIED != 0, begun: flags & BEGUN != 0 },
             warned: flags & WARNED != 0,
             chunked: flags & CHUNKED != 0,
             expanded: flags & EXPANDED != 0,
             next: due.checked_sub(1).map(UnixMs),
             size,
             pin,
-            record: pin.checked_add(behind)?,
+            record: pin.checked_add(distance)?,
         })
     }
 }
 
-/// The fields of a `pb::Attempt` that say what is left to do. Its waits, of which there may be thousands, are skipped.
+const fn flag(is_set: bool, bit: u64) -> u64 {
+    if is_set { bit } else { 0 }
+}
+
+/// The fields of a `pb::Attempt` that say what is left to do. Decoding only these skips the waits,
+/// of which there may be thousands.
 #[derive(prost::Message)]
 struct Progress {
     #[prost(enumeration = "pb::RecipientState", tag = "2")]
@@ -151,29 +164,34 @@ impl Slot {
                 indexes.iter().map(|index| index.wrapping_sub(head.pin)).collect()
             }
         };
+
+        // A recipient that is unchanged since the acceptance is stored only in the envelope.
         let accepted = &message.envelope.recipients;
         let recipients = message.recipients.into_iter().enumerate().map(|(number, attempt)| {
-            let mut kept = write_progress(&attempt);
+            let mut stored = write_progress(&attempt);
             if accepted.get(number) != Some(&attempt.recipient) {
-                kept.recipient = Some(write_recipient(attempt.recipient));
+                stored.recipient = Some(write_recipient(attempt.recipient));
             }
-            kept
+            stored
         });
         let recipients = recipients.collect();
         message.envelope.prepend = Bytes::new();
-        let kept = pb::Kept {
+        let stored = pb::Kept {
             envelope: Some(write_envelope(message.envelope)),
             recipients,
             chunks,
             expansions: message.expansions.iter().map(write_expansion).collect(),
         };
+
         let fields = head.fields();
-        let heading: usize = fields.iter().map(|field| encoded_len_varint(*field)).sum();
+        let head_len: usize = fields.iter().map(|field| encoded_len_varint(*field)).sum();
         // Reserve the exact length, so that boxing does not copy the bytes.
-        let mut bytes = Vec::with_capacity(heading + kept.encoded_len());
-        fields.iter().for_each(|field| encode_varint(*field, &mut bytes));
+        let mut bytes = Vec::with_capacity(head_len + stored.encoded_len());
+        for field in fields {
+            encode_varint(field, &mut bytes);
+        }
         // `encode` would compute the length again.
-        kept.encode_raw(&mut bytes);
+        stored.encode_raw(&mut bytes);
         Self { bytes: bytes.into_boxed_slice() }
     }
 
@@ -216,20 +234,28 @@ impl Slot {
         for (number, address) in addresses {
             wanted.entry(*number).or_default().push(address);
         }
-        let mut attempts = (0..).zip(self.attempts());
-        wanted.into_iter().all(|(number, addresses)| {
-            let found = attempts.find(|(at, _)| *at == number);
-            found.and_then(|(_, bytes)| Progress::decode(bytes).ok()).is_some_and(|attempt| {
-                is_open(&attempt)
-                    && addresses.iter().all(|a| !attempt.done.iter().any(|done| done == a))
-            })
-        })
+
+        // Both sides are sorted by number, so one pass over the attempts is enough.
+        let mut attempts = self.attempts().enumerate();
+        for (number, addresses) in wanted {
+            let Some((_, bytes)) = attempts.find(|(at, _)| *at == number as usize) else {
+                return false;
+            };
+            let Ok(attempt) = Progress::decode(bytes) else { return false };
+            if !is_open(&attempt)
+                || attempt.done.iter().any(|done| addresses.contains(&done.as_str()))
+            {
+                return false;
+            }
+        }
+        true
     }
 
-    /// Whether an outcome finishes exactly the open recipients, in their order, and names no unknown
+    /// Whether an outcome finishes exactly the open recipients, in order, and names no unknown
     /// one. Most outcomes do, and then the envelope need not be decoded.
     pub(super) fn is_finished_by(&self, outcome: &Outcome) -> bool {
-        let (mut finished, mut count) = (outcome.finished.iter(), 0);
+        let mut finished = outcome.finished.iter();
+        let mut count = 0;
         for bytes in self.attempts() {
             let Ok(attempt) = Progress::decode(bytes) else { return false };
             if is_open(&attempt) && finished.next() != Some(&count) {
@@ -251,7 +277,7 @@ impl Slot {
         std::iter::from_fn(move || {
             while !rest.is_empty() {
                 let (tag, wire) = decode_key(&mut rest).ok()?;
-                if (tag, wire) == (KEPT_RECIPIENTS, WireType::LengthDelimited) {
+                if tag == KEPT_RECIPIENTS && wire == WireType::LengthDelimited {
                     let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
                     return rest.split_off(..length);
                 }
@@ -265,19 +291,19 @@ impl Slot {
     pub(super) fn open(&self, id: MessageId) -> Option<(Head, QueuedMessage)> {
         let mut rest = &*self.bytes;
         let head = Head::read(&mut rest)?;
-        let kept = pb::Kept::decode(rest).ok()?;
-        let envelope = read_envelope(kept.envelope).ok()?;
-        let recipients: Vec<Attempt> = read_attempts(kept.recipients, &envelope.recipients).ok()?;
+        let stored = pb::Kept::decode(rest).ok()?;
+        let envelope = read_envelope(stored.envelope).ok()?;
+        let recipients: Vec<Attempt> =
+            read_attempts(stored.recipients, &envelope.recipients).ok()?;
         let body = if head.chunked {
-            let indexes = kept.chunks.iter().map(|behind| head.pin.wrapping_add(*behind));
+            let indexes = stored.chunks.iter().map(|distance| head.pin.wrapping_add(*distance));
             Body::Chunks { indexes: indexes.collect() }
         } else {
             Body::Inline { index: head.record }
         };
+
         let state = if head.held { MessageState::Held } else { MessageState::Queued };
-        let (size, warned) = (head.size, head.warned);
-        let not_before = UnixMs(0);
-        let expansions = kept.expansions.into_iter().map(read_expansion).collect();
+        let expansions = stored.expansions.into_iter().map(read_expansion).collect();
         let message = QueuedMessage {
             id,
             envelope,
@@ -285,9 +311,9 @@ impl Slot {
             recipients,
             expansions,
             body,
-            size,
-            warned,
-            not_before,
+            size: head.size,
+            warned: head.warned,
+            not_before: UnixMs(0),
         };
         Some((head, message))
     }

@@ -1,7 +1,9 @@
-//! Keeps the number of messages in each [`Class`] up to date, so that nobody has to read a long queue to describe it.
+//! Keeps the number of messages in each [`Class`] up to date, so that nobody has to read a long
+//! queue to describe it.
 //!
-//! Messages are counted in the order of their ids, and only when somebody asks. So this costs nothing on a follower, or for
-//! mail that leaves at once. It is derived from the messages, so checkpoints do not contain it.
+//! Messages are counted in the order of their ids, and only when somebody asks. So this costs
+//! nothing on a follower, or for mail that leaves at once. The totals are derived from the
+//! messages, so checkpoints do not contain them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +21,8 @@ use super::{
 };
 use crate::queue::message::QueuedMessage;
 
-/// Beyond this many classes, new ones are [coarse](Class::coarse). A newsletter can have another sender for each message.
+/// Beyond this many classes, new ones are [coarse](Class::coarse). This bounds memory, because a
+/// newsletter can have another sender for each message.
 const EXACT_CLASSES_MAX: usize = 50_000;
 
 /// The messages of one class.
@@ -33,8 +36,10 @@ pub struct ClassTotal {
     /// The message with the lowest id, and when it was received.
     pub first: MessageId,
     pub first_received: UnixMs,
-    /// The latest time at which one of its messages, past or present, has arrived or met an obstacle.
+    /// The latest time at which one of its messages, past or present, has arrived or met an
+    /// obstacle.
     pub latest: UnixMs,
+    /// Identifies the class in [`Totals::members`].
     number: u64,
     /// Its key in [`Totals::classes`].
     name: Arc<Class>,
@@ -45,6 +50,7 @@ pub(in crate::queue) struct Totals {
     /// Exactly the messages up to this one are counted.
     last: Option<Key>,
     classes: BTreeMap<Arc<Class>, ClassTotal>,
+    /// The counted messages, sorted by class.
     members: BTreeSet<Member>,
     next_number: u64,
 }
@@ -57,6 +63,7 @@ impl Totals {
         slot.open(key.id()).map(|(_, message)| message)
     }
 
+    /// Adds a message to its class, unless counting has not reached it yet.
     pub(super) fn enter(&mut self, key: Key, slot: &Slot) {
         let Some(message) = self.open_if_counted(key, slot) else { return };
         let (class, latest) = Class::of(&message);
@@ -76,6 +83,7 @@ impl Totals {
                 name,
             }
         });
+
         total.has_other_senders |= total.class.sender != message.envelope.sender;
         total.messages += 1;
         total.latest = total.latest.max(latest);
@@ -94,13 +102,15 @@ impl Totals {
         if is_member { class } else { class.coarse() }
     }
 
-    /// `others` has at least the other messages of the queue.
+    /// Removes a message from its class. `others` contains the remaining messages of the queue, one
+    /// of which may become the first of the class.
     pub(super) fn leave(&mut self, key: Key, slot: &Slot, others: &BTreeMap<Key, Slot>) {
         let Some(message) = self.open_if_counted(key, slot) else { return };
         let class = self.class_with(key, &message);
         let Some(total) = self.classes.get_mut(&class) else { return };
         self.members.remove(&Member::new(total.number, key));
         total.messages -= 1;
+
         let Some(first) = keys_of(&self.members, total.number, Key::MIN).next() else {
             self.classes.remove(&class);
             return;
@@ -120,7 +130,8 @@ fn keys_of(members: &BTreeSet<Member>, class: u64, from: Key) -> impl Iterator<I
 }
 
 impl Index {
-    /// Counts up to `limit` further messages whose ids are not newer than `until`. Returns whether none is left.
+    /// Counts up to `limit` further messages whose ids are not newer than `until`. Returns whether
+    /// none is left.
     pub(in crate::queue) fn count(&mut self, until: UnixMs, limit: usize) -> bool {
         let from = self.totals.last.map_or(Bound::Unbounded, Bound::Excluded);
         let uncounted = self.messages.range((from, Bound::Unbounded));
@@ -166,7 +177,7 @@ mod tests {
 
     use super::*;
     use crate::queue::{
-        entry::Tried,
+        entry::AttemptFlags,
         index::{apply::fresh, slot::Head},
         message::Body,
     };
@@ -179,7 +190,7 @@ mod tests {
         let envelope =
             Envelope { sender: sender.to_owned(), recipients: vec![recipient], ..<_>::default() };
         let message = fresh(id, envelope, Body::Inline { index: 1 }, 1);
-        let head = Head::new(&message, 1, 1, Tried::default());
+        let head = Head::new(&message, 1, 1, AttemptFlags::default());
         (Key::of(id).unwrap(), Slot::new(&head, message))
     }
 

@@ -55,7 +55,7 @@ impl Index {
         });
         View {
             messages: messages.collect(),
-            uploads: self.partials.iter().map(|(id, part)| (*id, part.chunks.clone())).collect(),
+            uploads: self.uploads.iter().map(|(id, part)| (*id, part.chunks.clone())).collect(),
             due: self.due.iter().map(|due| (due.due(), due.key().id())).collect(),
             begun: self.begun.iter().map(|key| key.id()).collect(),
             bytes: self.bytes,

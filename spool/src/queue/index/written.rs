@@ -4,16 +4,20 @@
 //! message changes after it was written, it is written again. The last piece is taken together with
 //! the rest of the index, so all pieces together contain the index at that moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
+use ppsw_base::MessageId;
 use ppsw_proto::queue as pb;
 
-use super::{Handover, Index, Partial, key::Key, slot::Slot};
+use super::{Handover, Index, PendingUpload, key::Key, slot::Slot};
 use crate::{
     group::Position,
-    limits::{CHANGED_MAX, KEPT_PIECE_BYTES, KEPT_PIECE_MESSAGES},
+    limits::{CHANGED_MAX, LOCAL_PIECE_BYTES, LOCAL_PIECE_MESSAGES},
     queue::{
-        entry::{read_id, write_id},
+        entry::{FormatError, read_id, write_id},
         history::{History, Volume},
         imports::Imports,
     },
@@ -50,40 +54,46 @@ impl Changed {
 
 /// Messages that were read from a checkpoint.
 #[derive(Debug, Default)]
-pub(in crate::queue) struct Kept {
+pub(in crate::queue) struct LoadedMessages {
     messages: BTreeMap<Key, Slot>,
     /// Size of the encoded messages.
     pub(in crate::queue) bytes: u64,
 }
 
-impl Kept {
+impl LoadedMessages {
     /// Adds the messages of a piece. Returns an error if it is invalid.
-    pub(in crate::queue) fn enter(&mut self, mut piece: &[u8]) -> Result<(), String> {
+    pub(in crate::queue) fn enter(&mut self, mut piece: &[u8]) -> Result<(), FormatError> {
         while !piece.is_empty() {
-            let (key, rest) = piece.split_first_chunk().ok_or("a message without a key")?;
-            let (len, rest) = rest.split_first_chunk().ok_or("a message without a length")?;
-            let key = Key::read(*key).ok_or("a key that is not a message id")?;
-            let len = u32::from_le_bytes(*len);
-            let (bytes, rest) = if len == GONE { (None, rest) } else { take(rest, len as usize)? };
-            let before = match bytes {
-                Some(bytes) => {
-                    let slot = Slot::read(bytes)
-                        .ok_or_else(|| format!("message {} cannot be read", key.id()))?;
+            let (key, slot) = take(&mut piece)?;
+            let replaced = match slot {
+                Some(slot) => {
                     self.bytes += cost(&slot);
                     self.messages.insert(key, slot)
                 }
                 None => self.messages.remove(&key),
             };
-            self.bytes -= before.as_ref().map_or(0, cost);
-            piece = rest;
+            self.bytes -= replaced.as_ref().map_or(0, cost);
         }
         Ok(())
     }
 }
 
-fn take(bytes: &[u8], len: usize) -> Result<(Option<&[u8]>, &[u8]), String> {
-    let (message, rest) = bytes.split_at_checked(len).ok_or("a piece that ends too early")?;
-    Ok((Some(message), rest))
+/// Takes the first message from a piece. A message without a slot was removed.
+fn take(piece: &mut &[u8]) -> Result<(Key, Option<Slot>), FormatError> {
+    use FormatError::Invalid;
+
+    let (key, rest) = piece.split_first_chunk().ok_or(Invalid("a message without a key"))?;
+    let (len, rest) = rest.split_first_chunk().ok_or(Invalid("a message without a length"))?;
+    let key = Key::read(*key).ok_or(Invalid("a key that is not a message id"))?;
+    let len = u32::from_le_bytes(*len);
+    *piece = rest;
+    if len == GONE {
+        return Ok((key, None));
+    }
+
+    let bytes = piece.split_off(..len as usize).ok_or(Invalid("a piece that ends too early"))?;
+    let slot = Slot::read(bytes).ok_or_else(|| FormatError::UnreadableMessage(key.id()))?;
+    Ok((key, Some(slot)))
 }
 
 /// Size of a message in a piece.
@@ -91,13 +101,35 @@ fn cost(slot: &Slot) -> u64 {
     (size_of::<Key>() + size_of::<u32>() + slot.bytes().len()) as u64
 }
 
+/// Appends a message to a piece, as [`take`] reads it.
 fn put(piece: &mut Vec<u8>, key: Key, slot: Option<&Slot>) {
     piece.extend_from_slice(&key.write());
     // An entry, and so a message, is far shorter than 4 GiB.
     let len = slot.map_or(GONE, |slot| u32::try_from(slot.bytes().len()).unwrap_or(GONE));
     piece.extend_from_slice(&len.to_le_bytes());
-    if let Some(slot) = slot.filter(|_| len != GONE) {
+    if let Some(slot) = slot
+        && len != GONE
+    {
         piece.extend_from_slice(slot.bytes());
+    }
+}
+
+fn write_upload(id: MessageId, partial: &PendingUpload) -> pb::Upload {
+    let chunks = partial.chunks.iter().map(|(&number, &(index, bytes))| pb::UploadedChunk {
+        number,
+        index,
+        bytes,
+        ..Default::default()
+    });
+    let record_chunks = partial.record_chunks.iter().map(|(&number, (index, data))| {
+        pb::UploadedChunk { number, index: *index, bytes: 0, data: data.clone() }
+    });
+    pb::Upload {
+        message: Some(write_id(id)),
+        pin: partial.pin,
+        term: partial.term,
+        chunks: chunks.collect(),
+        record_chunks: record_chunks.collect(),
     }
 }
 
@@ -123,16 +155,16 @@ impl Index {
         self.changed.keys.len()
     }
 
-    /// Returns the next messages after `after`, and the key of the last one. `None`: there are no
-    /// more.
+    /// Returns the next messages after `after` and the key of the last one, if any are left.
     pub(in crate::queue) fn piece(&self, after: Option<Key>) -> Option<(Vec<u8>, Key)> {
-        let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
-        let (mut piece, mut last) = (Vec::new(), None);
-        let behind = self.messages.range((from, std::ops::Bound::Unbounded));
-        for (key, slot) in behind.take(KEPT_PIECE_MESSAGES) {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut piece = Vec::new();
+        let mut last = None;
+        for (key, slot) in self.messages.range((from, Bound::Unbounded)).take(LOCAL_PIECE_MESSAGES)
+        {
             put(&mut piece, *key, Some(slot));
             last = Some(*key);
-            if piece.len() >= KEPT_PIECE_BYTES {
+            if piece.len() >= LOCAL_PIECE_BYTES {
                 break;
             }
         }
@@ -142,10 +174,10 @@ impl Index {
     /// Returns some of the changed messages. They count as written from now on.
     pub(in crate::queue) fn changed_piece(&mut self) -> Vec<u8> {
         let mut piece = Vec::new();
-        for _ in 0..KEPT_PIECE_MESSAGES {
+        for _ in 0..LOCAL_PIECE_MESSAGES {
             let Some(key) = self.changed.keys.pop_first() else { break };
             put(&mut piece, key, self.messages.get(&key));
-            if piece.len() >= KEPT_PIECE_BYTES {
+            if piece.len() >= LOCAL_PIECE_BYTES {
                 break;
             }
         }
@@ -161,31 +193,7 @@ impl Index {
     /// leader. `None` before the first entry.
     pub(in crate::queue) fn rest(&self) -> Option<pb::IndexState> {
         let applied = self.position()?;
-        let uploads = self.partials.iter().map(|(id, partial)| pb::Upload {
-            message: Some(write_id(*id)),
-            pin: partial.pin,
-            term: partial.term,
-            chunks: partial
-                .chunks
-                .iter()
-                .map(|(&number, &(index, bytes))| pb::UploadedChunk {
-                    number,
-                    index,
-                    bytes,
-                    ..Default::default()
-                })
-                .collect(),
-            record_chunks: partial
-                .record_chunks
-                .iter()
-                .map(|(&number, (index, data))| pb::UploadedChunk {
-                    number,
-                    index: *index,
-                    bytes: 0,
-                    data: data.clone(),
-                })
-                .collect(),
-        });
+        let uploads = self.uploads.iter().map(|(id, partial)| write_upload(*id, partial));
         let (marks, volume) = self.volume.write();
         Some(pb::IndexState {
             version: VERSION,
@@ -209,9 +217,12 @@ impl Index {
     ///
     /// # Errors
     /// Reason why they are invalid or do not match.
-    pub(in crate::queue) fn read(kept: Kept, rest: pb::IndexState) -> Result<Self, String> {
+    pub(in crate::queue) fn read(
+        loaded: LoadedMessages,
+        rest: pb::IndexState,
+    ) -> Result<Self, FormatError> {
         if rest.version != VERSION {
-            return Err(format!("format {}, this program reads format {VERSION}", rest.version));
+            return Err(FormatError::Version { found: rest.version, supported: VERSION });
         }
         let mut index = Self {
             applied: Some(rest.applied_index),
@@ -222,29 +233,31 @@ impl Index {
             imports: Imports::read(rest.imports)?,
             ..Self::default()
         };
-        for (key, slot) in kept.messages {
-            let head = slot.head().ok_or("a message that cannot be read")?;
+
+        for (key, slot) in loaded.messages {
+            let head = slot.head().ok_or(FormatError::Invalid("a message that cannot be read"))?;
             index.add(key, &head, slot);
         }
-        if (index.messages.len() as u64, index.bytes) != (rest.messages, rest.bytes) {
-            return Err(format!(
-                "{} messages of {} bytes where {} of {} were written",
-                index.messages.len(),
-                index.bytes,
-                rest.messages,
-                rest.bytes
-            ));
+        if index.messages.len() as u64 != rest.messages || index.bytes != rest.bytes {
+            return Err(FormatError::WrongTotals {
+                messages: index.messages.len(),
+                bytes: index.bytes,
+                written: rest.messages,
+                written_bytes: rest.bytes,
+            });
         }
+
         for upload in rest.uploads {
             let chunks = upload.chunks.iter().map(|c| (c.number, (c.index, c.bytes))).collect();
             let record_chunks = upload.record_chunks.into_iter();
             let record_chunks = record_chunks.map(|c| (c.number, (c.index, c.data))).collect();
-            let partial = Partial { chunks, record_chunks, pin: upload.pin, term: upload.term };
+            let partial =
+                PendingUpload { chunks, record_chunks, pin: upload.pin, term: upload.term };
             index.pins.add(partial.pin);
-            index.partials.insert(read_id(upload.message)?, partial);
+            index.uploads.insert(read_id(upload.message)?, partial);
         }
         for id in rest.highest {
-            index.see(read_id(Some(id))?);
+            index.note_id(read_id(Some(id))?);
         }
         Ok(index)
     }

@@ -14,14 +14,14 @@ pub(super) struct Merged {
     logs: Arc<[SalvageReader]>,
     group: GroupId,
     /// The log whose last entry has the highest term, then index. This is Raft's rule for who may
-    /// lead: such a log was never behind a committed entry of another one.
+    /// lead, so no other log has a committed entry beyond the end of this one.
     pub(super) best: usize,
     /// Entries that the best log lacks, and the log that has them, if any.
-    lacking: Vec<(Range<u64>, Option<usize>)>,
+    gaps: Vec<(Range<u64>, Option<usize>)>,
     range: Range<u64>,
 }
 
-/// The best log of a group.
+/// Returns the number of the best log of a group. Among equals, the first one wins.
 pub(super) fn best(logs: &[SalvageReader], group: GroupId) -> Option<usize> {
     let known = logs.iter().enumerate().filter_map(|(at, log)| Some((log.last(group)?, at)));
     known.max_by_key(|(last, at)| (*last, Reverse(*at))).map(|(_, at)| at)
@@ -36,31 +36,41 @@ impl Merged {
         start: Option<u64>,
     ) -> Self {
         let end = logs.get(best).and_then(|log| log.last(group)).map_or(0, |last| last.index + 1);
-        let oldest = || logs.iter().filter_map(|log| log.next(group, 0)).min();
-        let first = start.map(|start| start + 1).or_else(oldest).unwrap_or(end);
+        let first = match start {
+            Some(start) => start + 1,
+            None => logs.iter().filter_map(|log| log.next(group, 0)).min().unwrap_or(end),
+        };
         let range = first.min(end)..end;
-        let mut merged = Self { logs, group, best, lacking: Vec::new(), range };
+        let mut merged = Self { logs, group, best, gaps: Vec::new(), range };
         merged.fill();
         merged
     }
 
     /// Looks for entries that the best log lacks. Their terms must fit the entries around them.
     fn fill(&mut self) {
-        let mut before = 0;
+        let mut min_term = 0;
         for index in self.range.clone() {
             if let Some(term) = self.term(self.best, index) {
-                before = term;
+                min_term = term;
                 continue;
             }
+
             let next = self.logs.get(self.best).and_then(|log| log.next(self.group, index));
-            let behind = next.and_then(|next| self.term(self.best, next)).unwrap_or(u64::MAX);
-            let others = (0..self.logs.len()).filter_map(|log| Some((self.term(log, index)?, log)));
-            let fits = others.filter(|(term, _)| (before..=behind).contains(term)).max();
-            before = fits.map_or(before, |(term, _)| term);
-            let log = fits.map(|(_, log)| log);
-            match self.lacking.last_mut() {
+            let max_term = next.and_then(|next| self.term(self.best, next)).unwrap_or(u64::MAX);
+            let mut log = None;
+            for candidate in 0..self.logs.len() {
+                // Raising the lower bound makes the copy with the highest term win.
+                if let Some(term) = self.term(candidate, index)
+                    && (min_term..=max_term).contains(&term)
+                {
+                    min_term = term;
+                    log = Some(candidate);
+                }
+            }
+
+            match self.gaps.last_mut() {
                 Some((range, last)) if range.end == index && *last == log => range.end += 1,
-                _ => self.lacking.push((index..index + 1, log)),
+                _ => self.gaps.push((index..index + 1, log)),
             }
         }
     }
@@ -76,8 +86,8 @@ impl Merged {
 
     /// The log that has an entry, and the position of the entry.
     pub(super) fn find(&self, index: u64) -> Option<(&SalvageReader, Position)> {
-        let at = self.lacking.partition_point(|(range, _)| range.end <= index);
-        let log = match self.lacking.get(at) {
+        let at = self.gaps.partition_point(|(range, _)| range.end <= index);
+        let log = match self.gaps.get(at) {
             Some((range, log)) if range.contains(&index) => (*log)?,
             _ => self.best,
         };
@@ -86,7 +96,8 @@ impl Merged {
 
     /// Reads the payload of an entry.
     pub(super) fn entry(&self, index: u64) -> Option<Result<Bytes, Damage>> {
-        self.find(index)?.0.entry(self.group, index)
+        let (log, _) = self.find(index)?;
+        log.entry(self.group, index)
     }
 
     /// Reads a proposal. `None` also for entries of Raft itself.

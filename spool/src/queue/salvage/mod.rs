@@ -18,7 +18,7 @@ use prost::Message as _;
 
 use self::merged::Merged;
 use super::{
-    entry::{self, Change, NewBody, Part, Unread},
+    entry::{self, Change, EntryError, NewBody, Part},
     imports::Imports,
     index::Index,
     message::{Attempt, Body, QueuedMessage},
@@ -93,20 +93,22 @@ impl Salvage {
     /// Reads the logs in these directories. They belong to different nodes of one cluster.
     ///
     /// # Errors
-    /// `Disk` or `NoLog` if a directory cannot be read or is another one; `Version` or `Misuse` if a
+    /// `Disk` or `NoLog` if a directory cannot be read or has no log; `Version` or `Misuse` if a
     /// newer program wrote a log.
     pub fn read(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<Self, LogError> {
         let logs = dirs.iter().map(|dir| SalvageReader::read(disk, dir));
         let logs: Arc<[SalvageReader]> = logs.collect::<Result<Vec<_>, _>>()?.into();
         let groups: BTreeSet<GroupId> = logs.iter().flat_map(SalvageReader::groups).collect();
-        let (mut queues, mut found) = (BTreeMap::new(), Found::default());
+
+        let mut queues = BTreeMap::new();
+        let mut losses = Losses::default();
         for group in groups {
-            if let Some(queue) = Queue::replay(&logs, group, &mut found)? {
+            if let Some(queue) = Queue::replay(&logs, group, &mut losses)? {
                 queues.insert(group, queue);
             }
         }
         let mut salvage = Self { logs, queues, damage: Vec::new() };
-        salvage.damage = salvage.describe(found);
+        salvage.damage = salvage.describe(losses);
         Ok(salvage)
     }
 
@@ -118,12 +120,12 @@ impl Salvage {
 
     /// All waiting messages, oldest first.
     pub fn messages(&self) -> impl Iterator<Item = Salvaged> + '_ {
-        let of = |(partition, queue): (&PartitionId, &Queue)| {
-            let partition = *partition;
-            queue.index.ids().map(move |id| (id, partition)).collect::<Vec<_>>()
-        };
-        let mut ids: Vec<(MessageId, PartitionId)> = self.queues.iter().flat_map(of).collect();
+        let mut ids = Vec::new();
+        for (&partition, queue) in &self.queues {
+            ids.extend(queue.index.ids().map(|id| (id, partition)));
+        }
         ids.sort_unstable();
+
         ids.into_iter().filter_map(|(id, partition)| {
             let queue = self.queues.get(&partition)?;
             let message = queue.index.get(id)?;
@@ -153,17 +155,18 @@ impl Salvage {
         let id = salvaged.message.id;
         let Some(queue) = self.queues.get(&salvaged.partition) else { return Position::default() };
         let record = queue.index.record_of(id).unwrap_or_default();
-        let position = |index| queue.entries.find(index).map(|(_, position)| position);
-        let payload = self.payload(salvaged.partition, id, record).ok();
-        let before = match payload.and_then(|payload| entry::decode(&payload).ok()) {
-            Some(Change::Carry { made_at, .. }) => position(made_at),
-            _ => None,
-        };
-        before.or_else(|| position(record)).unwrap_or_default()
+
+        if let Ok(payload) = self.payload(salvaged.partition, id, record)
+            && let Ok(Change::Carry { made_at, .. }) = entry::decode(&payload)
+            && let Some((_, position)) = queue.entries.find(made_at)
+        {
+            return position;
+        }
+        queue.entries.find(record).map(|(_, position)| position).unwrap_or_default()
     }
 
-    /// The index and the checksum of the entry that contains a message. Unlike a position, they identify
-    /// it even in a log that went back in time.
+    /// The index and the checksum of the entry that contains a message. Unlike a position, they
+    /// identify it even in a log that was rolled back.
     #[must_use]
     pub fn fingerprint(&self, salvaged: &Salvaged) -> Option<(u64, u32)> {
         let id = salvaged.message.id;
@@ -181,8 +184,10 @@ impl Salvage {
         let queue = self.queues.get(&salvaged.partition);
         let record = queue.and_then(|queue| queue.index.record_of(id));
         let payload = self.payload(salvaged.partition, id, record.unwrap_or_default())?;
-        let contents = entry::contents_of(payload, id);
-        contents.map(|(prepend, _)| prepend).map_err(|what| Damage::Message { id, what })
+        match entry::contents_of(payload, id) {
+            Ok((prepend, _)) => Ok(prepend),
+            Err(error) => Err(Damage::Message { id, what: error.to_string() }),
+        }
     }
 
     /// The content of a message as it was received, in pieces.
@@ -196,10 +201,14 @@ impl Salvage {
                 iter::zip(indexes.iter().copied(), (0..).map(Part::Chunk)).collect()
             }
         };
-        let (salvage, id, partition) = (Arc::clone(self), salvaged.message.id, salvaged.partition);
+
+        let salvage = Arc::clone(self);
+        let id = salvaged.message.id;
+        let partition = salvaged.partition;
         parts.into_iter().map(move |(index, part)| {
             let payload = salvage.payload(partition, id, index)?;
-            entry::body_of(payload, id, part).map_err(|what| Damage::Message { id, what })
+            entry::body_of(payload, id, part)
+                .map_err(|error| Damage::Message { id, what: error.to_string() })
         })
     }
 
@@ -218,7 +227,8 @@ impl Salvage {
         if record.len() + INLINE_BODY_BYTES_MAX + IMPORT_OVERHEAD_BYTES <= ENTRY_BYTES_MAX {
             return Ok(record.into());
         }
-        // Thousands of recipients: their errors must not keep the message out.
+
+        // With thousands of recipients, the error texts can make the record too long to import.
         message.recipients.iter_mut().for_each(Attempt::forget_error);
         Ok(entry::record(&message, tried, body_bytes).encode_to_vec().into())
     }
@@ -232,46 +242,45 @@ impl Salvage {
         }
     }
 
-    /// Leaves out what cost nothing: entries that are in another log, or that nothing needed.
-    fn describe(&self, found: Found) -> Vec<Damage> {
-        let costly = |damage: &&salvage_reader::Damage| {
-            let Some((group, position)) = damage.entry else { return true };
-            self.queues.get(&group).is_none_or(|queue| {
-                position.index >= queue.entries.range().start
-                    && queue.entries.find(position.index).is_none()
-            })
-        };
-        let in_files = self.logs.iter().flat_map(|log| {
-            let about = move |damage: &salvage_reader::Damage| {
-                let payload = proposal_of(&log.damaged_payload(damage)?)?;
-                entry::decode(&payload).ok().as_ref().and_then(subject)
-            };
-            log.damage().iter().filter(costly).map(move |damage| {
-                let id = about(damage);
-                place(damage.clone(), id)
-            })
-        });
-        let is_named = |damage: &Damage| match damage {
-            Damage::Place { id: Some(id), .. } => found.broken.contains(id),
-            _ => false,
-        };
-        let mut all: Vec<Damage> = in_files.filter(|damage| !is_named(damage)).collect();
-        all.extend(found.unreadable.into_iter().map(|damage| place(damage, None)));
-        let gone = |id: &MessageId| !self.queues.values().any(|q| q.index.get(*id).is_some());
-        all.extend(found.broken.into_iter().filter(gone).map(|id| Damage::Message {
-            id,
-            what: "a part of its content is damaged or missing".to_owned(),
-        }));
+    /// Lists the damage that has caused a loss.
+    fn describe(&self, losses: Losses) -> Vec<Damage> {
+        let mut all = Vec::new();
+        for log in self.logs.iter() {
+            for damage in log.damage().iter().filter(|damage| self.is_loss(damage)) {
+                // Messages that lack a chunk are reported by their ids, below.
+                let id = damaged_subject(log, damage);
+                if id.is_none_or(|id| !losses.broken.contains(&id)) {
+                    all.push(place(damage.clone(), id));
+                }
+            }
+        }
+        all.extend(losses.unreadable.into_iter().map(|damage| place(damage, None)));
+
+        for id in losses.broken {
+            let is_saved = self.queues.values().any(|queue| queue.index.get(id).is_some());
+            if !is_saved {
+                let what = "a part of its content is damaged or missing".to_owned();
+                all.push(Damage::Message { id, what });
+            }
+        }
         all
+    }
+
+    /// Returns false if the damaged entry is in another log, or is covered by the checkpoint.
+    fn is_loss(&self, damage: &salvage_reader::Damage) -> bool {
+        let Some((group, position)) = damage.entry else { return true };
+        let Some(queue) = self.queues.get(&group) else { return true };
+        position.index >= queue.entries.range().start
+            && queue.entries.find(position.index).is_none()
     }
 }
 
 /// The losses that the replay finds.
 #[derive(Default)]
-struct Found {
+struct Losses {
     /// Messages that lack a chunk.
     broken: BTreeSet<MessageId>,
-    /// Entries that could be read before, and no longer.
+    /// Entries that were intact when the log was scanned, but failed when they were read again.
     unreadable: Vec<salvage_reader::Damage>,
 }
 
@@ -279,78 +288,87 @@ impl Queue {
     fn replay(
         logs: &Arc<[SalvageReader]>,
         group: GroupId,
-        found: &mut Found,
+        losses: &mut Losses,
     ) -> Result<Option<Self>, LogError> {
-        let misuse = |why: String| LogError::Misuse(format!("partition {group}: {why}"));
         let Some(best) = merged::best(logs, group) else { return Ok(None) };
         let stored = logs.get(best).and_then(|log| log.checkpoint(group));
-        let checkpoint = stored.map(read_checkpoint).transpose().map_err(misuse)?;
+        let checkpoint = stored.map(read_checkpoint).transpose().map_err(|e| misuse(group, e))?;
         let checkpoint = checkpoint.unwrap_or_default();
         let entries = Merged::new(Arc::clone(logs), group, best, checkpoint.upto);
         if group == CONTROL_GROUP {
             return Ok(Some(Self { entries, index: Index::default() }));
         }
-        let (highest, imports) = entry::read_checkpoint_state(&checkpoint.state)
-            .map_err(|error| misuse(error.to_string()))?;
-        let mut index = Index::restored(highest, Imports::read(imports).map_err(misuse)?);
+
+        let (highest, imports) =
+            entry::read_checkpoint_state(&checkpoint.state).map_err(|e| misuse(group, e))?;
+        let imports = Imports::read(imports).map_err(|e| misuse(group, e))?;
+        let mut index = Index::restored(highest, imports);
+
         let mut gap = false;
         for at in entries.range() {
             let payload = match entries.entry(at) {
                 Some(Ok(payload)) => payload,
                 missing => {
-                    found.unreadable.extend(missing.and_then(Result::err));
+                    losses.unreadable.extend(missing.and_then(Result::err));
                     gap = true;
                     continue;
                 }
             };
-            let Some((proposal, (_, position))) = proposal_of(&payload).zip(entries.find(at))
-            else {
-                continue;
-            };
+            let Some(proposal) = proposal_of(&payload) else { continue };
+            let Some((_, position)) = entries.find(at) else { continue };
             match entry::decode(&proposal) {
-                Ok(change) if gap => apply_after_gap(&mut index, position, change, found),
+                Ok(change) if gap => apply_after_gap(&mut index, position, change, losses),
                 Ok(change) => drop(index.apply(position, proposal.len() as u64, change)),
-                Err(Unread::Newer(why)) => return Err(misuse(format!("entry {at}: {why}"))),
+                Err(EntryError::Newer(why)) => {
+                    return Err(misuse(group, format!("entry {at}: {why}")));
+                }
                 // Every replica has refused it.
-                Err(Unread::Bad(_)) => {}
+                Err(EntryError::Bad(_)) => {}
             }
         }
         Ok(Some(Self { entries, index }))
     }
 }
 
+fn misuse(group: GroupId, why: impl fmt::Display) -> LogError {
+    LogError::Misuse(format!("partition {group}: {why}"))
+}
+
 /// Applies an entry that may depend on one that is lost.
-fn apply_after_gap(index: &mut Index, at: Position, change: Change, found: &mut Found) {
-    let chunks = |body: &NewBody| match body {
-        NewBody::Chunks { count, .. } => *count,
-        NewBody::Inline { .. } => 0,
-    };
+fn apply_after_gap(index: &mut Index, at: Position, change: Change, losses: &mut Losses) {
     match &change {
-        Change::Accept { id, body, .. }
-        | Change::Carry { id, body, .. }
-        | Change::Import { id, body, .. }
-            if index.chunks(*id, chunks(body)).is_none() =>
+        Change::Accept { id, body: NewBody::Chunks { count, .. }, .. }
+        | Change::Carry { id, body: NewBody::Chunks { count, .. }, .. }
+        | Change::Import { id, body: NewBody::Chunks { count, .. }, .. }
+            if index.chunks(*id, *count).is_none() =>
         {
-            found.broken.insert(*id);
+            losses.broken.insert(*id);
         }
         Change::Outcome(outcome) if index.get(outcome.message).is_none() => {
             // The message of the outcome is lost, but those that it created may be whole.
             for created in &outcome.creates {
-                let (id, envelope) = (created.id, created.envelope.clone());
-                let accept = Change::Accept { id, envelope, body: created.into() };
-                apply_after_gap(index, at, accept, found);
+                let envelope = created.envelope.clone();
+                let accept = Change::Accept { id: created.id, envelope, body: created.into() };
+                apply_after_gap(index, at, accept, losses);
             }
         }
         _ => {}
     }
+
     let rewritten = match &change {
         Change::Carry { id, rest: Some(_), .. } => Some(*id),
         _ => None,
     };
     // Other refusals are those that every replica has made, too.
     if index.apply(at, 0, change).is_err() {
-        found.broken.extend(rewritten);
+        losses.broken.extend(rewritten);
     }
+}
+
+/// The message that a damaged entry is about, if the entry can still be decoded.
+fn damaged_subject(log: &SalvageReader, damage: &salvage_reader::Damage) -> Option<MessageId> {
+    let payload = proposal_of(&log.damaged_payload(damage)?)?;
+    subject(&entry::decode(&payload).ok()?)
 }
 
 /// The message that an entry is about.

@@ -12,7 +12,7 @@ use ppsw_base::Clock;
 
 use super::*;
 pub(super) use crate::queue::memory::{Mode, NODE};
-use crate::queue::{ids::Ids, memory::MemoryGroup};
+use crate::queue::{ids::IdGenerator, memory::MemoryGroup};
 
 #[derive(Debug)]
 pub(super) struct StillClock(pub(super) AtomicU64);
@@ -31,7 +31,7 @@ pub(super) struct World {
     pub(super) replica: Arc<Replica>,
     pub(super) fake: Arc<MemoryGroup>,
     pub(super) clock: Arc<StillClock>,
-    pub(super) ids: Arc<Ids>,
+    pub(super) ids: Arc<IdGenerator>,
 }
 
 /// A replica that follows. The clock is at second 2000.

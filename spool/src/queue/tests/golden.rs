@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::queue::{
-    entry::{self, BodyBytes, Change, Rest, Tried},
+    entry::{self, AttemptFlags, BodyBytes, Change, RecordChunks},
     message::CreatedBody,
 };
 
@@ -97,7 +97,7 @@ fn entries() -> Vec<Bytes> {
     full.finished = vec![1, 2];
     full.creates = vec![Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))];
     (full.warned, full.partial) = (true, true);
-    let tried = Tried { recorded: true, begun: true };
+    let tried = AttemptFlags { recorded: true, begun: true };
     let chunks = BodyBytes::Chunks { count: 2, bytes: 20 };
     vec![
         entry::chunk(id(9), 1, Bytes::from_static(b"ten bytes.")),
@@ -117,7 +117,7 @@ fn entries() -> Vec<Bytes> {
         entry::release(id(9), Some(due)),
         entry::edit(id(9), 1, "other@example.org", due),
         entry::carry(&message(), tried, 77, small()),
-        entry::carry(&message(), Tried::default(), 77, chunks),
+        entry::carry(&message(), AttemptFlags::default(), 77, chunks),
         entry::handover(2),
         entry::settle(55),
         entry::begin(&[id(9), id(10)]),
@@ -162,13 +162,13 @@ fn entries_of_version_2() -> Vec<Bytes> {
     let chunks = BodyBytes::Chunks { count: 2, bytes: 20 };
     let (former, at) = (Former { cluster: "c0ffee".to_owned(), id: id(8) }, expand.due);
     let import = |body| {
-        let record = entry::record(&message(), Tried { recorded: true, begun: false }, 0);
+        let record = entry::record(&message(), AttemptFlags { recorded: true, begun: false }, 0);
         entry::import(id(9), &former, at, record, body)
     };
     vec![
         entry::expand(&expand),
         entry::expand(&last),
-        entry::carry(&expanded, Tried::default(), 77, small.clone()),
+        entry::carry(&expanded, AttemptFlags::default(), 77, small.clone()),
         import(small),
         import(chunks),
     ]
@@ -182,12 +182,12 @@ fn entries_of_version_3() -> Vec<Bytes> {
     let later = Envelope { quarantine: Some(unchecked), ..full_envelope() };
     let envelope = Envelope { quarantine: Some(quarantine.clone()), ..full_envelope() };
     let message = QueuedMessage { envelope: envelope.clone(), ..message() };
-    let record = entry::record(&message, Tried::default(), 0);
+    let record = entry::record(&message, AttemptFlags::default(), 0);
     let former = Former { cluster: "c0ffee".to_owned(), id: id(8) };
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
     vec![
         entry::accept(id(9), envelope, small()),
-        entry::carry(&message, Tried::default(), 77, small()),
+        entry::carry(&message, AttemptFlags::default(), 77, small()),
         entry::import(id(9), &former, UnixMs(1_700_000_060_000), record, small()),
         entry::accept(id(9), later, small()),
         entry::judge(id(9), &quarantine),
@@ -201,7 +201,7 @@ fn entries_of_version_4() -> Vec<Bytes> {
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
     vec![
         entry::accept(id(9), envelope, small()),
-        entry::carry(&message, Tried::default(), 77, small()),
+        entry::carry(&message, AttemptFlags::default(), 77, small()),
     ]
 }
 
@@ -216,12 +216,12 @@ fn entries_of_version_5() -> Vec<Bytes> {
     let mut rest = pb::Record::decode(entry::carried_rest(&message())).unwrap();
     forget_reasons(&mut rest);
     let rest = Bytes::from(rest.encode_to_vec());
-    let place = Rest { count: 1, checksum: crc32c::crc32c(&rest) };
+    let place = RecordChunks { count: 1, checksum: crc32c::crc32c(&rest) };
     vec![
         creating(Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))),
         creating(Created::with_body(id(10), full_envelope(), chunks)),
         entry::record_chunk(id(9), 0, rest),
-        entry::carry_with_rest(&message(), Tried::default(), 77, small, place),
+        entry::carry_with_rest(&message(), AttemptFlags::default(), 77, small, place),
     ]
 }
 

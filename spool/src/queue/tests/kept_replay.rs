@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::replay::{Full, LONG_WINDOW, WINDOW, apply, step};
-use crate::queue::index::{Index, Kept};
+use crate::queue::index::{Index, LoadedMessages};
 
 /// The pieces that were written.
 #[derive(Default)]
@@ -14,7 +14,7 @@ struct Written {
 
 impl Written {
     fn read(&self, index: &Index, window: u64) -> Index {
-        let mut kept = Kept::default();
+        let mut kept = LoadedMessages::default();
         for piece in &self.pieces {
             kept.enter(piece).unwrap();
         }
@@ -86,16 +86,16 @@ fn invalid_pieces_and_counts_are_refused() {
     full.step(super::replay::Step::AcceptInline(1));
     let (piece, _) = full.index.piece(None).unwrap();
     let rest = full.index.rest().unwrap();
-    let enter = |bytes: &[u8]| Kept::default().enter(bytes);
+    let enter = |bytes: &[u8]| LoadedMessages::default().enter(bytes);
     assert!(enter(&piece).is_ok());
     for len in 1..piece.len() {
         assert!(enter(&piece[..len]).is_err(), "{len}");
     }
-    assert!(Index::read(Kept::default(), rest.clone()).is_err(), "a message is missing");
-    let mut kept = Kept::default();
+    assert!(Index::read(LoadedMessages::default(), rest.clone()).is_err(), "a message is missing");
+    let mut kept = LoadedMessages::default();
     kept.enter(&piece).unwrap();
     let mut newer = rest;
     newer.version += 1;
     let why = Index::read(kept, newer).unwrap_err();
-    assert!(why.contains("format 2"), "{why}");
+    assert!(why.to_string().contains("format 2"), "{why}");
 }

@@ -282,7 +282,7 @@ async fn message_is_lent_once_until_it_is_given_back() {
     let message = world.get(old[3]).unwrap();
     let applied = world.replica.machine.lock().index.applied().unwrap();
     let body = BodyBytes::Inline(b"hello".as_slice().into());
-    let carry = entry::carry(&message, entry::Tried::default(), applied, body);
+    let carry = entry::carry(&message, entry::AttemptFlags::default(), applied, body);
     assert_eq!(world.fake.append(carry), Reply::Done);
     assert_eq!(world.replica.take_changed_loans(), []);
     assert_eq!(lend(4_000, 10), []);

@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     group::Position,
     queue::{
-        entry::{self, BodyBytes, Rest},
+        entry::{self, BodyBytes, RecordChunks},
         imports::Imports,
         index::{Index, View},
         message::CreatedBody,
@@ -247,7 +247,7 @@ impl Full {
         let mut message = QueuedMessage::clone(&message);
         message.envelope.prepend = envelope(1).prepend;
         let (tried, rest) =
-            (self.index.tried(id), Rest { count: 2, checksum: crc32c::crc32c(&rest) });
+            (self.index.tried(id), RecordChunks { count: 2, checksum: crc32c::crc32c(&rest) });
         self.records.push(match is_long {
             true => entry::carry_with_rest(&message, tried, made_at, body, rest),
             false => entry::carry(&message, tried, made_at, body),

@@ -362,7 +362,7 @@ fn largest_expansion_fits_into_a_carry() {
     };
     message.envelope.recipients.truncate(1000);
     let body = BodyBytes::Inline(Bytes::from(vec![b'x'; crate::limits::INLINE_BODY_BYTES_MAX]));
-    let entry = entry::carry(&message, entry::Tried::default(), 7, body);
+    let entry = entry::carry(&message, entry::AttemptFlags::default(), 7, body);
     assert!(entry.len() <= crate::limits::ENTRY_BYTES_MAX, "{} bytes", entry.len());
 }
 
@@ -389,7 +389,7 @@ async fn backlog_is_what_is_due_and_was_not_tried() {
     assert_eq!(after(entry::release(postponed, Some(UnixMs(1_200_000)))), 1);
     let (message, body) = (world.get(postponed).unwrap(), Bytes::from_static(b"hello"));
     let applied = world.replica.machine.lock().index.applied().unwrap();
-    let tried = entry::Tried::default();
+    let tried = entry::AttemptFlags::default();
     assert_eq!(after(entry::carry(&message, tried, applied, BodyBytes::Inline(body))), 1);
     assert_eq!(after(entry::release(held, None)), 2);
     for (now, backlog) in [(3_000_000, 3), (999_999, 0), (2_000_000, 2)] {
