@@ -1,4 +1,4 @@
-//! Access to files. Only the spool, the mail log, `salvage` and `dev` have file modules of their own.
+//! Access to files. Only the spool, the mail log, `salvage` and `dev` have their own file modules.
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns files")]
 
 use std::{
@@ -60,8 +60,10 @@ pub fn lock(dir: &Path) -> io::Result<fs::File> {
     }
 }
 
-/// Locks a directory as [`lock`] does, but changes nothing in it, and lets others read it. `None` if
-/// it cannot be locked without a change: then it was copied, or its disk cannot be written.
+/// Locks a directory as [`lock`] does, but changes nothing in it, and lets others read it.
+///
+/// Returns `None` if it cannot be locked without a change, which means that it was copied, or that
+/// its disk cannot be written.
 ///
 /// # Errors
 /// `WouldBlock` if a ppswd uses it.

@@ -1,5 +1,5 @@
-//! The node's access to its machine: files, sockets, threads, programs, the load average and systemd.
-//! Also the limits that several folders share, and the containment of panics.
+//! The node's access to its machine: files, sockets, threads, programs, the load average and
+//! systemd. It also has the limits that several crates share, and the containment of panics.
 
 pub mod blocking;
 pub mod contain;
@@ -14,5 +14,6 @@ pub mod sandbox;
 pub mod systemd;
 pub mod tls;
 
-/// The reason why a command of `ppswd` has failed. Most reasons are only texts for people, but some also set the exit code.
+/// Why a command of `ppswd` has failed. Most errors are only shown to the user, but some also set
+/// the exit code.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -20,13 +20,13 @@ pub type LoadAverage = Arc<dyn Fn() -> Option<f64> + Send + Sync>;
 pub struct Load {
     average: LoadAverage,
     /// Time and result of the last reading.
-    known: Mutex<Option<(Instant, Option<u32>)>>,
+    cached: Mutex<Option<(Instant, Option<u32>)>>,
 }
 
 impl Load {
     #[must_use]
     pub fn new(average: LoadAverage) -> Self {
-        Self { average, known: Mutex::default() }
+        Self { average, cached: Mutex::default() }
     }
 
     /// Reads the load average of this machine.
@@ -38,13 +38,16 @@ impl Load {
     /// Returns the load average times 100, at most [`LOAD_AGE_MAX`] old, or `None` if it is
     /// unknown.
     pub fn hundredths(&self, now: Instant) -> Option<u32> {
-        let mut known = self.known.locked();
-        let fresh = known.filter(|(since, _)| now.saturating_duration_since(*since) < LOAD_AGE_MAX);
-        let (_, load) = fresh.unwrap_or_else(|| {
-            // The cast saturates, but no load average is negative or in the millions.
-            let load = (self.average)().map(|load| (load * 100.0).round() as u32);
-            *known.insert((now, load))
-        });
+        let mut cached = self.cached.locked();
+        if let Some((read_at, load)) = *cached
+            && now.saturating_duration_since(read_at) < LOAD_AGE_MAX
+        {
+            return load;
+        }
+
+        // The cast saturates, but no load average is negative or in the millions.
+        let load = (self.average)().map(|load| (load * 100.0).round() as u32);
+        *cached = Some((now, load));
         load
     }
 }

@@ -14,11 +14,11 @@ use tokio::net::{TcpListener, TcpStream};
 /// Number of connections that the kernel queues until we accept them.
 const LISTEN_BACKLOG: i32 = 1_024;
 
-/// Addresses that no machine has: reserved (RFC 1112 §4) and discard-only (RFC 6666).
-const NOBODY: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)),
-    IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1)),
-];
+/// An address that no machine has, because it is reserved (RFC 1112 §4).
+const UNUSED_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
+
+/// An address that no machine has, because it is discard-only (RFC 6666).
+const UNUSED_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
 
 /// Returns the number of a network interface, which is the scope of link-local IPv6 addresses.
 ///
@@ -98,15 +98,15 @@ pub fn turn_away(stream: TcpStream, text: &[u8]) {
 /// Whether `address` belongs to this machine. Tries to bind to it, because the kernel usually
 /// refuses other addresses. Sends nothing.
 pub fn is_of_machine(address: IpAddr) -> bool {
-    let binds = |address: IpAddr| UdpSocket::bind((address, 0));
     if address.is_loopback() {
         return true;
     }
-    let Ok(socket) = binds(address) else { return false };
-    let [four, six] = NOBODY;
-    if binds(if address.is_ipv4() { four } else { six }).is_err() {
+    let Ok(socket) = UdpSocket::bind((address, 0)) else { return false };
+    let unused = if address.is_ipv4() { UNUSED_V4 } else { UNUSED_V6 };
+    if UdpSocket::bind((unused, 0)).is_err() {
         return true;
     }
+
     // Any address can be bound if `ip_nonlocal_bind` is set, as on machines with shared addresses.
     // Then look at the source address that the kernel chooses for `address`: it is the same address
     // only on the machine that has it.
@@ -115,7 +115,7 @@ pub fn is_of_machine(address: IpAddr) -> bool {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let own = binds(any).and_then(|socket| {
+    let own = UdpSocket::bind((any, 0)).and_then(|socket| {
         // Use any port, because nothing is sent.
         socket.connect((address, 9))?;
         socket.local_addr()
@@ -142,6 +142,6 @@ mod tests {
         // Reserved for documentation, so no machine has it.
         assert!(!is_of_machine(Ipv4Addr::new(203, 0, 113, 77).into()));
         assert!(!is_of_machine(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x77).into()));
-        assert!(NOBODY.into_iter().all(|address| !is_of_machine(address)));
+        assert!([UNUSED_V4, UNUSED_V6].into_iter().all(|address| !is_of_machine(address)));
     }
 }

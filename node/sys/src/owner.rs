@@ -29,7 +29,8 @@ const ROOT: u32 = 0;
 /// A command that fails may have written some, too.
 pub async fn for_owner<T>(data: &Path, command: impl Future<Output = T>) -> T {
     let Some(owner) = Owner::of(data) else { return command.await };
-    // If the command is interrupted, the directory tells the next one whose it is.
+    // The directory changes its owner first, so that after an interruption the next command still
+    // finds out whose it is.
     let prepared = owner.take(data);
     let result = command.await;
     let taken = owner.take(data);
@@ -55,11 +56,12 @@ impl Owner {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
-        if let Ok(found) = data.metadata()
-            && found.uid() != ROOT
+        if let Ok(metadata) = data.metadata()
+            && metadata.uid() != ROOT
         {
-            return Some(Self { user: found.uid(), group: found.gid() });
+            return Some(Self { user: metadata.uid(), group: metadata.gid() });
         }
+
         let mut entries = data.read_dir().into_iter().flatten().flatten();
         if entries.any(|entry| entry.file_name() != LOST_AND_FOUND) {
             return None;
@@ -92,15 +94,16 @@ impl Owner {
         if depth > DEPTH_MAX {
             return Err(io::Error::other("its directories are nested too deeply"));
         }
-        let found = fstat(file)?;
-        let is_dir = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        if found.st_uid == ROOT && (is_dir || found.st_nlink == 1) {
+        let metadata = fstat(file)?;
+        let is_dir = FileType::from_raw_mode(metadata.st_mode) == FileType::Directory;
+        if metadata.st_uid == ROOT && (is_dir || metadata.st_nlink == 1) {
             fchown(file, Some(self.user), Some(self.group))?;
             fsync(file)?;
         }
         if !is_dir {
             return Ok(());
         }
+
         for entry in Dir::read_from(file)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -126,8 +129,8 @@ mod tests {
 
     #[test]
     fn service_user_is_found_by_its_whole_name() {
-        let found = Owner::of_service("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
-        assert_eq!(found, Some(Owner { user: 998, group: 997 }));
+        let metadata = Owner::of_service("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
+        assert_eq!(metadata, Some(Owner { user: 998, group: 997 }));
         assert_eq!(Owner::of_service("ppswd2:x:998:997::/:/bin/sh"), None);
     }
 

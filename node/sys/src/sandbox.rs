@@ -14,6 +14,9 @@ pub const UNIT: &str = "ppswd.service";
 const PROPERTIES: &str = "ExecStart,User,Environment,ProtectSystem,ProtectHome,PrivateTmp,ReadWritePaths,\
                           BindPaths,BindReadOnlyPaths,Wants";
 
+/// The directories that `ProtectHome` applies to.
+const HOME_DIRS: &[&str] = &["/home", "/root", "/run/user"];
+
 /// The kind of access that the node needs to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -33,7 +36,7 @@ impl Sandbox {
         let unit = Self::parse(&String::from_utf8_lossy(&show.output().ok()?.stdout));
         let settings = resolved(&std::path::absolute(settings).ok()?);
         let is_ours = unit.words("ExecStart").any(|word| resolved(Path::new(word)) == settings);
-        is_ours.then_some(unit)
+        if is_ours { Some(unit) } else { None }
     }
 
     fn parse(text: &str) -> Self {
@@ -70,64 +73,86 @@ impl Sandbox {
         &self,
         paths: impl Iterator<Item = (&'static str, &'a Path, Access)>,
     ) -> Vec<String> {
-        let describe = |(setting, path, access): (&str, &Path, Access)| {
-            let lines = self.remedy(path, access)?.replace('\n', "\n    ");
-            Some(format!(
+        let mut problems = Vec::new();
+        for (setting, path, access) in paths {
+            let Some(remedy) = self.remedy(path, access) else { continue };
+            let lines = remedy.replace('\n', "\n    ");
+            problems.push(format!(
                 "`{setting}` is {}, which {UNIT} does not allow. Run `systemctl edit ppswd`, and add \
                  this drop-in:\n    [Service]\n    {lines}",
                 path.display()
-            ))
-        };
-        paths.filter_map(describe).collect()
+            ));
+        }
+        problems
     }
 
     /// If the unit forbids this access, returns the lines of a drop-in that allows it.
     fn remedy(&self, path: &Path, access: Access) -> Option<String> {
         let path = resolved(path);
-        let is_below = |dirs: &[&str]| dirs.iter().any(|dir| path.starts_with(dir));
-        let lists = |name| {
-            let entries = self.words(name).map(|entry| entry.trim_start_matches(['-', '+']));
-            entries.filter_map(|entry| entry.split(':').next()).any(|dir| path.starts_with(dir))
-        };
-        let is_bound = lists("BindPaths") || (access == Access::Read && lists("BindReadOnlyPaths"));
-        let shown = path.display().to_string().replace('%', "%%");
-        let shown = if shown.contains(' ') { format!("\"{shown}\"") } else { shown };
+        let shown = quote(&path);
         let bind = match access {
             Access::Read => format!("BindReadOnlyPaths={shown}"),
             Access::Write => format!("BindPaths={shown}"),
         };
-        let is_in_home = is_below(&["/home", "/root", "/run/user"]);
-        let is_read_only = match self.get("ProtectSystem") {
-            "strict" => !is_below(&["/var/lib/ppswd", "/var/log/ppswd", "/run/ppswd"]),
-            "full" => is_below(&["/usr", "/boot", "/efi", "/etc"]),
-            "yes" => is_below(&["/usr", "/boot", "/efi"]),
-            _ => false,
-        };
-        let is_read_only = is_read_only || (is_in_home && self.get("ProtectHome") == "read-only");
+
+        let is_in_home = is_below(&path, HOME_DIRS);
+        let is_bound = self.lists("BindPaths", &path)
+            || (access == Access::Read && self.lists("BindReadOnlyPaths", &path));
         let is_private = (is_in_home && self.get("ProtectHome") == "tmpfs")
-            || (is_below(&["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
+            || (is_below(&path, &["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
+
         if is_in_home && self.get("ProtectHome") == "yes" {
             Some(format!("ProtectHome=tmpfs\n{bind}"))
         } else if is_bound {
             None
         } else if is_private {
             Some(bind)
-        } else if access == Access::Write && is_read_only && !lists("ReadWritePaths") {
+        } else if access == Access::Write && self.is_read_only(&path) {
             Some(format!("ReadWritePaths={shown}"))
         } else {
             None
         }
     }
+
+    fn is_read_only(&self, path: &Path) -> bool {
+        let is_system = match self.get("ProtectSystem") {
+            "strict" => !is_below(path, &["/var/lib/ppswd", "/var/log/ppswd", "/run/ppswd"]),
+            "full" => is_below(path, &["/usr", "/boot", "/efi", "/etc"]),
+            "yes" => is_below(path, &["/usr", "/boot", "/efi"]),
+            _ => false,
+        };
+        let is_home = is_below(path, HOME_DIRS) && self.get("ProtectHome") == "read-only";
+        (is_system || is_home) && !self.lists("ReadWritePaths", path)
+    }
+
+    /// Whether a property lists `path`, or a directory above it.
+    fn lists(&self, property: &str, path: &Path) -> bool {
+        let entries = self.words(property).map(|entry| entry.trim_start_matches(['-', '+']));
+        entries.filter_map(|entry| entry.split(':').next()).any(|dir| path.starts_with(dir))
+    }
+}
+
+fn is_below(path: &Path, dirs: &[&str]) -> bool {
+    dirs.iter().any(|dir| path.starts_with(dir))
+}
+
+/// Formats a path for a unit file.
+fn quote(path: &Path) -> String {
+    let escaped = path.display().to_string().replace('%', "%%");
+    if escaped.contains(' ') { format!("\"{escaped}\"") } else { escaped }
 }
 
 /// Follows the links in the part of `path` that exists.
 fn resolved(path: &Path) -> PathBuf {
-    let of_ancestor = |ancestor: &Path| {
-        let mut real = ancestor.canonicalize().ok()?;
-        real.extend(path.strip_prefix(ancestor).ok()?);
-        Some(real)
-    };
-    path.ancestors().find_map(of_ancestor).unwrap_or_else(|| path.to_owned())
+    for ancestor in path.ancestors() {
+        if let Ok(mut real) = ancestor.canonicalize()
+            && let Ok(rest) = path.strip_prefix(ancestor)
+        {
+            real.extend(rest);
+            return real;
+        }
+    }
+    path.to_owned()
 }
 
 #[cfg(test)]

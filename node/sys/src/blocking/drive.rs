@@ -1,19 +1,22 @@
 //! Runs futures off the async threads.
 
 use std::{
+    ops::ControlFlow,
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
 };
 
 use tokio::sync::{Notify, Semaphore};
 
-use super::run_in_turn;
+use super::run_with_permit;
 
-/// Steps that run at once.
+/// How many futures may be polled at once.
 const STEPS_MAX: usize = 8;
 
-/// Not the turns of [`super::run`]: a future that has been given one of those can use it only in its next step, so such futures
-/// could wait for each other forever.
+/// The permits for polling. They are separate from those of [`super::run`], because a driven future
+/// that is granted one of those can use it only when it is polled again. With one semaphore, such
+/// futures could wait for each other forever.
 static STEPS: Semaphore = Semaphore::const_new(STEPS_MAX);
 
 tokio::task_local! {
@@ -21,24 +24,34 @@ tokio::task_local! {
     static DRIVEN: ();
 }
 
-/// Like [`super::run`], for work that both computes and waits. Each step runs on a blocking thread, and the waits occupy none.
+/// Like [`super::run`], for work that both computes and waits. The future is polled on a blocking
+/// thread, but occupies none while it waits.
 pub async fn drive<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     let mut work = Box::pin(DRIVEN.scope((), work));
     if DRIVEN.try_with(|()| ()).is_ok() {
+        // The caller is already being polled on a blocking thread.
         return work.await;
     }
+
     let woken = Arc::new(Woken(Notify::new()));
     loop {
         let waker = Waker::from(Arc::clone(&woken));
-        let step = move || match work.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(result) => Ok(result),
-            Poll::Pending => Err(work),
-        };
-        match run_in_turn(&STEPS, step).await {
-            Ok(result) => return result,
-            Err(unfinished) => work = unfinished,
+        match run_with_permit(&STEPS, move || poll_once(work, &waker)).await {
+            ControlFlow::Break(result) => return result,
+            ControlFlow::Continue(unfinished) => work = unfinished,
         }
         woken.0.notified().await;
+    }
+}
+
+/// Polls a future, and hands it back if it has not finished.
+fn poll_once<F: Future>(
+    mut work: Pin<Box<F>>,
+    waker: &Waker,
+) -> ControlFlow<F::Output, Pin<Box<F>>> {
+    match work.as_mut().poll(&mut Context::from_waker(waker)) {
+        Poll::Ready(result) => ControlFlow::Break(result),
+        Poll::Pending => ControlFlow::Continue(work),
     }
 }
 

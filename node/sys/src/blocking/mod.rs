@@ -14,10 +14,10 @@ const AT_ONCE_MIN: usize = 8;
 
 /// Limits the computations that run at once. More would only need more memory, and take the CPU
 /// from the async threads.
-static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(AT_ONCE_MIN)));
+static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(AT_ONCE_MIN)));
 
 /// The same for brief computations. None of them is slow, so one for each core is enough.
-static BRIEF_TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores()));
+static BRIEF_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores()));
 
 fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
@@ -26,22 +26,22 @@ fn cores() -> usize {
 /// Runs `work` on a blocking thread, as a part of the calling task: if it panics, that task panics,
 /// and a crash or an endless loop is attributed to the task's message.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    run_in_turn(&TURNS, work).await
+    run_with_permit(&PERMITS, work).await
 }
 
 /// Like [`run`], for work of a few milliseconds that must not wait behind long computations.
 pub async fn run_brief<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    run_in_turn(&BRIEF_TURNS, work).await
+    run_with_permit(&BRIEF_PERMITS, work).await
 }
 
-async fn run_in_turn<T: Send + 'static>(
-    turns: &'static Semaphore,
+async fn run_with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    // The work keeps its turn, because it goes on if the caller is cancelled.
-    let turn = turns.acquire().await;
+    // The permit moves into the closure, because the work goes on if the caller is cancelled.
+    let permit = permits.acquire().await;
     run_at_once(move || {
-        let _turn = turn;
+        let _permit = permit;
         work()
     })
     .await

@@ -7,6 +7,9 @@
 //! * `Program`: its program was running, and nothing else. Programs run for long enough that any
 //!   other end may hit one, so this becomes `Alone` only if another node has survived the crash.
 //! * `Alone`: it was the only suspect that was executing.
+//!
+//! A message is *accused* if its role was graver than `InFlight`. It is *convicted*, and then held,
+//! if it is the only one that was executing during both of two crashes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +38,12 @@ struct Suspicion {
     at: UnixMs,
     /// It comes from a takeover, and not from the node that crashed.
     is_inherited: bool,
+}
+
+impl Suspicion {
+    fn expires_at(&self) -> UnixMs {
+        self.at.plus(if is_accused(self.role) { ACCUSED_LIFETIME } else { OTHERS_LIFETIME })
+    }
 }
 
 /// Suspicions by message and crash. A crash is known by a random number.
@@ -79,38 +88,45 @@ impl Evidence {
     }
 
     /// Adds what another node knows, or what was saved. Returns whether there is a new suspicion.
-    pub(super) fn learn(&mut self, told: &[pb::Suspicion]) -> bool {
-        let mut new = false;
-        for one in told {
-            let Ok(id) = one.message.parse() else { continue };
-            let at = UnixMs(one.at_ms);
-            let role = match one.role() {
+    pub(super) fn learn(&mut self, reports: &[pb::Suspicion]) -> bool {
+        let mut has_new = false;
+        for report in reports {
+            let Ok(id) = report.message.parse() else { continue };
+            let at = UnixMs(report.at_ms);
+            let role = match report.role() {
                 // This process has survived the crash, so it was no failure of the whole site.
                 Role::Program if self.started < at => Role::Alone,
                 role => role,
             };
-            let told = Suspicion { role, settled: one.settled, at, is_inherited: one.is_inherited };
-            if self.merge(id, one.crash, told) && !one.settled {
-                new = true;
+            let suspicion =
+                Suspicion { role, settled: report.settled, at, is_inherited: report.is_inherited };
+
+            if self.merge(id, report.crash, suspicion) && !report.settled {
+                has_new = true;
                 if self.open(id).count() > 1 {
-                    // The other node may have been down when the earlier crash was told.
+                    // The other node may have been down when the earlier crash was reported.
                     self.update.insert(id);
                 }
             }
-            let known = self.messages.get(&id).and_then(|crashes| crashes.get(&one.crash));
-            if !one.settled && known.is_some_and(|known| known.settled) {
-                // The other node has missed that.
+
+            let known = self.messages.get(&id).and_then(|crashes| crashes.get(&report.crash));
+            if !report.settled && known.is_some_and(|known| known.settled) {
+                // The other node has not heard that the suspicion is settled.
                 self.update.insert(id);
             }
         }
-        new
+        has_new
     }
 
     /// Lets crashes count without a survivor, because this node is the whole cluster.
     pub(super) fn do_without_witness(&mut self) {
         for id in &self.accused {
-            let crashes = self.messages.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
-            crashes.filter(|one| one.role == Role::Program).for_each(|one| one.role = Role::Alone);
+            let Some(crashes) = self.messages.get_mut(id) else { continue };
+            for suspicion in crashes.values_mut() {
+                if suspicion.role == Role::Program {
+                    suspicion.role = Role::Alone;
+                }
+            }
         }
     }
 
@@ -120,6 +136,7 @@ impl Evidence {
         if is_full && !is_accused(new.role) {
             return false;
         }
+
         let crashes = self.messages.entry(id).or_default();
         let before = crashes.get(&crash).copied();
         let known = crashes.entry(crash).or_insert(new);
@@ -133,7 +150,9 @@ impl Evidence {
     /// Gives a message a fresh start.
     pub(super) fn settle(&mut self, id: MessageId) {
         let Some(crashes) = self.messages.get_mut(&id) else { return };
-        crashes.values_mut().for_each(|suspicion| suspicion.settled = true);
+        for suspicion in crashes.values_mut() {
+            suspicion.settled = true;
+        }
         self.accused.remove(&id);
         self.update.insert(id);
         self.unsaved = true;
@@ -141,18 +160,15 @@ impl Evidence {
 
     pub(super) fn expire(&mut self, now: UnixMs) {
         self.messages.retain(|_, crashes| {
-            crashes.retain(|_, one| {
-                now < one.at.plus(if is_accused(one.role) {
-                    ACCUSED_LIFETIME
-                } else {
-                    OTHERS_LIFETIME
-                })
-            });
+            crashes.retain(|_, suspicion| now < suspicion.expires_at());
             !crashes.is_empty()
         });
-        self.accused.clone().into_iter().for_each(|id| self.review(id));
+        for id in self.accused.clone() {
+            self.review(id);
+        }
     }
 
+    /// Updates whether a message is among the accused.
     fn review(&mut self, id: MessageId) {
         match self.role(id) {
             Some(role) if is_accused(role) => self.accused.insert(id),
@@ -165,15 +181,19 @@ impl Evidence {
         self.messages.get(&id).into_iter().flatten().filter(|(_, suspicion)| !suspicion.settled)
     }
 
-    /// The gravest role that a message has had. `None`: it is no suspect.
+    /// The gravest role that a message has had, or `None` if it is no suspect.
     pub(super) fn role(&self, id: MessageId) -> Option<Role> {
-        if self.messages.is_empty() { None } else { self.open(id).map(|(_, one)| one.role).max() }
+        if self.messages.is_empty() {
+            None
+        } else {
+            self.open(id).map(|(_, suspicion)| suspicion.role).max()
+        }
     }
 
-    /// Whether a message has been through two crashes since its last attempt. The node that crashed and the one
-    /// that took over report the same crash, so their reports are counted separately.
+    /// Whether a message has been through two crashes since its last attempt. The node that crashed
+    /// and the one that took over report the same crash, so their reports are counted separately.
     pub(super) fn is_repeated(&self, id: MessageId) -> bool {
-        let inherited = self.open(id).filter(|(_, one)| one.is_inherited).count();
+        let inherited = self.open(id).filter(|(_, suspicion)| suspicion.is_inherited).count();
         let reported = self.open(id).count() - inherited;
         inherited.max(reported) >= 2
     }
@@ -183,15 +203,23 @@ impl Evidence {
         let counted =
             self.open(id).filter(|(_, it)| matches!(it.role, Role::Executing | Role::Alone));
         let crashes: Vec<u64> = counted.map(|(crash, _)| *crash).collect();
-        let mut pairs =
-            crashes.iter().flat_map(|one| crashes.iter().map(move |other| [*one, *other]));
-        pairs.any(|pair @ [one, other]| one < other && self.executing_in(pair) == 1)
+
+        for (position, first) in crashes.iter().enumerate() {
+            for second in &crashes[position + 1..] {
+                if self.executing_in([*first, *second]) == 1 {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
-    /// Counts the messages that were executing during all of these crashes, even if they were cleared since.
+    /// Counts the messages that were executing during both crashes, even those cleared since.
     fn executing_in(&self, crashes: [u64; 2]) -> usize {
         let in_all = self.messages.values().filter(|known| {
-            crashes.iter().all(|crash| known.get(crash).is_some_and(|one| is_accused(one.role)))
+            crashes
+                .iter()
+                .all(|crash| known.get(crash).is_some_and(|suspicion| is_accused(suspicion.role)))
         });
         in_all.count()
     }
@@ -205,26 +233,31 @@ impl Evidence {
     /// again, so that nodes learn of them as soon as they are back.
     pub(super) fn take_update(&mut self) -> Vec<pb::Suspicion> {
         let update = std::mem::take(&mut self.update);
-        self.about(update.union(&self.accused))
+        self.reports(update.union(&self.accused))
     }
 
     /// Everything that is known, if something has changed since the last call.
     pub(super) fn take_unsaved(&mut self) -> Option<Vec<pb::Suspicion>> {
-        std::mem::take(&mut self.unsaved).then(|| self.about(self.messages.keys()))
+        if !std::mem::take(&mut self.unsaved) {
+            return None;
+        }
+        Some(self.reports(self.messages.keys()))
     }
 
-    fn about<'a>(&self, ids: impl Iterator<Item = &'a MessageId>) -> Vec<pb::Suspicion> {
-        let of_message = |id: MessageId| {
-            self.messages.get(&id).into_iter().flatten().map(move |(crash, one)| pb::Suspicion {
+    fn reports<'a>(&self, ids: impl Iterator<Item = &'a MessageId>) -> Vec<pb::Suspicion> {
+        let mut reports = Vec::new();
+        for id in ids {
+            let Some(crashes) = self.messages.get(id) else { continue };
+            reports.extend(crashes.iter().map(|(crash, suspicion)| pb::Suspicion {
                 message: id.to_string(),
                 crash: *crash,
-                role: one.role.into(),
-                settled: one.settled,
-                at_ms: one.at.0,
-                is_inherited: one.is_inherited,
-            })
-        };
-        ids.copied().flat_map(of_message).collect()
+                role: suspicion.role.into(),
+                settled: suspicion.settled,
+                at_ms: suspicion.at.0,
+                is_inherited: suspicion.is_inherited,
+            }));
+        }
+        reports
     }
 }
 
@@ -236,17 +269,17 @@ mod tests {
 
     #[test]
     fn crashes_of_different_nodes_add_up_and_count_once() {
-        let (mut one, mut other) = (Evidence::default(), Evidence::default());
-        one.suspect(ID, 1, Role::InFlight, UnixMs(0));
-        one.suspect(ID, 2, Role::Alone, UnixMs(0));
-        assert!(other.learn(&one.take_update()));
-        assert!(!other.learn(&one.take_update()) && !one.learn(&other.take_update()));
+        let (mut suspicion, mut other) = (Evidence::default(), Evidence::default());
+        suspicion.suspect(ID, 1, Role::InFlight, UnixMs(0));
+        suspicion.suspect(ID, 2, Role::Alone, UnixMs(0));
+        assert!(other.learn(&suspicion.take_update()));
+        assert!(!other.learn(&suspicion.take_update()) && !suspicion.learn(&other.take_update()));
         assert_eq!((other.role(ID), other.convicted()), (Some(Role::Alone), vec![]));
         other.suspect(ID, 3, Role::Alone, UnixMs(0));
-        one.learn(&other.take_update());
-        assert_eq!(one.convicted(), [ID]);
-        one.expire(UnixMs(0).plus(ACCUSED_LIFETIME));
-        assert_eq!((one.role(ID), one.take_update()), (None, vec![]));
+        suspicion.learn(&other.take_update());
+        assert_eq!(suspicion.convicted(), [ID]);
+        suspicion.expire(UnixMs(0).plus(ACCUSED_LIFETIME));
+        assert_eq!((suspicion.role(ID), suspicion.take_update()), (None, vec![]));
     }
 
     #[test]

@@ -32,9 +32,12 @@ pub fn bug(task: &str, input: &[u8]) -> Option<fn()> {
     let bugs: [(&str, fn()); 3] =
         [("panic", panic), ("overflow", || _ = overflow(0)), ("loop", endless_loop)];
     let input = String::from_utf8_lossy(input);
-    let mut named =
-        bugs.into_iter().filter(|(kind, _)| input.contains(&format!("bug-{task}-{kind}")));
-    named.next().map(|(_, bug)| bug)
+    for (kind, bug) in bugs {
+        if input.contains(&format!("bug-{task}-{kind}")) {
+            return Some(bug);
+        }
+    }
+    None
 }
 
 /// Runs the bug that `input` triggers in a kind of task, if there is one.

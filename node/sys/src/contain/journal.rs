@@ -1,8 +1,11 @@
 //! Files that tell the next process which messages this one was working on when it crashed.
 //!
 //! They are never synced: what a process has written survives its crash in the page cache. After
-//! a power failure they may be outdated, but then the machine has another boot id, and no message is
-//! blamed.
+//! a power failure they may be outdated, but then the machine has another boot id, and no message
+//! is blamed.
+//!
+//! A *suspect* is a message that was in flight during an earlier crash, and a *trial* is an attempt
+//! to deliver a suspect. Trials are recorded in more detail than other work.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +14,7 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -22,33 +25,37 @@ use prost::Message as _;
 
 use crate::files;
 
-/// Has the boot id and a random number for this process. A clean end removes it.
+/// The file with the boot id and a random number for this process. A clean exit removes it.
 const PROCESS: &str = "process";
 
-/// Has a line for each message in flight.
+/// The file with a line for each message in flight.
 const IN_FLIGHT: &str = "in-flight";
 
-/// Has a line for each suspect in flight, which is updated whenever its state changes.
+/// The file with a line for each suspect in flight, which is updated whenever its state changes.
 const TRIALS: &str = "trials";
 
-/// Has what is known about earlier crashes.
+/// The file with what is known about earlier crashes.
 const EVIDENCE: &str = "evidence";
 
-/// Far more than any of the files has.
+/// The limit for reading a file, far above its real size.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A line has a message id, a state and a line end.
 const LINE_BYTES: usize = 18;
 
-/// States in a line: code of this process is executing for the message; a program is running for it;
-/// neither.
+/// The state in a line while code of this process is executing for the message.
 const EXECUTING: char = 'x';
+
+/// The state while an external program is running for the message.
 const PROGRAM: char = 'p';
+
+/// The state at all other times.
 const WAITING: char = ' ';
 
 /// An unclean end of the process before this one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Crash {
+    /// The random number of the process that crashed.
     pub(super) number: u64,
     /// The machine has been started again since.
     pub(super) rebooted: bool,
@@ -69,21 +76,8 @@ pub(super) struct Journal {
 impl Journal {
     /// Reads what the last process has left: the evidence, and its crash.
     pub(super) fn read(dir: &Path, boot: &str) -> (Vec<pb::Suspicion>, Option<Crash>) {
-        // A file that is missing or damaged only means that fewer messages are suspected.
-        let read = |name| files::read(&dir.join(name), FILE_BYTES_MAX).unwrap_or_default();
-        let saved = pb::CrashNews::decode(&*read(EVIDENCE)).unwrap_or_default().suspicions;
-        let process = String::from_utf8(read(PROCESS)).unwrap_or_default();
-        let crash = process.split_once(' ').and_then(|(number, then)| {
-            let rebooted = then != boot;
-            let mut messages: Vec<_> = blame(&parse(&read(TRIALS)), rebooted);
-            messages.extend(parse(&read(IN_FLIGHT)).iter().map(|(id, _)| (*id, Role::InFlight)));
-            // Keeps the gravest role of each message.
-            messages.sort_by_key(|(id, role)| (*id, std::cmp::Reverse(*role)));
-            messages.dedup_by_key(|(id, _)| *id);
-            let last_trial = files::modified(&dir.join(TRIALS)).unwrap_or_default();
-            Some(Crash { number: number.parse().ok()?, rebooted, last_trial, messages })
-        });
-        (saved, crash)
+        let saved = pb::CrashNews::decode(&*read_file(dir, EVIDENCE)).unwrap_or_default();
+        (saved.suspicions, read_crash(dir, boot))
     }
 
     /// Begins the journal of this process. `evidence` replaces what the last one has left.
@@ -105,10 +99,10 @@ impl Journal {
         self.check(save(&self.dir, evidence));
     }
 
-    /// Writes the first lines of the messages in flight. They are fetched while the file is locked, so that
-    /// older ones never replace newer ones.
+    /// Overwrites the beginning of the file of messages in flight. `lines` is called while the file
+    /// is locked, so that older lines never replace newer ones.
     pub(super) fn write_in_flight(&self, lines: impl FnOnce() -> Vec<u8>) {
-        let file = lock(&self.in_flight);
+        let file = self.in_flight.locked();
         self.check(file.write_all_at(&lines(), 0));
     }
 
@@ -126,7 +120,7 @@ impl Journal {
     }
 }
 
-/// Mail must flow without the journal too, for example if the disk is full.
+/// Logs a failure of the journal. It is not fatal, because mail must flow even if the disk is full.
 pub(super) fn warn_of(dir: &Path, error: &io::Error) {
     tracing::warn!(dir = %dir.display(), %error, "cannot record the messages in flight, so a crash cannot be traced to one");
 }
@@ -135,36 +129,63 @@ fn save(dir: &Path, suspicions: Vec<pb::Suspicion>) -> io::Result<()> {
     files::replace(&dir.join(EVIDENCE), &pb::CrashNews { node: 0, suspicions }.encode_to_vec())
 }
 
-fn parse(file: &[u8]) -> Vec<(MessageId, char)> {
-    let line = |line: &[u8]| {
-        let (id, state) = line.split_at(LINE_BYTES - 2);
-        Some((str::from_utf8(id).ok()?.parse().ok()?, char::from(state[0])))
-    };
-    file.chunks_exact(LINE_BYTES).filter_map(line).collect()
+/// Errors are ignored, because a missing file only means that fewer messages are suspected.
+fn read_file(dir: &Path, name: &str) -> Vec<u8> {
+    files::read(&dir.join(name), FILE_BYTES_MAX).unwrap_or_default()
 }
 
-/// Finds the suspect that was being tried alone: the only one that was executing. A suspect that was
+/// Describes the crash of the last process, unless that exited cleanly.
+fn read_crash(dir: &Path, boot: &str) -> Option<Crash> {
+    let process = String::from_utf8(read_file(dir, PROCESS)).unwrap_or_default();
+    let (number, previous_boot) = process.split_once(' ')?;
+    let rebooted = previous_boot != boot;
+
+    let mut messages = blame(&parse(&read_file(dir, TRIALS)), rebooted);
+    for (id, _) in parse(&read_file(dir, IN_FLIGHT)) {
+        messages.push((id, Role::InFlight));
+    }
+    // Keep only the gravest role of each message.
+    messages.sort_by_key(|(id, role)| (*id, std::cmp::Reverse(*role)));
+    messages.dedup_by_key(|(id, _)| *id);
+
+    let last_trial = files::modified(&dir.join(TRIALS)).unwrap_or_default();
+    Some(Crash { number: number.parse().ok()?, rebooted, last_trial, messages })
+}
+
+fn parse(file: &[u8]) -> Vec<(MessageId, char)> {
+    file.chunks_exact(LINE_BYTES).filter_map(parse_line).collect()
+}
+
+/// Returns the message and its state, unless the line is unused.
+fn parse_line(line: &[u8]) -> Option<(MessageId, char)> {
+    let (id, state) = line.split_at(LINE_BYTES - 2);
+    let id = str::from_utf8(id).ok()?.parse().ok()?;
+    Some((id, char::from(state[0])))
+}
+
+/// Assigns each suspect its role in a crash, from its state at that moment. A suspect that was
 /// waiting for a server cannot have ended the process.
 fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
     let executing = trials.iter().filter(|(_, state)| *state != WAITING).count();
-    let role = |state| match (state, executing) {
-        _ if rebooted => Role::InFlight,
-        (EXECUTING, 1) => Role::Alone,
-        (PROGRAM, 1) => Role::Program,
-        (EXECUTING | PROGRAM, _) => Role::Executing,
-        _ => Role::InFlight,
-    };
-    trials.iter().map(|(id, state)| (*id, role(*state))).collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.locked()
+    let mut roles = Vec::with_capacity(trials.len());
+    for &(id, state) in trials {
+        let role = match state {
+            _ if rebooted => Role::InFlight,
+            EXECUTING if executing == 1 => Role::Alone,
+            PROGRAM if executing == 1 => Role::Program,
+            EXECUTING | PROGRAM => Role::Executing,
+            _ => Role::InFlight,
+        };
+        roles.push((id, role));
+    }
+    roles
 }
 
 /// The messages in flight, as the lines of their file.
 #[derive(Default)]
 pub(super) struct InFlight {
     lines: Vec<u8>,
+    /// The message of each line that is in use.
     work: Vec<Option<(MessageId, Arc<Activity>)>>,
     /// The first free line is used next, so that the changes stay at the beginning of the file.
     free: BTreeSet<usize>,
@@ -181,16 +202,21 @@ impl InFlight {
             self.lines.resize(self.lines.len() + LINE_BYTES, b' ');
             self.work.len() - 1
         });
-        // The line has exactly this length.
+        // This cannot fail, because the text has exactly the length of a line.
         let _ = writeln!(&mut self.lines[line * LINE_BYTES..], "{id}{WAITING}");
         self.unwritten_lines = self.unwritten_lines.max(line + 1);
+
         let trial = trials.map(|journal| Trial {
             journal: Arc::clone(journal),
             id,
             ended: Mutex::new(false),
         });
-        let (executing, programs) = Default::default();
-        let activity = Arc::new(Activity { line, executing, programs, trial });
+        let activity = Arc::new(Activity {
+            line,
+            executing: AtomicUsize::new(0),
+            programs: AtomicUsize::new(0),
+            trial,
+        });
         self.work[line] = Some((id, Arc::clone(&activity)));
         activity
     }
@@ -211,7 +237,10 @@ impl InFlight {
     }
 
     pub(super) fn is_executing(&self, id: MessageId) -> bool {
-        self.work.iter().flatten().any(|(one, activity)| *one == id && activity.is_executing())
+        self.work
+            .iter()
+            .flatten()
+            .any(|(message, activity)| *message == id && activity.is_executing())
     }
 }
 
@@ -231,7 +260,7 @@ pub(super) struct Activity {
 struct Trial {
     journal: Arc<Journal>,
     id: MessageId,
-    /// From then on, the line may belong to another message.
+    /// Once the trial has ended, its line may belong to another message, and must not be written.
     ended: Mutex<bool>,
 }
 
@@ -265,11 +294,12 @@ impl Activity {
     /// Writes the state of a trial, or erases it if it `ends`.
     fn write(&self, ends: bool) {
         let Some(Trial { journal, id, ended }) = &self.trial else { return };
-        let mut ended = lock(ended);
+        let mut ended = ended.locked();
         if *ended {
             return;
         }
         *ended = ends;
+
         let line = if ends {
             format!("{:1$}\n", "", LINE_BYTES - 1)
         } else if self.programs.load(Ordering::SeqCst) > 0 {
@@ -279,8 +309,8 @@ impl Activity {
         } else {
             format!("{id}{WAITING}\n")
         };
-        journal
-            .check(journal.trials.write_all_at(line.as_bytes(), (self.line * LINE_BYTES) as u64));
+        let offset = (self.line * LINE_BYTES) as u64;
+        journal.check(journal.trials.write_all_at(line.as_bytes(), offset));
     }
 }
 

@@ -15,9 +15,6 @@ mod scope;
 mod suspects;
 mod watchdog;
 
-pub use scope::handle_panics;
-pub use scope::{Panicked, SLED_THREADS, Scope, Task, inherit};
-pub use suspects::Reasons;
-pub use suspects::Suspects;
-pub use suspects::Work;
+pub use scope::{Panicked, SLED_THREADS, Scope, Task, handle_panics, inherit};
+pub use suspects::{Reasons, Suspects, Work};
 pub use watchdog::start as start_watchdog;

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use ppsw_base::MessageId;
 
 use super::{
-    journal::Activity,
+    journal::{Activity, Executing},
     watchdog::{self, Thread},
 };
 use crate::journal::{self, Priority};
@@ -25,6 +25,9 @@ const VITAL: [&str; 3] = ["spool/src/", "control/src/", "/openraft-"];
 /// The names of sled's own threads begin with this, and so do those of ours that call it. They work
 /// only for the state cache, without which a node can run.
 pub const SLED_THREADS: &str = "sled";
+
+/// How much of a panic's message is logged.
+const PANIC_TEXT_CHARS_MAX: usize = 300;
 
 thread_local! {
     /// The scope of the code that this thread is executing.
@@ -111,10 +114,21 @@ impl Scope {
         Self::current().and_then(|scope| scope.message).map(|(_, activity)| activity.run_program())
     }
 
-    fn enter(&self, thread: Thread) -> impl Sized + use<> {
+    fn enter(&self, thread: Thread) -> Entered {
         let executing = self.message.as_ref().map(|(_, activity)| activity.execute());
-        (Outer(CURRENT.replace(Some(self.clone()))), watchdog::watch(thread), executing)
+        Entered {
+            _outer: Outer(CURRENT.replace(Some(self.clone()))),
+            _step: watchdog::watch(thread),
+            _executing: executing,
+        }
     }
+}
+
+/// The guards that a thread holds while it executes in a scope.
+struct Entered {
+    _outer: Outer,
+    _step: watchdog::Step,
+    _executing: Option<Executing>,
 }
 
 /// Restores the scope that a thread had before.
@@ -141,9 +155,7 @@ pub fn inherit<T: 'static>(mut work: BoxFuture<'static, T>) -> BoxFuture<'static
 pub fn handle_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        let scope = CURRENT.try_with(|scope| scope.try_borrow().ok()?.clone()).ok().flatten();
-        let is_sled = std::thread::current().name().is_some_and(|it| it.starts_with(SLED_THREADS));
-        let scope = scope.or_else(|| is_sled.then(|| Scope::of(Task::Cache)));
+        let scope = panicking_scope();
         let at = panic.location().filter(|at| !is_vital(at.file()));
         let Some((Scope { task, message }, at)) = scope.zip(at) else {
             // The standard hook knows no priorities, but only it prints a backtrace.
@@ -151,13 +163,24 @@ pub fn handle_panics() {
             print(panic);
             std::process::abort();
         };
+
         let task = task.label();
         let id = message.map(|(id, _)| tracing::field::display(id));
         // The text may quote the input, so it is cut and escaped.
-        let text: String = panic.payload_as_str().unwrap_or_default().chars().take(300).collect();
+        let text = panic.payload_as_str().unwrap_or_default();
+        let text: String = text.chars().take(PANIC_TEXT_CHARS_MAX).collect();
         tracing::error!(task, id, %at, ?text, "a panic has ended one task; this is a bug in ppswd");
         metrics::counter!("ppsw_panics_total", "task" => task).increment(1);
     }));
+}
+
+/// The scope that contains a panic of this thread. Unlike [`Scope::current`], this cannot panic.
+fn panicking_scope() -> Option<Scope> {
+    if let Ok(Some(scope)) = CURRENT.try_with(|scope| scope.try_borrow().ok()?.clone()) {
+        return Some(scope);
+    }
+    let is_sled = std::thread::current().name().is_some_and(|it| it.starts_with(SLED_THREADS));
+    if is_sled { Some(Scope::of(Task::Cache)) } else { None }
 }
 
 fn is_vital(file: &str) -> bool {

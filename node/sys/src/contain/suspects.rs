@@ -1,5 +1,8 @@
-//! Messages that may have caused a crash. After one crash they are only watched. After two, they start one at a
-//! time, beside all other mail.
+//! Suspects: messages that may have caused a crash.
+//!
+//! An attempt to deliver a suspect is a *trial*. After one crash, trials are only recorded in more
+//! detail. After two, they take *turns*: they start one at a time, so that another crash points to
+//! a single message. Other mail is not held up. [`super::evidence`] decides who is to blame.
 
 use std::{
     collections::BTreeMap,
@@ -22,8 +25,8 @@ use super::{
 };
 use crate::files;
 
-/// How often a node tells the others, if there is something to tell.
-const TELL_PERIOD: Duration = Duration::from_millis(250);
+/// How often a node sends its news to the others.
+const BROADCAST_PERIOD: Duration = Duration::from_millis(250);
 
 /// After a new suspicion, no trial begins for this time, so that nodes can tell what they know.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
@@ -35,12 +38,13 @@ const WITNESS_WAIT: Duration = Duration::from_secs(60);
 /// Time after a start within which a node learns the feature level of its cluster.
 const LEVEL_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a suspect keeps the turn. Waiting for a server is no work of its own, so the next one soon starts.
+/// How long a suspect keeps the turn. One that waits for a server cannot cause a crash, so the next
+/// one soon starts.
 const TURN: TurnLength =
     TurnLength { waiting: Duration::from_millis(50), executing: Duration::from_secs(1) };
 
-/// The same for a suspect that was executing during a crash. Otherwise two slow culprits might never
-/// be told apart.
+/// The longer turn of a suspect that was executing during a crash. Without it, two slow culprits
+/// might never be told apart.
 const ACCUSED_TURN: TurnLength =
     TurnLength { waiting: Duration::from_secs(3), executing: Duration::from_secs(300) };
 
@@ -91,7 +95,8 @@ impl Turn {
     /// Whether the next suspect still has to wait. The attempt itself may go on for longer.
     fn lasts(&self, now: Instant) -> bool {
         let TurnLength { waiting, executing } = if self.is_accused { ACCUSED_TURN } else { TURN };
-        now < self.began + if self.activity.is_executing() { executing } else { waiting }
+        let length = if self.activity.is_executing() { executing } else { waiting };
+        now < self.began + length
     }
 }
 
@@ -128,31 +133,40 @@ impl Suspects {
             }
         }
         state.alert(clock.instant());
+
         let evidence = state.evidence.take_unsaved().unwrap_or_default();
-        let journal = Journal::begin(dir, boot, evidence);
-        state.journal =
-            journal.inspect_err(|error| journal::warn_of(dir, error)).ok().map(Arc::new);
+        state.journal = match Journal::begin(dir, boot, evidence) {
+            Ok(journal) => Some(Arc::new(journal)),
+            Err(error) => {
+                journal::warn_of(dir, &error);
+                None
+            }
+        };
     }
 
     /// Exchanges evidence with the other nodes, and saves it. Never returns.
     ///
-    /// This is no topic of `shared::broadcast`, which starts only after delivery has begun: a trial
-    /// must wait for this evidence, and its repetition shows which witnesses are alive.
+    /// This cannot use `shared::broadcast`, which starts only after delivery does. A trial must
+    /// wait for this evidence, and its regular repetition shows which other nodes are alive.
     pub async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
         let started = clock.instant();
         loop {
             let mut others = plane.sharing();
             others.retain(|node| *node != plane.node());
-            let reasons = match plane.supports(HOLD_LEVEL) {
-                true => Reasons::Stored,
-                false if clock.instant() < started + LEVEL_WAIT => Reasons::Unknown,
-                false => Reasons::Unsupported,
+            let reasons = if plane.supports(HOLD_LEVEL) {
+                Reasons::Stored
+            } else if clock.instant() < started + LEVEL_WAIT {
+                Reasons::Unknown
+            } else {
+                Reasons::Unsupported
             };
+
             // With a lease, this node has applied all changes of the membership.
             let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
             let (suspicions, unsaved) = {
                 let mut state = self.0.locked();
-                (state.others, state.reasons) = (others, reasons);
+                state.others = others;
+                state.reasons = reasons;
                 if is_only_node {
                     state.evidence.do_without_witness();
                 }
@@ -160,7 +174,8 @@ impl Suspects {
                 let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
                 (state.evidence.take_update(), unsaved)
             };
-            let tell = async {
+
+            let broadcast = async {
                 if !suspicions.is_empty() {
                     let crashes = Some(pb::CrashNews { node: plane.node(), suspicions });
                     plane.broadcast(pb::ClientNews { crashes, ..Default::default() }).await;
@@ -172,7 +187,7 @@ impl Suspects {
                     let _ = spawn_blocking(move || journal.save(evidence)).await;
                 }
             };
-            tokio::join!(tell, save, ticks::pause(TELL_PERIOD));
+            tokio::join!(broadcast, save, ticks::pause(BROADCAST_PERIOD));
         }
     }
 
@@ -185,15 +200,19 @@ impl Suspects {
         state.heard.insert(update.node, now);
     }
 
-    /// Suspects messages that a former leader may have been working on. It cannot tell before it is
-    /// back, and by then the culprit would have ended this node too.
+    /// Suspects messages that a former leader may have been working on. It cannot report them
+    /// before it is back, and by then the culprit would have crashed this node too.
     pub fn inherit(&self, ids: Vec<MessageId>, clock: &dyn Clock) {
         if ids.is_empty() {
             return;
         }
-        let (crash, now) = (rand::random(), clock.now());
+
+        let crash = rand::random();
+        let now = clock.now();
         let mut state = self.0.locked();
-        ids.into_iter().for_each(|id| state.evidence.inherit(id, crash, now));
+        for id in ids {
+            state.evidence.inherit(id, crash, now);
+        }
         state.alert(clock.instant());
     }
 
@@ -236,13 +255,12 @@ impl Suspects {
     pub async fn write_journal(&self) {
         let Some(journal) = self.0.locked().journal.clone() else { return };
         let suspects = self.clone();
-        let write = move || {
-            journal.write_in_flight(|| {
-                suspects.0.locked().in_flight.take_unwritten(journal.has_failed())
-            })
-        };
         // Fails only while the runtime shuts down.
-        let _ = spawn_blocking(write).await;
+        let _ = spawn_blocking(move || suspects.write_in_flight(&journal)).await;
+    }
+
+    fn write_in_flight(&self, journal: &Journal) {
+        journal.write_in_flight(|| self.0.locked().in_flight.take_unwritten(journal.has_failed()));
     }
 }
 
@@ -260,11 +278,13 @@ impl State {
     fn begin_trial(&mut self, id: MessageId, role: Role, now: Instant) -> Option<Arc<Activity>> {
         let needs_turn = is_accused(role) || self.evidence.is_repeated(id);
         let turn = self.turn.as_ref().filter(|turn| turn.lasts(now));
-        // Otherwise a new culprit could make it look as if the accused one had crashed the node again.
+        // No trial starts during the turn of an accused message. Otherwise a new culprit could make
+        // it look as if the accused one had crashed the node again.
         let must_wait = turn.is_some_and(|turn| needs_turn || turn.is_accused);
         if must_wait || !self.is_informed(role, now) || self.evidence.is_convicted(id) {
             return None;
         }
+
         let activity = self.in_flight.add(id, self.journal.as_ref());
         self.turn = Some(Turn {
             activity: Arc::clone(&activity),
@@ -276,10 +296,15 @@ impl State {
 
     /// Whether the other nodes have had their chance to tell about crashes that we do not know.
     fn is_informed(&self, role: Role, now: Instant) -> bool {
-        let Some(alerted) = self.alerted.filter(|_| !self.others.is_empty()) else { return true };
-        let has_told = |node| self.heard.get(node).is_some_and(|at| *at >= alerted);
-        let is_missing = is_accused(role) && !self.others.iter().all(has_told);
-        now >= alerted + if is_missing { WITNESS_WAIT } else { NEWS_WAIT }
+        let Some(alerted) = self.alerted else { return true };
+        if self.others.is_empty() {
+            return true;
+        }
+
+        let lacks_reports = is_accused(role)
+            && self.others.iter().any(|node| self.heard.get(node).is_none_or(|at| *at < alerted));
+        let wait = if lacks_reports { WITNESS_WAIT } else { NEWS_WAIT };
+        now >= alerted + wait
     }
 }
 
@@ -302,6 +327,7 @@ impl Drop for Work {
     }
 }
 
+/// Records a clean exit in the journal when it is dropped.
 struct CleanEnd(Option<Arc<Journal>>);
 
 impl Drop for CleanEnd {
@@ -454,11 +480,11 @@ mod tests {
         state.evidence.suspect(id(1), 1, Role::Alone, SystemClock.now());
         state.alert(now);
         drop(state);
-        let tell = |node| suspects.learn(&pb::CrashNews { node, suspicions: Vec::new() }, now);
-        tell(2);
+        let broadcast = |node| suspects.learn(&pb::CrashNews { node, suspicions: Vec::new() }, now);
+        broadcast(2);
         assert!(suspects.begin(id(1), now + NEWS_WAIT).is_none());
         assert!(suspects.begin(id(1), now + WITNESS_WAIT).is_some());
-        tell(3);
+        broadcast(3);
         assert!(suspects.begin(id(1), now + NEWS_WAIT).is_some());
     }
 }

@@ -23,10 +23,10 @@ use crate::files;
 /// have taken over long before.
 const POLL_CPU_MAX: Duration = Duration::from_secs(10);
 
-/// CPU time for one computation on a blocking thread. The largest list post needs about two seconds.
+/// CPU time for one computation on a blocking thread. The largest list post needs about 2 s.
 const COMPUTATION_CPU_MAX: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at the threads.
+/// Pause between two samples of the threads.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The threads that have executed contained tasks.
@@ -56,14 +56,14 @@ struct Watched {
 #[derive(Default)]
 struct Meter {
     step: u64,
-    /// CPU time of the thread at the last look, if it was in this step.
+    /// CPU time of the thread at the last sample, if it was in this step.
     before: Option<Duration>,
     used: Duration,
 }
 
 impl Meter {
     /// Returns the CPU time that the step has used, as far as it was seen.
-    fn look(&mut self, step: u64, cpu_time: impl FnOnce() -> Option<Duration>) -> Duration {
+    fn sample(&mut self, step: u64, cpu_time: impl FnOnce() -> Option<Duration>) -> Duration {
         if step != self.step || step & KIND == 0 {
             *self = Self { step, ..Self::default() };
         } else if let Some(now) = cpu_time() {
@@ -75,8 +75,11 @@ impl Meter {
     }
 }
 
-/// Ends a step of work. It is false within another step, which goes on.
-pub(super) struct Step(bool);
+/// Ends a step of work when it is dropped.
+pub(super) struct Step {
+    /// Steps can be nested, and only the outermost one counts.
+    is_outermost: bool,
+}
 
 /// Begins a step of work on this thread.
 pub(super) fn watch(thread: Thread) -> Step {
@@ -87,13 +90,14 @@ pub(super) fn watch(thread: Thread) -> Step {
         if begins {
             step.store(before + thread as u64, Ordering::Relaxed);
         }
-        Step(begins)
+        Step { is_outermost: begins }
     })
 }
 
 impl Drop for Step {
     fn drop(&mut self) {
-        if self.0 {
+        if self.is_outermost {
+            // This clears the kind and increments the count.
             STEP.with(|step| {
                 step.store((step.load(Ordering::Relaxed) | KIND) + 1, Ordering::Relaxed)
             });
@@ -105,7 +109,7 @@ fn register() -> Arc<AtomicU64> {
     let step = Arc::default();
     let thread = rustix::thread::gettid().as_raw_nonzero().get();
     let mut watched = watched();
-    watched.retain(|one| one.step.strong_count() > 0);
+    watched.retain(|thread| thread.step.strong_count() > 0);
     watched.push(Watched { thread, step: Arc::downgrade(&step), meter: Meter::default() });
     step
 }
@@ -116,20 +120,24 @@ fn watched() -> MutexGuard<'static, Vec<Watched>> {
 
 /// Starts the thread that watches the others.
 pub fn start() -> io::Result<()> {
-    let run = || {
-        loop {
-            thread::sleep(PERIOD);
-            watched().iter_mut().for_each(check);
+    thread::Builder::new().name("watchdog".to_owned()).spawn(run)?;
+    Ok(())
+}
+
+fn run() {
+    loop {
+        thread::sleep(PERIOD);
+        for thread in watched().iter_mut() {
+            check(thread);
         }
-    };
-    thread::Builder::new().name("watchdog".to_owned()).spawn(run).map(drop)
+    }
 }
 
 fn check(watched: &mut Watched) {
     let Some(step) = watched.step.upgrade().map(|step| step.load(Ordering::Relaxed)) else {
         return;
     };
-    let used = watched.meter.look(step, || cpu_time(watched.thread));
+    let used = watched.meter.sample(step, || cpu_time(watched.thread));
     let limit =
         if step & KIND == Thread::Async as u64 { POLL_CPU_MAX } else { COMPUTATION_CPU_MAX };
     if used >= faults::cpu_limit(limit) {
@@ -144,9 +152,13 @@ fn check(watched: &mut Watched) {
 
 /// Returns the user and system time of a thread (proc_pid_stat(5)).
 fn cpu_time(thread: i32) -> Option<Duration> {
+    /// Number of fields between the thread's name and `utime`, which `stime` follows.
+    const FIELDS_BEFORE_UTIME: usize = 11;
+
     let stat = files::read_proc(&format!("self/task/{thread}/stat"))?;
     // The name of the thread may contain anything.
-    let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let times = fields.split(' ').skip(FIELDS_BEFORE_UTIME).take(2);
     let ticks: u64 = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<_>>()?;
     Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
 }
@@ -158,14 +170,18 @@ mod tests {
     #[test]
     fn only_cpu_time_of_one_step_counts() {
         let mut meter = Meter::default();
-        let mut look = |step, ms| meter.look(step, || Some(Duration::from_millis(ms))).as_millis();
-        assert_eq!([look(1, 7_000), look(1, 7_500), look(1, 8_000)], [0, 0, 500]);
+        let mut sample =
+            |step, ms| meter.sample(step, || Some(Duration::from_millis(ms))).as_millis();
+        assert_eq!([sample(1, 7_000), sample(1, 7_500), sample(1, 8_000)], [0, 0, 500]);
         // The process is stopped, or waits for its disk.
-        assert_eq!([look(1, 8_000), look(1, 8_000)], [500, 500]);
+        assert_eq!([sample(1, 8_000), sample(1, 8_000)], [500, 500]);
         // The machine was suspended for an hour.
-        assert_eq!(look(1, 3_608_000), 1_500);
+        assert_eq!(sample(1, 3_608_000), 1_500);
         // Many short steps, and work outside of steps.
-        assert_eq!([look(5, 3_609_000), look(9, 3_610_000)], [0, 0]);
-        assert_eq!([look(12, 3_611_000), look(12, 3_612_000), look(12, 3_613_000)], [0, 0, 0]);
+        assert_eq!([sample(5, 3_609_000), sample(9, 3_610_000)], [0, 0]);
+        assert_eq!(
+            [sample(12, 3_611_000), sample(12, 3_612_000), sample(12, 3_613_000)],
+            [0, 0, 0]
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Starts the site's own programs: those of `pipe` transports, table sources and ACME hooks.
 //!
-//! The node's systemd unit has a sandbox in which many programs cannot work, and in which they could
+//! The node's systemd unit has a sandbox in which many programs cannot work, and where they could
 //! read the queue. So the unit names a runner, which starts them outside it (`tools::runner`).
 //! Without a runner, they are children of the node.
 
@@ -63,19 +63,23 @@ impl Launch {
     /// Does everything that comes before the start.
     ///
     /// # Errors
-    /// The change that an administrator must make.
+    /// A text that tells an administrator what to change.
     pub async fn prepare(&self) -> Result<Prepared, String> {
         if let Some(socket) = runner_socket() {
-            return Connection::prepare(&socket, self).await.map(Prepared::AtRunner);
+            let connection = Connection::prepare(&socket, self).await;
+            return connection.map(Prepared::AtRunner).map_err(|error| error.to_string());
         }
+
         let own = geteuid().as_raw();
         let user = match &self.purpose {
             Purpose::Command => return Ok(self.command(None)),
             Purpose::Pipe { user } => User::find(user.as_deref(), own)?,
         };
-        let becomes = user.change_from(own)?;
+        let new_ids = user.change_from(own).map_err(|error| error.to_string())?;
         let mut prepared = self.command(Some(&user));
-        if let (Prepared::Here(command), Some((uid, gid))) = (&mut prepared, becomes) {
+        if let Prepared::Here(command) = &mut prepared
+            && let Some((uid, gid)) = new_ids
+        {
             // The standard library also drops the supplementary groups.
             command.uid(uid).gid(gid);
         }
@@ -100,10 +104,14 @@ impl Launch {
     }
 }
 
-/// A node that runs as root can change the user by itself, and its programs need no permission.
+/// Returns the socket of the runner, if programs should go through it. A node that runs as root
+/// does not use it, because it can change the user by itself, and needs no permission.
 fn runner_socket() -> Option<PathBuf> {
     let socket = std::env::var_os(RUNNER_VARIABLE)?;
-    (!socket.is_empty() && !geteuid().is_root()).then(|| socket.into())
+    if socket.is_empty() || geteuid().is_root() {
+        return None;
+    }
+    Some(socket.into())
 }
 
 impl Prepared {

@@ -15,7 +15,7 @@ use std::{
         fd::{AsFd as _, OwnedFd},
         unix::process::ExitStatusExt as _,
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitStatus,
     time::Duration,
 };
@@ -49,6 +49,21 @@ pub enum Reply {
     Ended(i32),
 }
 
+/// Why the runner will not start a program.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PrepareError {
+    #[error("{0}")]
+    Refused(String),
+    #[error("expected the runner to be ready, found {0:?}")]
+    UnexpectedReply(Reply),
+    #[error(
+        "the runner at {} does not answer: {error}; to let this node run programs, run \
+         `systemctl enable --now ppswd-runner.socket` on it",
+        socket.display()
+    )]
+    Unreachable { socket: PathBuf, error: io::Error },
+}
+
 /// Either side of a connection.
 pub struct Connection {
     stream: UnixStream,
@@ -62,7 +77,7 @@ impl Connection {
     }
 
     /// Connects to the runner, and waits until it is ready to start the program.
-    pub(super) async fn prepare(socket: &Path, launch: &Launch) -> Result<Self, String> {
+    pub(super) async fn prepare(socket: &Path, launch: &Launch) -> Result<Self, PrepareError> {
         let ask = async {
             let mut connection = Self::new(UnixStream::connect(socket).await?);
             connection.send(launch).await?;
@@ -73,25 +88,23 @@ impl Connection {
             timeout(REPLY_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
         match answer {
             Ok((connection, Reply::Ready)) => Ok(connection),
-            Ok((_, Reply::Refused(why))) => Err(why),
-            Ok((_, reply)) => Err(format!("expected the runner to be ready, found {reply:?}")),
-            Err(error) => Err(format!(
-                "the runner at {} does not answer: {error}; to let this node run programs, run \
-                 `systemctl enable --now ppswd-runner.socket` on it",
-                socket.display()
-            )),
+            Ok((_, Reply::Refused(why))) => Err(PrepareError::Refused(why)),
+            Ok((_, reply)) => Err(PrepareError::UnexpectedReply(reply)),
+            Err(error) => Err(PrepareError::Unreachable { socket: socket.to_owned(), error }),
         }
     }
 
     pub(super) async fn start(&self, streams: &Streams) -> io::Result<()> {
-        let send = || {
-            let descriptors = streams.each_ref().map(OwnedFd::as_fd);
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-            let mut attached = SendAncillaryBuffer::new(&mut space);
-            attached.push(SendAncillaryMessage::ScmRights(&descriptors));
-            Ok(sendmsg(&self.stream, &[IoSlice::new(b"\n")], &mut attached, SendFlags::NOSIGNAL)?)
-        };
-        self.stream.async_io(Interest::WRITABLE, send).await.map(drop)
+        self.stream.async_io(Interest::WRITABLE, || self.try_send_streams(streams)).await
+    }
+
+    fn try_send_streams(&self, streams: &Streams) -> io::Result<()> {
+        let descriptors = streams.each_ref().map(OwnedFd::as_fd);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut attached = SendAncillaryBuffer::new(&mut space);
+        attached.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(&self.stream, &[IoSlice::new(b"\n")], &mut attached, SendFlags::NOSIGNAL)?;
+        Ok(())
     }
 
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
@@ -114,8 +127,8 @@ impl Connection {
         self.stream.write_all(&line).await
     }
 
-    /// Reads a message. This can be cancelled and called again. The two sides take turns, so nothing
-    /// follows the line.
+    /// Reads a message. This can be cancelled and called again. The two sides take turns, so
+    /// nothing follows the line.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         while !self.received.ends_with(b"\n") {
             if self.received.len() > LINE_BYTES_MAX {
@@ -130,18 +143,19 @@ impl Connection {
 
     /// Waits for the streams. Returns `None` if the node has decided not to start the program.
     pub async fn streams(&self) -> io::Result<Option<Streams>> {
-        let receive = || {
-            let mut byte = [0];
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-            let mut attached = RecvAncillaryBuffer::new(&mut space);
-            let flags = RecvFlags::CMSG_CLOEXEC;
-            recvmsg(&self.stream, &mut [IoSliceMut::new(&mut byte)], &mut attached, flags)?;
-            Ok(attached.drain().find_map(|message| match message {
-                RecvAncillaryMessage::ScmRights(all) => Vec::from_iter(all).try_into().ok(),
-                _ => None,
-            }))
-        };
-        self.stream.async_io(Interest::READABLE, receive).await
+        self.stream.async_io(Interest::READABLE, || self.try_receive_streams()).await
+    }
+
+    fn try_receive_streams(&self) -> io::Result<Option<Streams>> {
+        let mut byte = [0];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut attached = RecvAncillaryBuffer::new(&mut space);
+        let flags = RecvFlags::CMSG_CLOEXEC;
+        recvmsg(&self.stream, &mut [IoSliceMut::new(&mut byte)], &mut attached, flags)?;
+        Ok(attached.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(all) => Vec::from_iter(all).try_into().ok(),
+            _ => None,
+        }))
     }
 
     /// Waits until the node no longer wants the program to run.

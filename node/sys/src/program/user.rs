@@ -7,6 +7,22 @@ use crate::files;
 /// Largest user database of this machine that is read, to look up the `user` of a `pipe` transport.
 const PASSWD_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
+const ROOT: u32 = 0;
+
+/// Why a program cannot run as its user. The text tells an administrator what to change.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum UserError {
+    #[error("no user is set, and programs run as root only with user=\"root\"")]
+    ImplicitRoot,
+    #[error("no user {0:?} in /etc/passwd; create it, or use UID:GID")]
+    Unknown(String),
+    #[error(
+        "running it as {name} (user {uid}) requires root or a runner; start ppswd with the \
+         systemd units of the package, or remove `user`"
+    )]
+    NotPermitted { name: String, uid: u32 },
+}
+
 /// A user of this machine.
 #[derive(Debug, PartialEq, Eq)]
 pub struct User {
@@ -17,63 +33,62 @@ pub struct User {
 }
 
 impl User {
-    /// Finds a user by `NAME` or `UID:GID`; without either, the node's user `own`. An error says what
-    /// an administrator must change.
+    /// Finds a user by `NAME` or `UID:GID`. The default is `own`, the uid of the node. An error
+    /// says what an administrator must change.
     pub fn find(wanted: Option<&str>, own: u32) -> Result<Self, String> {
         let path = Path::new("/etc/passwd");
         // Without the file, numbers still work.
         let passwd = files::read(path, PASSWD_BYTES_MAX).unwrap_or_default();
-        Self::choose(wanted, own, &String::from_utf8_lossy(&passwd))
+        Self::choose(wanted, own, &String::from_utf8_lossy(&passwd)).map_err(|e| e.to_string())
     }
 
-    fn choose(wanted: Option<&str>, own: u32, passwd: &str) -> Result<Self, String> {
-        let find = |test: &dyn Fn(&Self) -> bool| passwd.lines().filter_map(entry).find(test);
-        let by_number = |uid| {
-            let nameless = || Self { name: String::new(), home: String::new(), uid, gid: uid };
-            find(&|user| user.uid == uid).unwrap_or_else(nameless)
-        };
+    fn choose(wanted: Option<&str>, own: u32, passwd: &str) -> Result<Self, UserError> {
         let Some(wanted) = wanted else {
-            if own == 0 {
-                return Err(
-                    "no user is set, and programs run as root only with user=\"root\"".to_owned()
-                );
+            if own == ROOT {
+                return Err(UserError::ImplicitRoot);
             }
-            return Ok(by_number(own));
+            return Ok(Self::by_uid(own, passwd));
         };
-        let numbers = wanted.split_once(':');
-        match numbers.and_then(|(uid, gid)| Some((id(uid)?, id(gid)?))) {
-            Some((uid, gid)) => Ok(Self { gid, ..by_number(uid) }),
-            None => find(&|user| user.name == wanted).ok_or_else(|| {
-                format!("no user {wanted:?} in /etc/passwd; create it, or use UID:GID")
-            }),
+
+        if let Some((uid, gid)) = wanted.split_once(':')
+            && let Some(uid) = parse_id(uid)
+            && let Some(gid) = parse_id(gid)
+        {
+            return Ok(Self { gid, ..Self::by_uid(uid, passwd) });
         }
+        let user = passwd.lines().filter_map(parse_entry).find(|user| user.name == wanted);
+        user.ok_or_else(|| UserError::Unknown(wanted.to_owned()))
+    }
+
+    /// Looks up a user by number. One that is not listed has neither a name nor a home.
+    fn by_uid(uid: u32, passwd: &str) -> Self {
+        let user = passwd.lines().filter_map(parse_entry).find(|user| user.uid == uid);
+        user.unwrap_or_else(|| Self { name: String::new(), home: String::new(), uid, gid: uid })
     }
 
     /// Returns the user and group to which a process of `own` has to change, if any.
-    pub(super) fn change_from(&self, own: u32) -> Result<Option<(u32, u32)>, String> {
-        if self.uid != own && own != 0 {
-            let Self { name, uid, .. } = self;
-            return Err(format!(
-                "running it as {name} (user {uid}) requires root or a runner; start ppswd with the \
-                 systemd units of the package, or remove `user`"
-            ));
+    pub(super) fn change_from(&self, own: u32) -> Result<Option<(u32, u32)>, UserError> {
+        if self.uid != own && own != ROOT {
+            return Err(UserError::NotPermitted { name: self.name.clone(), uid: self.uid });
         }
         // Only root can change the group, too.
-        let changes = self.uid != own || (own == 0 && self.gid != 0);
-        Ok(changes.then_some((self.uid, self.gid)))
+        let changes = self.uid != own || (own == ROOT && self.gid != ROOT);
+        Ok(if changes { Some((self.uid, self.gid)) } else { None })
     }
 }
 
-/// To the kernel, the highest number means that the id stays as it is.
-fn id(text: &str) -> Option<u32> {
+/// Parses a user or group id. The highest number is refused, because the kernel takes it to mean
+/// "leave the id unchanged".
+fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-fn entry(line: &str) -> Option<User> {
+/// Parses a line of passwd(5).
+fn parse_entry(line: &str) -> Option<User> {
     let mut fields = line.split(':');
     let name = fields.next()?.to_owned();
-    let uid = id(fields.nth(1)?)?;
-    let gid = id(fields.next()?)?;
+    let uid = parse_id(fields.nth(1)?)?;
+    let gid = parse_id(fields.next()?)?;
     let home = fields.nth(1)?.to_owned();
     Some(User { name, home, uid, gid })
 }
@@ -93,7 +108,7 @@ mod tests {
         assert_eq!(user(Some("38:1"), 0), Ok(list(1)));
         assert_eq!(user(None, 38), Ok(list(39)));
         assert!(user(None, 0).is_err() && user(Some("4294967295:1"), 0).is_err());
-        assert!(user(Some("nobody"), 0).unwrap_err().contains("no user \"nobody\""));
+        assert!(user(Some("nobody"), 0).unwrap_err().to_string().contains("no user \"nobody\""));
     }
 
     #[test]
