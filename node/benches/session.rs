@@ -80,8 +80,17 @@ fn content() {
     });
 }
 
+fn connection() -> Connection {
+    let client = "131.111.9.9:40000".parse().unwrap();
+    let server = "131.111.8.140:25".parse().unwrap();
+    let mut connection = Connection::new(client, server, Service::Smtp);
+    connection.helo = Some("x.csi.cam.ac.uk".to_owned());
+    connection
+}
+
 fn rules() {
-    let (configuration, runtime) = (cambridge(), runtime());
+    let configuration = cambridge();
+    let runtime = runtime();
     let eval_context = EvaluationContext {
         dns: Arc::new(dns()),
         facts: Arc::new(Quiet),
@@ -95,13 +104,6 @@ fn rules() {
         recipients_accepted: 0,
         size_declared: Some(2_000),
         ..Transaction::default()
-    };
-    let connection = || {
-        let client = "131.111.9.9:40000".parse().unwrap();
-        let mut connection =
-            Connection::new(client, "131.111.8.140:25".parse().unwrap(), Service::Smtp);
-        connection.helo = Some("x.csi.cam.ac.uk".to_owned());
-        connection
     };
     measure("rules of RCPT, new connection", 0, || {
         let mut connection = connection();
@@ -124,7 +126,9 @@ fn tables() {
 }
 
 fn routes() {
-    let (configuration, dns, runtime) = (cambridge(), dns(), runtime());
+    let configuration = cambridge();
+    let dns = dns();
+    let runtime = runtime();
     let context =
         MessageContext { sender: "someone@example.org", personality: "mx", ..<_>::default() };
     measure("route by MX", 0, || {

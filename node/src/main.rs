@@ -1,6 +1,12 @@
 //! `ppswd`: runs a node, a development cluster, and their helper processes. See `ppswd --help`.
 
-use std::{io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    io::Write,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::{CommandFactory, Parser, Subcommand};
 use ppsw_base::units::duration_argument;
@@ -160,25 +166,47 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     contain::handle_panics();
-    let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let name = words.next().unwrap_or_default();
-    let name = name.rsplit('/').next().unwrap_or_default();
-    if ["sendmail", "mailq", "newaliases"].contains(&name) {
-        return ExitCode::from(sendmail::run(name, words.collect()));
+    if let Some(code) = run_as_sendmail() {
+        return code;
     }
-    // clap would swallow a leading `--`, and refuse a name that is not UTF-8.
-    if let Some((command, arguments)) = words.collect::<Vec<_>>().split_first()
-        && command == "sendmail"
-        && arguments != ["--help"]
-    {
-        return ExitCode::from(sendmail::run(command, arguments.to_vec()));
-    }
+
     let args = Args::parse();
     run::prepare_process();
     if let Command::ExplodeList { smtp } = args.command {
         return explode(smtp);
     }
-    let done = match args.command {
+
+    match run_command(args.command) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            journal::write(journal::Priority::Error, &format!("ppswd: {error}"));
+            let stop = error.downcast_ref::<run::Stop>();
+            stop.map_or(ExitCode::FAILURE, |stop| ExitCode::from(stop.exit_code()))
+        }
+    }
+}
+
+/// Runs the sendmail emulation, if the program's name or its first argument asks for it.
+fn run_as_sendmail() -> Option<ExitCode> {
+    let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let name = words.next().unwrap_or_default();
+    let name = name.rsplit('/').next().unwrap_or_default();
+    if ["sendmail", "mailq", "newaliases"].contains(&name) {
+        return Some(ExitCode::from(sendmail::run(name, words.collect())));
+    }
+
+    // clap would swallow a leading `--`, and refuse a name that is not UTF-8.
+    if let Some((command, arguments)) = words.collect::<Vec<_>>().split_first()
+        && command == "sendmail"
+        && arguments != ["--help"]
+    {
+        return Some(ExitCode::from(sendmail::run(command, arguments.to_vec())));
+    }
+    None
+}
+
+fn run_command(command: Command) -> Result<(), Failure> {
+    match command {
         Command::Run { config, die_with_parent } => {
             run::die_with_parent(die_with_parent);
             read(&config).and_then(run::node)
@@ -195,86 +223,86 @@ fn main() -> ExitCode {
             let config = read(&config)?;
             let recovered =
                 for_owner(&config.data, run::recover(&config, cluster.as_deref())).await?;
-            print!("{}", account(&recovered));
+            print!("{}", describe_recovery(&recovered));
             Ok(())
         }),
         Command::Salvage(args) => run::blocking(salvage(args)),
         Command::Credentials { name, config, out, role, lifetime } => {
             credentials(&config, &name, role, lifetime, &out)
         }
+        // These have their own exit codes, so `main` runs them.
         Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
         Command::Runner { config, list: true } => list_programs(&config),
         Command::Runner { config, list: false } => runner::serve(&config).map_err(Into::into),
         Command::Check { config } => check(&config),
-        Command::Config => ppsw_config::annotated().map_err(Into::into).map(|text| {
+        Command::Config => {
+            let text = ppsw_config::annotated()?;
             // Fails if standard output is closed early.
             let _ = std::io::stdout().lock().write_all(text.as_bytes());
-        }),
+            Ok(())
+        }
         Command::Man { dir } => man(&dir),
         Command::Dev(args) => run::blocking(async { dev::dev(args).await }),
         Command::Sink { smtp, lmtp, maildir, die_with_parent } => {
             run::die_with_parent(die_with_parent);
             run::blocking(async { dev::sink(smtp, lmtp, &maildir).await })
         }
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            journal::write(journal::Priority::Error, &format!("ppswd: {error}"));
-            let stop = error.downcast_ref::<run::Stop>();
-            stop.map_or(ExitCode::FAILURE, |stop| ExitCode::from(stop.exit_code()))
-        }
     }
 }
 
-/// Runs `explode-list`. The transport copies its output into a bounce, and derives the result of the delivery from its exit code.
+/// Runs `explode-list`. The transport copies its output into a bounce, and derives the result of the
+/// delivery from its exit code.
 fn explode(smtp: Option<SocketAddr>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (runtime, posting) = match (runtime, Posting::from_environment()) {
-        (Ok(runtime), Ok(posting)) => (runtime, posting),
-        (Err(_), _) => return ExitCode::from(EX_TEMPFAIL),
-        (_, Err(ended)) => return end(&ended),
+    let Ok(runtime) = runtime else { return ExitCode::from(EX_TEMPFAIL) };
+    let posting = match Posting::from_environment() {
+        Ok(posting) => posting,
+        Err(ended) => return report_result(&ended),
     };
+
     let posting = Posting { smtp: smtp.or(posting.smtp), ..posting };
     let Ok(input) = explode::standard_input() else { return ExitCode::from(EX_TEMPFAIL) };
     let ended = runtime.block_on(posting.pass_on(input));
     // Do not wait for the thread that reads standard input.
     runtime.shutdown_background();
-    end(&ended)
+    report_result(&ended)
 }
 
-fn end(ended: &explode::Ended) -> ExitCode {
+fn report_result(ended: &explode::Ended) -> ExitCode {
     if !ended.text.is_empty() {
         let _ = writeln!(std::io::stdout(), "{}", ended.text);
     }
     ExitCode::from(ended.code)
 }
 
+fn list(numbers: &[impl ToString]) -> String {
+    numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
 /// Says what became of the cluster, and what may be missing.
-fn account(recovered: &Recovered) -> String {
+fn describe_recovery(recovered: &Recovered) -> String {
     let Recovered { node, cluster, lost, answering, kept, missing, outdated, can_admit } =
         recovered;
-    let list = |all: &[u64]| all.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let partitions = |all: &[u32]| list(&all.iter().copied().map(u64::from).collect::<Vec<_>>());
     if lost.is_empty() {
         return format!("node {node} is the only member of cluster {cluster} already: start it\n");
     }
+
     let mut text = format!(
         "node {node} is now the only member of cluster {cluster}. Start it, and let new machines join.\n\
          Never start the nodes {} again: they are refused. Keep their disks.\n\
          What may be missing:\n\
          - in partitions {}: messages that only lost nodes had on disk\n",
         list(lost),
-        partitions(kept),
+        list(kept),
     );
     if !outdated.is_empty() {
         text += &format!(
             "- in partitions {}: everything since this node lost its vote there. Mail that was delivered since may be sent again\n",
-            partitions(outdated)
+            list(outdated)
         );
     }
     if !missing.is_empty() {
-        text += &format!("- partitions {}: this node has no copy\n", partitions(missing));
+        text += &format!("- partitions {}: this node has no copy\n", list(missing));
     }
     text += "`ppswd salvage DATA… --into` adds what is left on other disks.\n";
     if !answering.is_empty() {
@@ -289,16 +317,16 @@ fn account(recovered: &Recovered) -> String {
     text
 }
 
-fn read(path: &std::path::Path) -> Result<NodeConfig, Failure> {
+fn read(path: &Path) -> Result<NodeConfig, Failure> {
     Ok(NodeConfig::read(path)?)
 }
 
 fn credentials(
-    config: &std::path::Path,
+    config: &Path,
     name: &str,
     role: Role,
     lifetime: Option<Duration>,
-    out: &std::path::Path,
+    out: &Path,
 ) -> Result<(), Failure> {
     let config = read(config)?;
     ppsw_control::make_credential(&config.data, name, role, lifetime, out)?;
@@ -306,14 +334,14 @@ fn credentials(
     Ok(())
 }
 
-fn list_programs(path: &std::path::Path) -> Result<(), Failure> {
+fn list_programs(path: &Path) -> Result<(), Failure> {
     for program in run::programs(&read(path)?)? {
         writeln!(std::io::stdout(), "{program}")?;
     }
     Ok(())
 }
 
-fn check(path: &std::path::Path) -> Result<(), Failure> {
+fn check(path: &Path) -> Result<(), Failure> {
     let config = read(path)?;
     let problems = futures::executor::block_on(Configuration::problems(&config.config));
     for problem in &problems {
@@ -323,30 +351,32 @@ fn check(path: &std::path::Path) -> Result<(), Failure> {
     for fault in faults(&config.config) {
         eprintln!("warning: {fault}");
     }
+
     let certificates =
         Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
     let obstacles = run::obstacles(&config, path);
-    for warning in
-        obstacles.iter().chain(&run::service_warnings(&config, path, certificates.as_ref()))
-    {
+    let warnings = run::service_warnings(&config, path, certificates.as_ref());
+    for warning in obstacles.iter().chain(&warnings) {
         eprintln!("warning: {warning}");
     }
-    let starts = certificates.is_some();
+
     if !problems.is_empty() {
         return Err(format!("{} errors in {}", problems.len(), config.config.display()).into());
     }
-    if !starts {
+    if certificates.is_none() {
         return Err(format!("errors in {}", config.certificates.display()).into());
     }
     run::check_https(&config).map_err(|error| format!("{}: {error}", path.display()))?;
-    match obstacles.is_empty() {
-        true => println!("{}: good", path.display()),
-        false => println!("{}: valid, but this machine is not ready for it", path.display()),
+
+    if obstacles.is_empty() {
+        println!("{}: good", path.display());
+    } else {
+        println!("{}: valid, but this machine is not ready for it", path.display());
     }
     Ok(())
 }
 
-fn man(dir: &std::path::Path) -> Result<(), Failure> {
+fn man(dir: &Path) -> Result<(), Failure> {
     // This also creates the directory.
     files::write(&dir.join("ppswd.toml.5"), &ppsw_config::page()?)?;
     clap_mangen::generate_to(Args::command().name("ppswd"), dir)?;

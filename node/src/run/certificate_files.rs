@@ -1,4 +1,4 @@
-//! Notices when the certificate files change, because nothing sends SIGHUP after a renewal in a container.
+//! Watches the certificate files, because nothing sends SIGHUP after a renewal in a container.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ impl CertificateFiles {
         Self { dir: dir.to_owned(), stamps: stamps(dir) }
     }
 
-    /// Waits until the files have changed, and have then stayed the same for one interval. Otherwise
+    /// Waits until the files have changed and then stayed the same for one interval. Otherwise
     /// a new certificate could be loaded before its key has been written.
     pub(super) async fn changed(&self) {
         let mut previous = None;
@@ -47,13 +47,15 @@ impl CertificateFiles {
         }
     }
 
-    /// A file may be missing by accident, which must not end TLS. A removal needs SIGHUP.
+    /// Whether files have changed and none is gone. A file may be missing by accident, which
+    /// must not turn TLS off, so a removal takes effect only with SIGHUP.
     fn is_renewed_in(&self, found: &Stamps) -> bool {
         *found != self.stamps && self.stamps.keys().all(|path| found.contains_key(path))
     }
 }
 
-/// Leaves out what cannot be read, because loading the files reports that.
+/// Returns the stamps of all certificates and keys. Errors are ignored, because loading the files
+/// reports them.
 fn stamps(dir: &Path) -> Stamps {
     let mut stamps = Stamps::new();
     let Ok(entries) = dir.read_dir() else { return stamps };

@@ -31,6 +31,7 @@ pub(super) async fn configured(
     if let Some(warning) = config.unused_listeners() {
         tracing::warn!("{warning}");
     }
+
     loop {
         let runs_version = tokio::select! {
             runs_version = plane.settled() => runs_version,
@@ -52,6 +53,7 @@ pub(super) async fn configured(
             _ => break,
         }
     }
+
     let configuration = load(config).await?;
     live.run_own(configuration);
     live.watch().ok_or_else(|| "no policy is loaded".into())
@@ -78,13 +80,17 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
 
 async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
-    ppsw_sys::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
-        let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
-        format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
-    })
+    match ppsw_sys::blocking::run(move || Configuration::load(&directory)).await {
+        Ok(configuration) => Ok(configuration),
+        Err(reports) => {
+            let errors: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
+            let dir = config.config.display();
+            Err(format!("{} errors in {dir}:\n{}", errors.len(), errors.join("\n")).into())
+        }
+    }
 }
 
-/// Returns the version that the node ran last, or else its own directory. `None` means that it has errors.
+/// Returns the version that the node ran last, or else its own directory, unless it has errors.
 fn last_configuration(config: &NodeConfig) -> std::io::Result<Option<Arc<Configuration>>> {
     Ok(match active_files(&config.data)? {
         Some(files) => Configuration::from_files(&files).ok(),
@@ -102,8 +108,10 @@ pub fn programs(config: &NodeConfig) -> Result<Vec<String>, Failure> {
     Ok(machine::programs(config, &configuration))
 }
 
-/// Returns warnings about the listeners, certificates and users that the policy needs, for the node with
-/// the settings file `path`, which need not run. It looks at the version that the node ran last, or else at its own directory.
+/// Returns warnings about the listeners, certificates and users that the policy needs.
+///
+/// `path` is the node's settings file. The node need not be running: the policy is the version that
+/// it ran last, or else its own directory.
 #[must_use]
 pub fn service_warnings(
     config: &NodeConfig,
@@ -125,6 +133,7 @@ pub fn service_warnings(
             None
         }
     };
+
     let mut names = BTreeSet::new();
     if let Some(configuration) = configuration {
         let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
@@ -132,7 +141,9 @@ pub fn service_warnings(
         warnings.extend(machine::program_warnings(config, &configuration, path));
         names = configuration.submission_names();
     }
-    warnings.extend(certificates.into_iter().flat_map(|all| certificate_warnings(all, &names)));
+    if let Some(certificates) = certificates {
+        warnings.extend(certificate_warnings(certificates, &names));
+    }
     warnings
 }
 
@@ -151,8 +162,8 @@ fn certificate_warnings(certificates: &Certificates, names: &BTreeSet<String>) -
     problems.chain(missing).collect()
 }
 
-/// Logs these warnings, and one if the policy asks for client certificates, but there is no CA that
-/// could have signed them.
+/// Logs the [`certificate_warnings`]. Also warns if the policy asks for client certificates, but
+/// there is no CA that could have signed them.
 pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: &Certificates) {
     for warning in certificate_warnings(certificates, &configuration.submission_names()) {
         tracing::warn!("{warning}");

@@ -1,4 +1,7 @@
-//! Tests this node's resolver and scanners, and resolves names and connects for other nodes.
+//! The node's part in self-healing.
+//!
+//! It tests its own resolver and content scanners, so that the cluster can tell which node is at
+//! fault. It also resolves names and opens connections for nodes that cannot do so themselves.
 
 use std::{
     io,
@@ -37,10 +40,12 @@ impl HealingHooks for Hooks {
             Vec::new()
         };
         let (names, scans) = tokio::join!(names, check_filters(front, &running, scanners));
-        let failed = Vec::from_iter(dns.is_broken().then(String::new));
+
+        // The resolver has no name, so an empty one stands for it.
+        let failed = if dns.is_broken() { vec![String::new()] } else { Vec::new() };
         front.activity.flow.tested(FlowStep::Resolver, &failed, front.clock.now());
         if !running.options().has_login_server() {
-            // No login would ever show that its failures are over.
+            // Without a login server, no successful login would ever clear earlier failures.
             front.activity.flow.tested(FlowStep::Login, &[], front.clock.now());
         }
         if has_peers { [names, scans].concat() } else { Vec::new() }
@@ -70,6 +75,7 @@ impl HealingHooks for Hooks {
         if dialler.is_confined() || !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
+
         let source = sources
             .choose(egress.source.as_deref(), &egress.personality, to.ip())
             .map_err(|error| io::Error::new(io::ErrorKind::NetworkUnreachable, error))?;
@@ -79,7 +85,8 @@ impl HealingHooks for Hooks {
     }
 }
 
-/// Tests the filters that have failed here, or that peers suspect. Returns the results of those that mail needs.
+/// Tests the filters that have failed here, or that peers suspect. Returns the results only for
+/// those without which mail is not accepted.
 async fn check_filters(
     front: &FrontEnd,
     policy: &Configuration,
@@ -100,7 +107,7 @@ async fn check_filters(
     let mut failed_optional = Vec::new();
     for (filter, result) in filters.values().zip(results) {
         let passed = result.unwrap_or(false);
-        let failure = (!passed).then(|| describe(filter));
+        let failure = if passed { None } else { Some(describe(filter)) };
         if filter.unavailable == Fallback::Accept {
             failed_optional.extend(failure);
             continue;
@@ -112,6 +119,7 @@ async fn check_filters(
             passed,
         });
     }
+
     let now = front.clock.now();
     front.activity.flow.tested(FlowStep::RequiredFilter, &failed_required, now);
     front.activity.flow.tested(FlowStep::OptionalFilter, &failed_optional, now);

@@ -60,8 +60,8 @@ pub(super) struct Services {
     pub(super) traffic: Arc<Traffic>,
 }
 
-/// Connects the control plane with the parts of this node. Until its services are attached, it answers like
-/// a node without any work.
+/// Connects the control plane with the parts of this node. Until its services are attached, it
+/// answers like a node without any work.
 pub(super) struct Hooks {
     draining: AtomicBool,
     pub(super) services: OnceLock<Services>,
@@ -111,7 +111,7 @@ impl Hooks {
         self.services.get().ok_or(Starting)
     }
 
-    /// Returns the explainer, and the configuration to explain: that of `files`, or else the running one.
+    /// Returns the explainer, with the configuration of `files`, or else the running one.
     async fn explaining(
         &self,
         files: Option<Files>,
@@ -204,10 +204,9 @@ impl StatusHooks for Hooks {
     }
 
     fn certificates(&self) -> Vec<pb::CertificateInfo> {
-        let Some((Services { front, .. }, running)) = self.services.get().zip(self.live.running())
-        else {
-            return Vec::new();
-        };
+        let Some(Services { front, .. }) = self.services.get() else { return Vec::new() };
+        let Some(running) = self.live.running() else { return Vec::new() };
+
         let mut needed = running.submission_names();
         if !has_logins(&running) {
             needed.clear();
@@ -218,8 +217,10 @@ impl StatusHooks for Hooks {
     }
 
     fn busy_senders(&self) -> pb::BusySenders {
-        let busiest = |front: &Arc<FrontEnd>| front.activity.senders.busiest(front.clock.now());
-        self.services.get().map(|it| busiest(&it.front)).unwrap_or_default()
+        match self.services.get() {
+            Some(Services { front, .. }) => front.activity.senders.busiest(front.clock.now()),
+            None => pb::BusySenders::default(),
+        }
     }
 }
 
@@ -368,12 +369,13 @@ impl ConfigurationHooks for Hooks {
         let running = self.live.running().ok_or(Starting)?;
         let log = self.searcher.mail_log();
         let baseline = self.grace.get().and_then(|grace| grace.baseline.clone());
-        // The simulation never waits, so it needs a thread of its own.
-        let assess = move || {
+
+        // The simulation never yields, so it needs a thread of its own.
+        let impact = blocking::run(move || {
             let assessment = Assessment::new(baseline.as_ref(), &running, &new);
             futures::executor::block_on(assessment.run(&partitions, &log))
-        };
-        Ok(blocking::run(assess).await)
+        });
+        Ok(impact.await)
     }
 
     fn begin_grace(&self, suspension: Suspension, baseline: Option<Arc<dyn Compiled>>) {

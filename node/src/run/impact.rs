@@ -1,4 +1,8 @@
-//! Finds out what a new version would do to the mail that this node has queued or recently accepted.
+//! Estimates the impact of a new version of the configuration, before it is pushed.
+//!
+//! Two samples of recipients are run through both the running and the new version: one from the
+//! queue, and one from recent arrivals in the mail log. Those that would be refused or routed
+//! differently are counted.
 
 use std::{
     net::SocketAddr,
@@ -22,7 +26,7 @@ use ppsw_shared::grace::person_of;
 use ppsw_spool::queue::Partition;
 use serde::Deserialize;
 
-/// The time for each of the two samples, for which an operator waits.
+/// The time limit for each of the two samples. It is short because an operator is waiting.
 const SAMPLE_TIME: Duration = Duration::from_millis(200);
 
 /// Recipients in each sample.
@@ -43,10 +47,10 @@ const RECENT_MS: u64 = 24 * 3_600_000;
 /// Refused recipients that a node names.
 const EXAMPLES_MAX: usize = 3;
 
-/// The members of an event in the mail log that rules can ask for.
+/// The fields of an event in the mail log on which rules can depend.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Logged {
+struct LogEvent {
     time: String,
     event: String,
     sender: String,
@@ -61,7 +65,7 @@ struct Logged {
     discarded: bool,
 }
 
-impl Logged {
+impl LogEvent {
     /// Returns `None` for a message that has not come from a client.
     fn envelope(&self, recipient: &str) -> Option<Envelope> {
         let client = Client {
@@ -100,7 +104,7 @@ impl Case<'_> {
     }
 }
 
-/// The counts of a sample, and the end of its time.
+/// The results of a sample so far, and its deadline.
 struct Sample {
     counts: pb::ImpactCounts,
     addresses: pb::ImpactAddresses,
@@ -120,6 +124,7 @@ impl Sample {
 
 /// The check of one version on one node.
 pub(super) struct Assessment {
+    /// The running version compared with the new one.
     push: Comparison,
     /// During a grace period: its baseline compared with the running version, and with the new one.
     repair: Option<(Comparison, Comparison)>,
@@ -142,12 +147,14 @@ impl Assessment {
     /// Checks the oldest mail in `partitions`, and the newest in the mail log. Blocks.
     pub(super) async fn run(mut self, partitions: &[Partition], log: &Place) -> pb::PushImpact {
         let queued = self.queued(partitions).await;
+
         let oldest = UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS));
         let end = SystemClock.instant() + LOG_TIME;
         let (lines, problems) =
             newest_lines(log, Since::new(oldest.0), LOG_BYTES, || SystemClock.instant() < end);
         self.impact.gaps.extend(problems);
         let recent = self.recent(&lines, oldest).await;
+
         pb::PushImpact {
             queued: Some(queued.counts),
             queued_addresses: Some(queued.addresses),
@@ -162,7 +169,8 @@ impl Assessment {
         for partition in partitions {
             self.impact.partitions.push(partition.id());
             for message in partition.messages() {
-                let open = (0_u32..).zip(&message.recipients).filter(|(_, it)| it.is_open());
+                let open =
+                    std::iter::zip(0_u32.., &message.recipients).filter(|(_, it)| it.is_open());
                 let mut open = open.map(|(number, _)| number);
                 let numbers: Vec<u32> = open.by_ref().take(PER_MESSAGE_MAX).collect();
                 sample.counts.partial |= open.next().is_some();
@@ -184,13 +192,14 @@ impl Assessment {
         let oldest = rfc3339(oldest);
         for line in lines.rsplit(|byte| *byte == b'\n') {
             // The first and the last line may be incomplete, and other events have other members.
-            let Ok(logged) = serde_json::from_slice::<Logged>(line) else { continue };
+            let Ok(logged) = serde_json::from_slice::<LogEvent>(line) else { continue };
             if logged.time < oldest {
                 return sample;
             }
             if logged.event != "arrival" || logged.discarded {
                 continue;
             }
+
             sample.counts.partial |= logged.recipients.len() > PER_MESSAGE_MAX;
             let context = MessageContext {
                 sender: &logged.sender,
@@ -214,29 +223,26 @@ impl Assessment {
     async fn check(&mut self, case: &Case<'_>, sample: &mut Sample) {
         let Sample { counts, addresses, .. } = sample;
         let person = person_of(case.recipient.address);
-        let note = |all: &mut Vec<String>| {
-            if all.len() < IMPACT_ADDRESSES_MAX && !all.contains(&person) {
-                all.push(person.clone());
-            }
-        };
         counts.checked += 1;
-        note(&mut addresses.checked);
+        add_address(&mut addresses.checked, &person);
         if self.push.withholds(&case.context, &case.recipient).await {
             counts.withheld += 1;
         }
+
         match case.difference(&self.push).await {
             Some(Difference::Refused(why)) => {
                 counts.refused += 1;
-                note(&mut addresses.refused);
-                note(&mut addresses.affected);
+                add_address(&mut addresses.refused, &person);
+                add_address(&mut addresses.affected, &person);
                 self.add_example(case.recipient.address, &why);
             }
             Some(Difference::Rerouted) => {
                 counts.rerouted += 1;
-                note(&mut addresses.affected);
+                add_address(&mut addresses.affected, &person);
             }
             None => {}
         }
+
         let Some((running, new)) = &self.repair else { return };
         if case.difference(new).await.is_some() {
             self.impact.unrepaired += 1;
@@ -250,5 +256,12 @@ impl Assessment {
         if examples.len() < EXAMPLES_MAX && !examples.iter().any(|it| it.starts_with(address)) {
             examples.push(printable(&format!("{address}: {why}")));
         }
+    }
+}
+
+/// Adds an address to a list, unless it is already there or the list is full.
+fn add_address(list: &mut Vec<String>, address: &str) {
+    if list.len() < IMPACT_ADDRESSES_MAX && !list.iter().any(|listed| listed == address) {
+        list.push(address.to_owned());
     }
 }

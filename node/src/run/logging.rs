@@ -57,6 +57,7 @@ fn filter(levels: &str) -> Option<EnvFilter> {
         }
         directives.push(directive.to_owned());
     }
+
     // The last directive for a crate counts, so those for the shortest prefixes come first.
     inherited.sort_by_key(|(length, _)| *length);
     let inherited = inherited.into_iter().map(|(_, directive)| directive);
@@ -68,16 +69,17 @@ fn filter(levels: &str) -> Option<EnvFilter> {
 pub(super) fn start() {
     let wanted = std::env::var("PPSWD_LOG").ok().and_then(|levels| filter(&levels));
     let levels = wanted.unwrap_or_else(|| EnvFilter::new(LEVELS));
-    let repeated = Repeated::default();
-    let shown = Arc::clone(&repeated.shown);
+    let silent_peers = SilentPeerFilter::default();
+    let shows_all = Arc::clone(&silent_peers.shows_all);
     let lines = fmt::layer()
-        // Such errors would be printed in a way that panics if standard error is a file on a full disk.
+        // Errors of the logger itself would be printed in a way that panics if standard error is a
+        // file on a full disk.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(Stderr(Priority::Info));
     // Fails if called again, as in tests. The first subscriber stays then.
-    let _ = registry().with(levels).with(repeated).with(lines).try_init();
-    shown.store(tracing::enabled!(target: "openraft", Level::DEBUG), Ordering::Relaxed);
+    let _ = registry().with(levels).with(silent_peers).with(lines).try_init();
+    shows_all.store(tracing::enabled!(target: "openraft", Level::DEBUG), Ordering::Relaxed);
 }
 
 /// Writes messages with the priority of their level. Each message arrives in one piece.
@@ -114,15 +116,15 @@ impl io::Write for Stderr {
 /// Omits openraft's warnings about each request that a silent peer does not answer, several a
 /// second in each group. The spool logs once that the peer is lost, and once that it is back.
 #[derive(Default)]
-struct Repeated {
+struct SilentPeerFilter {
     /// Whether `PPSWD_LOG` asks for openraft's debug messages. If so, nothing is omitted.
-    shown: Arc<AtomicBool>,
+    shows_all: Arc<AtomicBool>,
 }
 
-impl<S: Subscriber> Layer<S> for Repeated {
+impl<S: Subscriber> Layer<S> for SilentPeerFilter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let module = event.metadata().target();
-        if !module.starts_with("openraft") || self.shown.load(Ordering::Relaxed) {
+        if !module.starts_with("openraft") || self.shows_all.load(Ordering::Relaxed) {
             return true;
         }
         let mut text = Text::default();
@@ -151,11 +153,11 @@ mod tests {
     use super::*;
 
     /// Returns the log lines that `say` causes.
-    fn written(repeated: Repeated, say: impl FnOnce()) -> String {
+    fn written(silent_peers: SilentPeerFilter, say: impl FnOnce()) -> String {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let writer = Arc::clone(&lines);
         let layer = fmt::layer().with_ansi(false).with_writer(move || Lines(Arc::clone(&writer)));
-        tracing::subscriber::with_default(registry().with(repeated).with(layer), say);
+        tracing::subscriber::with_default(registry().with(silent_peers).with(layer), say);
         String::from_utf8(lines.lock().unwrap().clone()).unwrap()
     }
 
@@ -212,12 +214,12 @@ mod tests {
 
     #[test]
     fn only_warnings_about_each_unanswered_request_are_left_out() {
-        let text = written(Repeated::default(), openraft_says);
+        let text = written(SilentPeerFilter::default(), openraft_says);
         assert_eq!(text.lines().count(), 3, "{text}");
         for stays in ["returned empty", "storage error", "not openraft's"] {
             assert!(text.contains(stays), "{text}");
         }
-        let all = Repeated { shown: Arc::new(AtomicBool::new(true)) };
+        let all = SilentPeerFilter { shows_all: Arc::new(AtomicBool::new(true)) };
         assert_eq!(written(all, openraft_says).lines().count(), 5);
     }
 }

@@ -16,18 +16,30 @@ use tokio::time::{sleep, timeout};
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const ADDRESS_POLL: Duration = Duration::from_millis(250);
 
+/// The permission bits that let the group or everybody else write.
+const WRITABLE_BY_OTHERS: u32 = 0o022;
+
 /// Waits until the machine has all addresses of the node. This comes before the node joins its
 /// groups, which a start that fails again and again would disturb.
 pub(super) async fn wait_for_addresses(config: &NodeConfig) -> Result<(), BindError> {
-    let check = || config.addresses().try_for_each(net::check_available);
-    let Err(missing) = check() else { return Ok(()) };
+    let Err(missing) = check_addresses(config) else { return Ok(()) };
     tracing::warn!(address = %missing.address.ip(), "no interface has this address; waiting for it");
+
     let arrival = async {
-        while check().is_err() {
+        while check_addresses(config).is_err() {
             sleep(ADDRESS_POLL).await;
         }
     };
-    timeout(ADDRESS_TIMEOUT, arrival).await.or_else(|_| check())
+    timeout(ADDRESS_TIMEOUT, arrival).await.or_else(|_| check_addresses(config))
+}
+
+fn check_addresses(config: &NodeConfig) -> Result<(), BindError> {
+    config.addresses().try_for_each(net::check_available)
+}
+
+/// Returns the user as which the unit runs the node, unless that is root or unknown.
+fn service_user(unit: &Sandbox) -> Option<User> {
+    User::find(Some(unit.user()?), 0).ok()
 }
 
 /// Names what keeps the node from running under its unit, if that uses the settings file `path`.
@@ -35,9 +47,8 @@ pub(super) async fn wait_for_addresses(config: &NodeConfig) -> Result<(), BindEr
 pub fn obstacles(config: &NodeConfig, path: &Path) -> Vec<String> {
     let Some(unit) = Sandbox::of_node(path) else { return Vec::new() };
     let mut warnings = unit.forbidden(config.paths());
-    let Some(user) = unit.user().and_then(|name| User::find(Some(name), 0).ok()) else {
-        return warnings;
-    };
+    let Some(user) = service_user(&unit) else { return warnings };
+
     for (setting, path, access) in config.paths() {
         if access == Access::Write && !may_write(&user, path) {
             let name = &user.name;
@@ -48,17 +59,17 @@ pub fn obstacles(config: &NodeConfig, path: &Path) -> Vec<String> {
             ));
         }
     }
-    warnings.extend(
-        config.addresses().find_map(|it| net::check_available(it).err()).map(|it| it.to_string()),
-    );
+    if let Err(error) = check_addresses(config) {
+        warnings.push(error.to_string());
+    }
     warnings
 }
 
 /// Whether the user owns the directory, or the one in which it would be created. A directory that
 /// others may write to gets the benefit of the doubt.
 fn may_write(user: &User, path: &Path) -> bool {
-    let found = path.ancestors().find_map(|dir| dir.metadata().ok());
-    found.is_none_or(|found| found.uid() == user.uid || found.mode() & 0o022 != 0)
+    let Some(dir) = path.ancestors().find_map(|dir| dir.metadata().ok()) else { return true };
+    dir.uid() == user.uid || dir.mode() & WRITABLE_BY_OTHERS != 0
 }
 
 /// Names the transports and settings for which the node starts programs.
@@ -77,28 +88,29 @@ pub(super) fn programs(config: &NodeConfig, configuration: &Configuration) -> Ve
     programs
 }
 
-/// Names the programs that cannot start, because the runner is not enabled, or because their user is
-/// unknown or not permitted.
+/// Names the programs that cannot start, because the runner is not enabled, or because their user
+/// is unknown or not permitted.
 pub(super) fn program_warnings(
     config: &NodeConfig,
     configuration: &Configuration,
     path: &Path,
 ) -> Vec<String> {
     let Some(unit) = Sandbox::of_node(path).filter(Sandbox::has_runner) else { return Vec::new() };
-    let Some(own) = unit.user().and_then(|name| User::find(Some(name), 0).ok()) else {
-        return Vec::new();
-    };
-    let check = |user| match User::find(Some(user), own.uid)? {
-        found if found.uid == own.uid => Ok(()),
-        _ => config.permit_pipe_user(user),
-    };
-    let problems = configuration.routes().pipe_users().filter_map(|(transport, user, via)| {
-        let why = check(user).err()?;
+    let Some(own) = service_user(&unit) else { return Vec::new() };
+
+    let mut warnings = Vec::new();
+    for (transport, user, via) in configuration.routes().pipe_users() {
+        let permitted = match User::find(Some(user), own.uid) {
+            Ok(found) if found.uid == own.uid => Ok(()),
+            Ok(_) => config.permit_pipe_user(user),
+            Err(why) => Err(why),
+        };
+        let Err(why) = permitted else { continue };
         // Only the cluster knows which node a name stands for.
         let condition = via.map(|node| format!(" if this node is {node:?}")).unwrap_or_default();
-        Some(format!("the transport {transport:?} defers its mail{condition}: {why}"))
-    });
-    let mut warnings = Vec::from_iter(problems);
+        warnings.push(format!("the transport {transport:?} defers its mail{condition}: {why}"));
+    }
+
     let programs = programs(config, configuration);
     if !programs.is_empty() && !unit.starts_runner() {
         warnings.push(format!(

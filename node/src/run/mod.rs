@@ -1,4 +1,4 @@
-//! `ppswd run`: sets up the process, in which `serve` runs the node. Also the commands that repair a stopped node.
+//! Sets up the process for `ppswd run`, and implements the commands that repair a stopped node.
 
 use std::{future::Future, time::Duration};
 
@@ -7,6 +7,7 @@ use ppsw_config::NodeConfig;
 use ppsw_control::Recovered;
 use ppsw_spool::env::descriptors;
 use ppsw_sys::{Failure, contain};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::runtime::Builder;
 
 mod certificate_files;
@@ -27,7 +28,7 @@ mod start;
 mod stop;
 
 pub use configuration::{programs, service_warnings};
-pub use https::check_https;
+pub use https::{HttpsSettingsError, check_https};
 pub use machine::obstacles;
 pub use stop::Stop;
 
@@ -48,12 +49,8 @@ pub fn prepare_process() {
 
 /// Asks the kernel to end this process when its parent ends.
 pub fn die_with_parent(wanted: bool) {
-    if wanted {
-        let set =
-            rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
-        if let Err(error) = set {
-            tracing::warn!(%error, "cannot set the parent death signal");
-        }
+    if wanted && let Err(error) = set_parent_process_death_signal(Some(Signal::TERM)) {
+        tracing::warn!(%error, "cannot set the parent death signal");
     }
 }
 
@@ -114,13 +111,14 @@ pub async fn rejoin(config: &NodeConfig) -> Result<NodeId, Failure> {
 /// The node is running, a majority answers, or the name of the cluster is wrong.
 pub async fn recover(config: &NodeConfig, cluster: Option<&str>) -> Result<Recovered, Failure> {
     let _lock = lock::lock(&config.data).await?;
-    let recovered = ppsw_control::recover(&config.data, config.segment_bytes, cluster).await;
-    recovered.map_err(|error| match error.is_damage() {
-        true => format!(
-            "{error}\nRun `ppswd recover` on a node with an intact log and the newest data. If there is none, create a new \
-             cluster with `ppswd init`. In both cases, add the mail of this node with `ppswd salvage`"
+    match ppsw_control::recover(&config.data, config.segment_bytes, cluster).await {
+        Ok(recovered) => Ok(recovered),
+        Err(error) if error.is_damage() => Err(format!(
+            "{error}\nRun `ppswd recover` on a node with an intact log and the newest data. If \
+             there is none, create a new cluster with `ppswd init`. In both cases, add the mail of \
+             this node with `ppswd salvage`"
         )
-        .into(),
-        false => error.into(),
-    })
+        .into()),
+        Err(error) => Err(error.into()),
+    }
 }

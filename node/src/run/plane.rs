@@ -17,20 +17,20 @@ pub(super) async fn start_or_rejoin(
 ) -> Result<Plane, Failure> {
     // An interrupted rejoin has already given up the old number, so finish it.
     ppsw_control::finish_rejoin(&config.data)?;
-    let start = || start_plane(config, hooks.clone());
-    let started = match start().await {
+
+    let started = match start_plane(config, hooks.clone()).await {
         Err(error) if error.is_damage() => {
-            let node = come_back(config, error.to_string()).await?;
+            let node = rejoin(config, error.to_string()).await?;
             tracing::warn!(node, "rejoined the cluster; the old log is set aside");
-            start().await
+            start_plane(config, hooks.clone()).await
         }
         other => other,
     };
     started.map_err(|error| Stop::of_start(config, error))
 }
 
-/// Turns a stop for damage into an ordinary failure if the next start is going to rejoin, so that a service manager
-/// starts the node again.
+/// Turns a stop for damage into an ordinary failure if the next start is going to rejoin, so that a
+/// service manager starts the node again.
 pub(super) fn ask_for_restart(config: &NodeConfig, failure: Failure) -> Failure {
     let Some(Stop::Damaged { why }) = failure.downcast_ref() else { return failure };
     match may_rejoin(config, why) {
@@ -40,19 +40,19 @@ pub(super) fn ask_for_restart(config: &NodeConfig, failure: Failure) -> Failure 
 }
 
 /// Rejoins under a new node number after damage to the log.
-async fn come_back(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
+async fn rejoin(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
     may_rejoin(config, &why)?;
     tracing::error!(why, "the log cannot be used; rejoining the cluster under a new node number");
-    let back = ppsw_control::rejoin_when_possible(&config.data, config.control).await;
-    back.map_err(|error| match error {
+    let rejoined = ppsw_control::rejoin_when_possible(&config.data, config.control).await;
+    rejoined.map_err(|error| match error {
         PlaneError::Copy(why) => Stop::Copy(why).into(),
         error @ PlaneError::Listen { .. } => error.into(),
         error => Stop::NotReadmitted { why, refusal: error.to_string() }.into(),
     })
 }
 
-/// Checks that `on_damage` lets the node rejoin. It does so only once, because a disk that damages logs repeatedly
-/// needs an administrator.
+/// Checks that `on_damage` lets the node rejoin. A node rejoins by itself only once, because a disk
+/// that damages logs repeatedly needs an administrator.
 fn may_rejoin(config: &NodeConfig, why: &str) -> Result<(), Failure> {
     if config.on_damage == OnDamage::Stop {
         return Err(Stop::Damaged { why: why.to_owned() }.into());

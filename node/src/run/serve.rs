@@ -39,17 +39,20 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     ppsw_observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let dns = start::resolver(&config)?;
+
     let hooks = Arc::new(start::hooks(&config));
     let _clean_end = hooks.suspects.open(&config.data.join(CRASHES_DIR), &SystemClock);
     let plane = start_or_rejoin(&config, &hooks).await?;
     let mut tasks = Tasks::default();
-    // At once: with this node's vote, another one may begin to try the message that ended this one.
+    // This starts at once. With this node's vote, another one may be elected and try the very
+    // message that has crashed this node.
     tasks.spawn(hooks.suspects.clone().share(plane.clone(), Arc::new(SystemClock)));
     plane.limit_space(SpaceLimits {
         bytes: config.check_spool_space,
         inodes: config.check_spool_inodes,
     });
     plane.spool().set_log_floor(config.log_floor);
+
     let configuration = configured(&config, &plane, &hooks.live).await;
     let configuration = configuration.map_err(|failure| ask_for_restart(&config, failure))?;
     tasks.spawn(hooks.live.clone().watch_for_open_relays(configuration.clone()));
@@ -75,6 +78,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         ended = serve(&config, &hooks.live, &front, &plane, &log, files, &mut tasks) => ended,
         () = systemd::watchdog() => Ok(()),
     };
+
     systemd::stopping();
     stop(&front, &deliverer, &plane).await;
     log.close().await;

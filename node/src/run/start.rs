@@ -1,6 +1,6 @@
-//! Starts the parts of a node, one folder of this crate after another.
+//! Creates the parts of a node, connects them with each other, and starts their background tasks.
 
-use std::{future::Future, net::SocketAddr, sync::Arc};
+use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_base::SystemClock;
@@ -54,6 +54,7 @@ use ppsw_shared::{
 };
 use ppsw_signing::{secrets, sign};
 use ppsw_smtp::{Activity, Certificates, FrontEnd, Listener};
+use ppsw_spool::queue::Spool;
 use ppsw_sys::{contain, load::Load};
 use tokio::{sync::watch, task::JoinSet};
 
@@ -77,6 +78,9 @@ const HISTORY_DIR: &str = "history";
 
 /// Directory for messages that are piped to programs, below `data`.
 const PROGRAMS_DIR: &str = "programs";
+
+/// How often sessions are checked for application passwords that have expired.
+const LOGIN_CHECK_PERIOD: Duration = Duration::from_secs(60);
 
 /// The tasks of a node. If one fails, the node stops.
 #[derive(Default)]
@@ -140,8 +144,8 @@ pub(super) fn resolver(config: &NodeConfig) -> Result<Arc<Resolver>, Failure> {
     Ok(Arc::new(Resolver::configured(&config.dns)?))
 }
 
-/// Creates the hooks, with the message history and the search in it and in the mail log. Without a history, the node
-/// only knows less about the messages of others.
+/// Creates the hooks, together with the message history and the mail search. The node also runs
+/// without a history, but then knows less about the messages of other nodes.
 pub(super) fn hooks(config: &NodeConfig) -> Hooks {
     let dir = config.data.join(HISTORY_DIR);
     let history = History::open(dir, HISTORY_AGE_MAX, config.check_spool_space)
@@ -169,10 +173,11 @@ pub(super) fn telemetry(
 impl Node<'_> {
     /// Starts everything. The listeners open only when the control plane can reach all other parts.
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
-        let load = Arc::new(match self.dialler.is_confined() {
-            // The nodes of a demo share their machine, often with a compiler.
-            true => Load::new(Arc::new(|| None)),
-            false => Load::of_machine(),
+        let load = Arc::new(if self.dialler.is_confined() {
+            // The nodes of a demo ignore the load: they share a machine, often with a compiler.
+            Load::new(Arc::new(|| None))
+        } else {
+            Load::of_machine()
         });
         let certificates = Certificates::load(&self.config.certificates)?;
         let (loaded, has_certificates) = watch::channel(false);
@@ -186,6 +191,7 @@ impl Node<'_> {
         let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web.clone(), tasks)?;
         let explainer =
             Explainer::new(front.clone(), self.configuration.clone(), Some(outgoing.sts.clone()));
+
         self.hooks.attach(Services {
             front: front.clone(),
             deliverer: deliverer.clone(),
@@ -202,6 +208,7 @@ impl Node<'_> {
             programs: self.programs(),
             traffic: Arc::clone(&traffic),
         });
+
         self.plane.spool().reset_outage();
         tasks.spawn(check_daily(self.plane.clone()));
         self.certificates(&front.certificates, loaded, &outgoing.web, tasks);
@@ -231,12 +238,15 @@ impl Node<'_> {
             ca_file,
         );
         tasks.spawn(sts.clone().refresh());
+
         let find = Box::new(move |name: &str| certificates.key(name));
-        let connector: Arc<dyn Connector> = match self.dialler.is_confined() {
+        let connector: Arc<dyn Connector> = if self.dialler.is_confined() {
             // Other nodes must not offer a way out of the sandbox.
-            true => self.dialler.clone(),
-            false => Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates)),
+            self.dialler.clone()
+        } else {
+            Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates))
         };
+
         let tokens =
             Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts = CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.name())
@@ -252,7 +262,8 @@ impl Node<'_> {
 
     /// Returns the keys that sign mail, and those that sign links and sessions.
     fn auth(&self, tasks: &mut Tasks) -> (sign::Keys, TokenKeys) {
-        let ((keys, sender), page_keys) = (sign::Keys::new(), TokenKeys::default());
+        let (keys, sender) = sign::Keys::new();
+        let page_keys = TokenKeys::default();
         let return_paths = self.hooks.live.return_paths();
         tasks.spawn(secrets::follow(self.plane.clone(), sender, return_paths, page_keys.clone()));
         tasks.spawn(sign::watch_records(self.plane.clone(), self.dns.clone()));
@@ -404,6 +415,7 @@ impl Node<'_> {
         });
         let fetched = domains.clone();
         tasks.spawn(async move { fetched.run().await });
+
         let sources = Sources {
             sources: self.config.table_source.clone(),
             plane: self.plane.clone(),
@@ -417,24 +429,28 @@ impl Node<'_> {
         domains
     }
 
-    /// Starts the work on the certificates of the cluster. `loaded` turns true when the node shows them.
+    /// Starts the tasks that follow and renew the cluster's certificates. `loaded` turns true once
+    /// the node presents them.
     fn certificates(
         &self,
-        shown: &Certificates,
+        presented: &Certificates,
         loaded: watch::Sender<bool>,
         web: &HttpsFetcher,
         tasks: &mut Tasks,
     ) {
         let plane = self.plane;
-        let (configuration, checked) = (Arc::clone(&self.configuration.borrow()), shown.clone());
-        tasks.spawn(certificates::follow(plane.clone(), shown.clone(), move || {
+        let configuration = Arc::clone(&self.configuration.borrow());
+        let checked = presented.clone();
+        tasks.spawn(certificates::follow(plane.clone(), presented.clone(), move || {
             warn_of_certificates(&configuration, &checked);
             loaded.send_replace(true);
         }));
+
         let web = Arc::new(web.with_limits(certificates::FETCH));
         tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
         tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
-        tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), shown.clone()));
+        tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), presented.clone()));
+
         if let Some(address) = self.config.acme_http {
             let router = certificates::challenges(plane);
             tasks.serve(http::serve_setting("acme_http", address, None, router));
@@ -442,9 +458,9 @@ impl Node<'_> {
         if let Some(address) = self.config.mta_sts_https
             && Some(address) != self.config.manage.address
         {
-            let (shown, router) =
-                (shown.clone(), certificates::mta_sts(self.configuration.clone()));
-            let tls: http::Tls = Arc::new(move || shown.web_by_name());
+            let presented = presented.clone();
+            let router = certificates::mta_sts(self.configuration.clone());
+            let tls: http::Tls = Arc::new(move || presented.web_by_name());
             tasks.serve(http::serve_setting("mta_sts_https", address, Some(tls), router));
         }
     }
@@ -462,15 +478,18 @@ impl Node<'_> {
                 [] => socket,
                 balancers => socket.behind(balancers.to_vec()),
             };
-            let (front, mut has_certificates) = (front.clone(), has_certificates.clone());
+            let front = front.clone();
+            let mut has_certificates = has_certificates.clone();
             tasks.spawn(async move {
-                // The first clients must not see an old file. This fails only if the node stops.
+                // The first clients must not get an outdated certificate from a local file. This
+                // fails only if the node stops.
                 let _ = has_certificates.wait_for(|has| *has).await;
                 listener.run(front).await;
             });
         }
-        let (states, configuration) = (self.plane.watch_state(), self.configuration.clone());
-        tasks.spawn(follow_logins(front.clone(), states, configuration));
+
+        let states = self.plane.watch_state();
+        tasks.spawn(follow_logins(front.clone(), states, self.configuration.clone()));
         Ok(())
     }
 
@@ -483,7 +502,8 @@ impl Node<'_> {
         traffic: &Arc<Traffic>,
         tasks: &mut Tasks,
     ) -> (StateCache, Arc<Broadcast>) {
-        let (hooks, clients) = (self.hooks, &front.eval_context.clients);
+        let hooks = self.hooks;
+        let clients = &front.eval_context.clients;
         let plane = self.plane.clone();
         let pacing = ppsw_deliver::RateSharing {
             queues: Arc::clone(deliverer.destinations()),
@@ -504,8 +524,8 @@ impl Node<'_> {
         ];
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
         let broadcast = Arc::new(broadcast);
-        let running = Arc::clone(&broadcast);
-        let kept: Vec<Arc<dyn Persistent>> = vec![
+
+        let persistent: Vec<Arc<dyn Persistent>> = vec![
             Arc::new(front.activity.flow.clone()),
             traffic.hours.clone(),
             traffic.clone(),
@@ -521,11 +541,14 @@ impl Node<'_> {
             Arc::new(hooks.received_reports.clone()),
         ];
         let cache =
-            StateCache::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), kept);
-        let (loaded, plane) = (cache.clone(), self.plane.clone());
+            StateCache::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), persistent);
+
+        let task_cache = cache.clone();
+        let task_broadcast = Arc::clone(&broadcast);
+        let plane = self.plane.clone();
         tasks.spawn(async move {
-            loaded.load().await;
-            tokio::join!(loaded.upkeep(), running.run(&plane));
+            task_cache.load().await;
+            tokio::join!(task_cache.upkeep(), task_broadcast.run(&plane));
         });
         tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
         (cache, broadcast)
@@ -539,23 +562,13 @@ impl Node<'_> {
     }
 
     fn traffic(&self) -> Traffic {
-        let (spool, log) = (self.plane.spool(), self.log.clone());
+        let spool = self.plane.spool();
+        let log = self.log.clone();
         Traffic::new(
             self.plane.node(),
             Arc::new(SystemClock),
             self.log.traffic().clone(),
-            move || {
-                let led = spool.partitions().into_iter().filter(|it| it.group().leads());
-                let pb::Totals { delivered, deferred, .. } = ppsw_deliver::totals();
-                pb::TrafficSample {
-                    accepted: ppsw_spool::queue::accepted_total(),
-                    delivered,
-                    deferred,
-                    rejected: log.rejections(),
-                    queued: led.map(|partition| partition.len() as u64).sum(),
-                    ..pb::TrafficSample::default()
-                }
-            },
+            move || sample_traffic(&spool, &log),
         )
     }
 
@@ -578,6 +591,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(async move { reporter.run().await });
+
         let reporter = ppsw_deliver::reports::dmarc::DmarcReporter {
             results: front.dmarc_results.clone(),
             plane: self.plane.clone(),
@@ -587,6 +601,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(reporter.run());
+
         let expiry = Expiry {
             plane: self.plane.clone(),
             deliverer: deliverer.clone(),
@@ -594,6 +609,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(expiry.run());
+
         let rechecker = Rechecker {
             host_name: self.name(),
             spool: self.plane.spool(),
@@ -651,11 +667,13 @@ impl Node<'_> {
         certificates: &Certificates,
         tasks: &mut Tasks,
     ) -> Result<(), Failure> {
-        let (config, plane) = (self.config, self.plane.clone());
+        let config = self.config;
+        let plane = self.plane.clone();
         let ready: http::Readiness = Arc::new(move || plane.not_ready());
         if let Some(address) = config.agent {
             tasks.serve(agent_check::serve(address, ready.clone()));
         }
+
         let plane = self.plane.clone();
         let views: http::Views = Arc::new(move || {
             let plane = plane.clone();
@@ -711,6 +729,19 @@ impl Node<'_> {
     }
 }
 
+fn sample_traffic(spool: &Spool, log: &MailLog) -> pb::TrafficSample {
+    let led = spool.partitions().into_iter().filter(|it| it.group().leads());
+    let pb::Totals { delivered, deferred, .. } = ppsw_deliver::totals();
+    pb::TrafficSample {
+        accepted: ppsw_spool::queue::accepted_total(),
+        delivered,
+        deferred,
+        rejected: log.rejections(),
+        queued: led.map(|partition| partition.len() as u64).sum(),
+        ..pb::TrafficSample::default()
+    }
+}
+
 /// Ends the sessions of users that are locked, or get another password.
 async fn follow_logins(
     front: Arc<FrontEnd>,
@@ -720,11 +751,11 @@ async fn follow_logins(
     loop {
         front.end_revoked();
         let changed = tokio::select! {
-            changed = states.changed() => changed,
-            changed = configuration.changed() => changed,
-            // Application passwords expire without any change.
-            () = tokio::time::sleep(std::time::Duration::from_secs(60)) => Ok(()),
-        };
+                    changed = states.changed() => changed,
+                    changed = configuration.changed() => changed,
+                    // Application passwords expire without any change.
+        () = tokio::time::sleep(LOGIN_CHECK_PERIOD) => Ok(()),
+                };
         if changed.is_err() {
             // The node stops.
             std::future::pending::<()>().await;

@@ -35,10 +35,10 @@ use tokio::{
 };
 
 /// Maximum length of a line. People type them, so it can be less than in real sessions.
-const REHEARSAL_LINE_BYTES_MAX: usize = 4_096;
+const LINE_BYTES_MAX: usize = 4_096;
 
 /// Maximum size of a BDAT chunk. People type them.
-const REHEARSAL_CHUNK_BYTES_MAX: u64 = 64 * 1024;
+const CHUNK_BYTES_MAX: u64 = 64 * 1024;
 
 /// Size of the pipe's buffer in each direction: the longest reply fits.
 const PIPE_BYTES: usize = 64 * 1024;
@@ -50,31 +50,60 @@ pub(super) fn begin(
     configuration: Arc<Configuration>,
     connection: Connection,
     callouts: bool,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> Dialogue {
-    let explained =
-        Arc::new(Explained { configuration, stages: Mutex::default(), notes: Mutex::default() });
+    let explained = Arc::new(ExplainingRules {
+        configuration,
+        stages: Mutex::default(),
+        notes: Mutex::default(),
+    });
+    let simulated = Arc::new(simulated_front_end(front, &explained, callouts));
+
+    let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
+    let mut session = JoinSet::new();
+    session.spawn(unmetered(serve_from(
+        simulated,
+        Box::new(PipeTransport(server_end)),
+        connection,
+    )));
+    Dialogue {
+        pipe: BufReader::new(client_end),
+        explained,
+        in_message: false,
+        stuffer: DotStuffer::new(false),
+        chunk_left: 0,
+        _session: session,
+        _permit: permit,
+    }
+}
+
+/// Copies a front end, but replaces the parts that store, log or count anything.
+fn simulated_front_end(
+    front: &FrontEnd,
+    explained: &Arc<ExplainingRules>,
+    callouts: bool,
+) -> FrontEnd {
     let eval_context = EvaluationContext {
         dns: Arc::clone(&front.eval_context.dns),
         facts: Arc::clone(&front.eval_context.facts),
         callouts: if callouts {
             Arc::clone(&front.eval_context.callouts)
         } else {
-            Arc::new(NotAsked)
+            Arc::new(NoCallouts)
         },
         // Dry runs count neither for the real rate limits nor for reputations.
         rates: Rates::default().into(),
         clients: front.eval_context.clients.reader(),
     };
-    let made_up = Arc::new(FrontEnd {
+    FrontEnd {
         host_name: front.host_name.clone(),
         cluster_tag: front.cluster_tag.clone(),
-        rules: Arc::clone(&explained) as _,
+        rules: Arc::clone(explained) as _,
         eval_context,
         keys: front.keys.clone(),
         filters: front.filters.clone(),
-        intake: Arc::new(Nowhere),
-        events: Arc::new(Silence(Arc::clone(&explained))),
+        intake: Arc::new(DiscardingIntake),
+        events: Arc::new(DryRunEvents(Arc::clone(explained))),
         certificates: front.certificates.clone(),
         is_locked: Arc::clone(&front.is_locked),
         lock_user: Arc::new(|_, _| {}),
@@ -85,18 +114,6 @@ pub(super) fn begin(
         activity: Activity::default(),
         // A separate tracer, so that `ppswctl trace` does not show dry runs.
         tracer: Tracer::default(),
-    });
-    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-    let mut session = JoinSet::new();
-    session.spawn(unmetered(serve_from(made_up, Box::new(MadeUp(theirs)), connection)));
-    Dialogue {
-        pipe: BufReader::new(ours),
-        explained,
-        in_message: false,
-        stuffer: DotStuffer::new(false),
-        chunk_left: 0,
-        _session: session,
-        _place: place,
     }
 }
 
@@ -111,7 +128,7 @@ fn unmetered<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Sen
 /// The operator's end of the pipe.
 pub(super) struct Dialogue {
     pipe: BufReader<DuplexStream>,
-    explained: Arc<Explained>,
+    explained: Arc<ExplainingRules>,
     /// The server has answered `354`, and the final dot has not been sent.
     in_message: bool,
     /// Encodes a message that comes from a file.
@@ -120,7 +137,7 @@ pub(super) struct Dialogue {
     chunk_left: u64,
     /// Dropping this ends the session.
     _session: JoinSet<()>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 #[async_trait]
@@ -130,18 +147,20 @@ impl DryRun for Dialogue {
     }
 
     async fn line(&mut self, line: String) -> Result<pb::SessionStep, String> {
-        if line.len() > REHEARSAL_LINE_BYTES_MAX || line.contains(['\r', '\n']) {
-            let max = REHEARSAL_LINE_BYTES_MAX;
+        if line.len() > LINE_BYTES_MAX || line.contains(['\r', '\n']) {
+            let max = LINE_BYTES_MAX;
             return Err(format!("expected one line of at most {max} bytes"));
         }
         if self.chunk_left > 0 {
             return self.line_of_chunk(line).await;
         }
-        let chunk = (!self.in_message).then(|| chunk_size(line.as_bytes())).flatten().unwrap_or(0);
-        if chunk > REHEARSAL_CHUNK_BYTES_MAX {
-            let max = REHEARSAL_CHUNK_BYTES_MAX;
+
+        let chunk = if self.in_message { 0 } else { chunk_size(line.as_bytes()).unwrap_or(0) };
+        if chunk > CHUNK_BYTES_MAX {
+            let max = CHUNK_BYTES_MAX;
             return Err(format!("a chunk of a simulated session has at most {max} bytes"));
         }
+
         self.write(format!("{line}\r\n").as_bytes()).await;
         self.chunk_left = chunk;
         if chunk > 0 || (self.in_message && line != ".") {
@@ -170,15 +189,15 @@ impl DryRun for Dialogue {
 
 /// The session's end of the pipe. It counts as encrypted as soon as TLS begins, without a
 /// handshake.
-struct MadeUp(DuplexStream);
+struct PipeTransport(DuplexStream);
 
-impl Transport for MadeUp {
+impl Transport for PipeTransport {
     fn assumes_tls(&self) -> bool {
         true
     }
 }
 
-impl AsyncRead for MadeUp {
+impl AsyncRead for PipeTransport {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -188,7 +207,7 @@ impl AsyncRead for MadeUp {
     }
 }
 
-impl AsyncWrite for MadeUp {
+impl AsyncWrite for PipeTransport {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -239,11 +258,13 @@ impl Dialogue {
                 Ok(_) => reply.push(line.trim_end().to_owned()),
             }
             let last = reply.last().map_or("", String::as_str);
+            // A hyphen after the code announces another line.
             if last.as_bytes().get(3) != Some(&b'-') {
                 break last.starts_with("421") || last.starts_with("221");
             }
         };
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
+
         let mut stages = self.explained.stages.locked();
         let stages = std::mem::take(&mut *stages);
         let mut notes = self.explained.notes.locked();
@@ -252,14 +273,14 @@ impl Dialogue {
 }
 
 /// The configuration, and the explanations of its decisions since the last reply.
-struct Explained {
+struct ExplainingRules {
     configuration: Arc<Configuration>,
     stages: Mutex<Vec<pb::ExplainedStage>>,
     notes: Mutex<Vec<String>>,
 }
 
 #[async_trait]
-impl Rules for Explained {
+impl Rules for ExplainingRules {
     fn current(&self) -> Arc<Configuration> {
         Arc::clone(&self.configuration)
     }
@@ -283,30 +304,30 @@ impl Rules for Explained {
 }
 
 /// Answers callouts without calling anybody: every address is accepted.
-struct NotAsked;
+struct NoCallouts;
 
 #[async_trait]
-impl Callouts for NotAsked {
+impl Callouts for NoCallouts {
     async fn ask(&self, _: Question<'_>) -> Answer {
         Answer::Yes
     }
 }
 
 /// Discards the messages of dry runs.
-struct Nowhere;
+struct DiscardingIntake;
 
 /// A message of a dry run. Its content may be needed by filters.
-struct Passing(BytesMut);
+struct DiscardedMessage(BytesMut);
 
 #[async_trait]
-impl Intake for Nowhere {
+impl Intake for DiscardingIntake {
     async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError> {
-        Ok(Box::new(Passing(BytesMut::new())))
+        Ok(Box::new(DiscardedMessage(BytesMut::new())))
     }
 }
 
 #[async_trait]
-impl Incoming for Passing {
+impl Incoming for DiscardedMessage {
     fn id(&self) -> MessageId {
         MessageId { second: 0, counter: 0, node: 0 }
     }
@@ -327,10 +348,10 @@ impl Incoming for Passing {
     async fn abort(self: Box<Self>) {}
 }
 
-/// Logs nothing about dry runs.
-struct Silence(Arc<Explained>);
+/// Logs nothing, and only keeps the notes about DKIM signing for the operator.
+struct DryRunEvents(Arc<ExplainingRules>);
 
-impl Events for Silence {
+impl Events for DryRunEvents {
     fn arrival(&self, _: &Peer<'_>, _: &Arrival<'_>) {}
     fn rejected(&self, _: &Peer<'_>, _: &Rejection<'_>) {}
     fn authentication_failed(&self, _: &Peer<'_>, _: &str, _: &str) {}

@@ -26,12 +26,23 @@ use tokio::sync::{Semaphore, watch};
 /// enough.
 const DRY_RUNS_MAX: usize = 8;
 
+/// An invalid option of `ppswctl session`.
+#[derive(Debug, thiserror::Error)]
+enum OptionError {
+    #[error("--{option}: expected an IP address, not {text:?}")]
+    Address { option: &'static str, text: String },
+    #[error("expected smtp, submission or submissions, not {0:?}")]
+    Service(String),
+    #[error("--port: expected 1 to 65535, not {0}")]
+    Port(u32),
+}
+
 /// Explains routes, and starts dry runs.
 #[derive(Debug)]
 pub struct Explainer {
     front: Arc<FrontEnd>,
     configuration: watch::Receiver<Arc<Configuration>>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     sts: Option<StsPolicies>,
     local_smtp: Option<SocketAddr>,
 }
@@ -46,7 +57,7 @@ impl Explainer {
         Self {
             front,
             configuration,
-            places: Arc::new(Semaphore::new(DRY_RUNS_MAX)),
+            permits: Arc::new(Semaphore::new(DRY_RUNS_MAX)),
             sts,
             local_smtp: None,
         }
@@ -80,8 +91,11 @@ impl Explainer {
         let (targets, stops) =
             route::explain(configuration.routes(), dns, &context, &request.address, request.verify)
                 .await;
-        let asked = self.sts.as_ref().filter(|_| request.tls);
-        let Some(sts) = asked else { return wire::route(targets, stops) };
+
+        let sts = match &self.sts {
+            Some(sts) if request.tls => sts,
+            _ => return wire::route(targets, stops),
+        };
         let mut reply = wire::route(targets.clone(), stops);
         tls::add(TlsPolicySources { dns, sts }, targets, &mut reply).await;
         reply
@@ -96,53 +110,61 @@ impl Explainer {
         open: &pb::SessionOpen,
         configuration: Arc<Configuration>,
     ) -> Result<Box<dyn DryRun>, String> {
-        let mut connection = connection(open)?;
+        let mut connection = connection(open).map_err(|error| error.to_string())?;
         connection.is_at_local_smtp = self.local_smtp == Some(connection.server);
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
             format!("{DRY_RUNS_MAX} simulated sessions are already running here: try again later")
         })?;
-        let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, place);
+        let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, permit);
         Ok(Box::new(dry_run))
     }
 }
 
 /// Builds the connection that the operator describes.
-fn connection(open: &pb::SessionOpen) -> Result<Connection, String> {
-    let address = |what: &str, text: &str, port: u16| {
-        let address = text.parse::<IpAddr>();
-        let address = address.map(|address| SocketAddr::new(address.to_canonical(), port));
-        address.map_err(|_| format!("--{what}: expected an IP address, not {text:?}"))
-    };
-    let (service, port) = match open.service.as_str() {
+fn connection(open: &pb::SessionOpen) -> Result<Connection, OptionError> {
+    let (service, default_port) = match open.service.as_str() {
         "" | "smtp" => (Service::Smtp, 25),
         "submission" => (Service::Submission, 587),
         "submissions" => (Service::Submissions, 465),
-        other => {
-            return Err(format!("expected smtp, submission or submissions, not {other:?}"));
-        }
+        other => return Err(OptionError::Service(other.to_owned())),
     };
+    let client = socket_address("client", &open.client, 0)?;
+    let port = match u16::try_from(open.port) {
+        Ok(0) => default_port,
+        Ok(given) => given,
+        Err(_) => return Err(OptionError::Port(open.port)),
+    };
+    let server = socket_address("server", &open.server, port)?;
+
     // Clients authenticate only over TLS, so a user implies it. Only the hosts that AUTH EXTERNAL
     // is for may do without, and an operator can type that command in the session.
     let tls = open.tls
         || !open.user.is_empty()
         || !open.certificate.is_empty()
         || service == Service::Submissions;
-    let certificate = (!open.certificate.is_empty()).then(|| ClientCertificate {
-        subject: format!("CN={}", open.certificate),
-        names: vec![open.certificate.to_ascii_lowercase()],
-        verification_error: None,
-    });
-    let client = address("client", &open.client, 0)?;
-    let port = match u16::try_from(open.port) {
-        Ok(0) => port,
-        Ok(given) => given,
-        Err(_) => return Err(format!("--port: expected 1 to 65535, not {}", open.port)),
-    };
-    let server = address("server", &open.server, port)?;
     Ok(Connection {
-        authenticated: (!open.user.is_empty()).then(|| open.user.clone()),
-        tls: tls.then(|| "assumed".to_owned()),
-        certificate,
+        authenticated: if open.user.is_empty() { None } else { Some(open.user.clone()) },
+        tls: if tls { Some("assumed".to_owned()) } else { None },
+        certificate: client_certificate(&open.certificate),
         ..Connection::new(client, server, service)
+    })
+}
+
+fn socket_address(option: &'static str, text: &str, port: u16) -> Result<SocketAddr, OptionError> {
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(SocketAddr::new(address.to_canonical(), port)),
+        Err(_) => Err(OptionError::Address { option, text: text.to_owned() }),
+    }
+}
+
+/// Describes a verified certificate for `name`, unless the name is empty.
+fn client_certificate(name: &str) -> Option<ClientCertificate> {
+    if name.is_empty() {
+        return None;
+    }
+    Some(ClientCertificate {
+        subject: format!("CN={name}"),
+        names: vec![name.to_ascii_lowercase()],
+        verification_error: None,
     })
 }

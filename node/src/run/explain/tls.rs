@@ -5,27 +5,30 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
 
-/// Adds what the domains of `targets` publish, and what is accepted, to the hosts in `reply`.
+/// Adds to each host in `reply` its DANE records and MTA-STS mode, and the level of TLS that this
+/// node would require as a result.
 pub(super) async fn add(
-    publications: TlsPolicySources<'_>,
+    sources: TlsPolicySources<'_>,
     targets: Vec<Target>,
     reply: &mut pb::RouteReply,
 ) {
     let mut secured = [targets.clone()];
-    publications.apply_tls_policies(&mut secured, false).await;
+    sources.apply_tls_policies(&mut secured, false).await;
     let [secured] = secured;
+
     for ((target, routed), secured) in reply.targets.iter_mut().zip(&targets).zip(&secured) {
         let Some(Fate::Deliver(to)) = &mut target.fate else { continue };
         let domain = AddrSpec::new(&target.address).domain();
         for host in &mut to.hosts {
             let gateway =
                 find(routed, &host.name).and_then(|(_, it)| it.demands.gateway.as_deref());
-            let policy = publications.sts.published(gateway.unwrap_or(domain)).await;
+            let policy = sources.sts.published(gateway.unwrap_or(domain)).await;
             let port = u16::try_from(host.port).unwrap_or_default();
-            let (records, error) = match publications.dns.tlsa(&host.name, port).await {
+            let (records, error) = match sources.dns.tlsa(&host.name, port).await {
                 Ok(dane) => (dane.records, String::new()),
                 Err(error) => (Vec::new(), error.to_string()),
             };
+
             host.tls = Some(pb::RouteTls {
                 dane: records.iter().map(ToString::to_string).collect(),
                 dane_error: error,
@@ -41,6 +44,8 @@ fn find<'a>(target: &'a Target, name: &str) -> Option<(&'a Destination, &'a Host
     Some((to, to.hosts.iter().find(|host| host.name == name)?))
 }
 
+/// Names the weakest TLS that is accepted from a host. A host that the TLS policies have removed
+/// from the target is refused.
 fn accepted(secured: &Target, name: &str) -> &'static str {
     let Some((to, Host { demands, .. })) = find(secured, name) else { return "refused" };
     match demands.raise(to.tls) {

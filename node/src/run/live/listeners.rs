@@ -1,4 +1,6 @@
-//! Finds what a configuration lacks for the listeners of a node. Pure.
+//! Checks that the policy has a personality for each SMTP listener of the node.
+//!
+//! A listener without one defers the mail of other hosts, so the node must not report itself ready.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -24,9 +26,35 @@ struct Listener {
 
 impl Listener {
     fn is_served(&self, configuration: &Configuration) -> bool {
-        let server = (self.purpose != Purpose::AnyAddress).then_some(self.address.ip());
-        let port = (!self.is_behind_balancer).then_some(self.address.port());
+        let server =
+            if self.purpose == Purpose::AnyAddress { None } else { Some(self.address.ip()) };
+        let port = if self.is_behind_balancer { None } else { Some(self.address.port()) };
         configuration.serves_at(server, port, self.service)
+    }
+
+    /// If some other listener is served, an address of the machine itself may lack a personality
+    /// on purpose.
+    fn needs_personality(&self, configuration: &Configuration, is_any_served: bool) -> bool {
+        match self.purpose {
+            Purpose::Service | Purpose::AnyAddress => true,
+            Purpose::Programs => false,
+            Purpose::Localhost => !is_any_served,
+            Purpose::Machine => !(is_any_served && configuration.defines_local()),
+        }
+    }
+
+    /// Tells an operator that the personality is missing, and how to add it.
+    fn describe_missing_personality(&self) -> String {
+        let address = self.address;
+        let remedy = match self.purpose {
+            Purpose::AnyAddress => "add the addresses that clients connect to".to_owned(),
+            _ => format!("add the line `{} name=HOST acl=ACL`", address.ip()),
+        };
+        format!(
+            "the listener {address} has no personality, so mail from other hosts is deferred: \
+             add a statement `personality` for it to policy.kdl, or {remedy} to \
+             tables/addrparams, and push it"
+        )
     }
 }
 
@@ -50,7 +78,8 @@ impl Listeners {
     pub(in crate::run) fn of(config: &NodeConfig) -> Self {
         let localhost = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
         let listeners = config.open_listeners().iter().map(|listener| {
-            let (address, is_behind_balancer) = (listener.address, !listener.proxy_from.is_empty());
+            let address = listener.address;
+            let is_behind_balancer = !listener.proxy_from.is_empty();
             let purpose = if address.ip().is_unspecified() || is_behind_balancer {
                 Purpose::AnyAddress
             } else if config.local_smtp == Some(address) {
@@ -72,28 +101,17 @@ impl Listeners {
         if !self.0.is_empty() && configuration.is_placeholder() {
             return Unconfigured { lacks_policy: true, reasons: vec![NO_POLICY.to_owned()] };
         }
-        let serves = self.0.iter().any(|listener| listener.is_served(configuration));
-        // Beside a service, an address of the machine itself may lack a personality on purpose.
-        let needs_personality = |listener: &&Listener| match listener.purpose {
-            Purpose::Service | Purpose::AnyAddress => true,
-            Purpose::Programs => false,
-            Purpose::Localhost => !serves,
-            Purpose::Machine => !(serves && configuration.defines_local()),
-        };
-        let lacking =
-            self.0.iter().filter(|one| !one.is_served(configuration)).filter(needs_personality);
-        let reasons = lacking.map(|Listener { address, purpose, .. }| {
-            let remedy = match purpose {
-                Purpose::AnyAddress => "add the addresses that clients connect to".to_owned(),
-                _ => format!("add the line `{} name=HOST acl=ACL`", address.ip()),
-            };
-            format!(
-                "the listener {address} has no personality, so mail from other hosts is deferred: \
-                 add a statement `personality` for it to policy.kdl, or {remedy} to \
-                 tables/addrparams, and push it"
-            )
-        });
-        Unconfigured { lacks_policy: false, reasons: reasons.collect() }
+
+        let is_any_served = self.0.iter().any(|listener| listener.is_served(configuration));
+        let mut reasons = Vec::new();
+        for listener in &self.0 {
+            if !listener.is_served(configuration)
+                && listener.needs_personality(configuration, is_any_served)
+            {
+                reasons.push(listener.describe_missing_personality());
+            }
+        }
+        Unconfigured { lacks_policy: false, reasons }
     }
 }
 

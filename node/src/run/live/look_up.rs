@@ -17,6 +17,7 @@ pub(super) fn look_up(
         reply.entries = tables.len(names) as u64;
         return Some(reply);
     }
+
     let search = Search::new(Order::named(order)?, names);
     if search.tables.is_empty() || !search.tables.iter().all(|name| tables.has(name)) {
         return None;

@@ -1,13 +1,14 @@
 //! The configuration that this node runs: its own directory, or a version of the cluster
 //! (docs/internals/consensus.md).
 
+mod diff;
 mod listeners;
 mod look_up;
 mod open_relays;
 
 use std::{
     any::Any,
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex},
 };
 
@@ -31,7 +32,7 @@ use ppsw_policy::{
 use ppsw_proto::control as pb;
 use tokio::sync::{oneshot, watch};
 
-pub(super) use self::listeners::Listeners;
+pub(super) use self::{diff::diff, listeners::Listeners};
 
 /// Niceness of the thread that compiles versions, so that mail gets the CPU first (nice(2)).
 const COMPILE_NICENESS: i32 = 10;
@@ -151,36 +152,38 @@ impl Live {
         files: Files,
     ) -> Result<Arc<Configuration>, CompileError> {
         let live = self.clone();
-        let (give, made) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let thread = std::thread::Builder::new().name("compile".to_owned()).spawn(move || {
             // This affects only the new thread. Mail goes first: no client waits for a version.
             if let Err(error) = rustix::process::nice(COMPILE_NICENESS) {
                 tracing::debug!(%error, "cannot lower the priority of the compiler thread");
             }
             // Fails if the caller no longer waits.
-            let _ = give.send(live.compile_here(&files));
+            let _ = sender.send(live.compile_here(&files));
         });
         thread.map_err(|error| {
             CompileError::Unread(format!("cannot start a thread to compile in: {error}"))
         })?;
-        made.await.map_err(|error| CompileError::Unread(error.to_string()))?
+        receiver.await.map_err(|error| CompileError::Unread(error.to_string()))?
     }
 
     fn compile_here(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {
-        let unread = |path: &str, error: std::io::Error| {
-            CompileError::Unread(format!("{path} cannot be read: {error}"))
-        };
-        let (mut policy, mut tables, mut errors) = (None, Vec::new(), Vec::new());
+        let mut policy = None;
+        let mut tables = Vec::new();
+        let mut errors = Vec::new();
         let mut known = HashMap::new();
         for (path, hash) in &files.paths {
             if path == POLICY {
-                policy = Some(files.read(hash).map_err(|error| unread(path, error))?);
+                policy = Some(files.read(hash).map_err(|error| read_error(path, &error))?);
                 continue;
             }
             let key = (path.clone(), *hash);
             let parsed = match self.known(&key) {
                 Some(parsed) => Ok(parsed),
-                None => Parsed::of(path, &files.read(hash).map_err(|error| unread(path, error))?),
+                None => {
+                    let content = files.read(hash).map_err(|error| read_error(path, &error))?;
+                    Parsed::of(path, &content)
+                }
             };
             match parsed {
                 Ok(table) => {
@@ -196,23 +199,27 @@ impl Live {
         if !errors.is_empty() {
             return Err(CompileError::Wrong(errors));
         }
-        let made = Configuration::from_parts(policy.as_deref(), Tables::from_parsed(tables));
-        let configuration = made.map_err(|reports| {
+
+        let built = Configuration::from_parts(policy.as_deref(), Tables::from_parsed(tables));
+        let configuration = built.map_err(|reports| {
             CompileError::Wrong(
-                reports.iter().map(|report| in_words(&Problem::of_report(report))).collect(),
+                reports.iter().map(|report| format_problem(&Problem::of_report(report))).collect(),
             )
         })?;
+
         // Reading cannot fail in practice: the policy was compiled from this file just before.
         let policy = files.paths.iter().find(|(path, _)| path == POLICY);
-        let read_policy = || policy.and_then(|(_, hash)| files.read(hash).ok());
-        ppsw_policy::review(&configuration, &files.review, read_policy)
-            .map_err(CompileError::Wrong)?;
+        ppsw_policy::review(&configuration, &files.review, || {
+            policy.and_then(|(_, hash)| files.read(hash).ok())
+        })
+        .map_err(CompileError::Wrong)?;
         if let Some(separate) = &files.separate {
             // A source sets its table separately, even if the output equals the pushed file.
             let mut awaited = self.0.sourced_tables.clone();
             awaited.retain(|table| !separate.contains(&path_of(table)));
             configuration.await_tables(awaited);
         }
+
         let mut shared = self.0.known.locked();
         shared.retain(|_, table| table.upgrade().is_some());
         shared.extend(known);
@@ -228,22 +235,29 @@ impl Live {
     }
 }
 
+fn read_error(path: &str, error: &std::io::Error) -> CompileError {
+    CompileError::Unread(format!("{path} cannot be read: {error}"))
+}
+
 /// Formats a problem as one line for the person who pushes.
-fn in_words(problem: &Problem) -> String {
-    let place = match (&problem.file, problem.line, problem.column) {
-        (Some(file), Some(line), Some(column)) => format!("{file}:{line}:{column}: "),
+fn format_problem(problem: &Problem) -> String {
+    let place = match problem {
+        Problem { file: Some(file), line: Some(line), column: Some(column), .. } => {
+            format!("{file}:{line}:{column}: ")
+        }
         _ => String::new(),
     };
     let help = problem.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
     format!("{place}{}{help}", problem.what)
 }
 
+/// A compiled configuration, in the form in which the control plane inspects and activates it.
 struct Prepared {
     configuration: Arc<Configuration>,
     live: Live,
 }
 
-/// Returns the configuration behind a handle that the control plane got from [`Live`], ready for routing.
+/// Returns the configuration behind a handle from [`Live`], ready for routing.
 pub(super) fn configuration_of(compiled: &dyn Compiled) -> Option<Arc<Configuration>> {
     let Prepared { configuration, live } = (compiled as &dyn Any).downcast_ref()?;
     configuration.set_return_paths(live.return_paths());
@@ -331,106 +345,10 @@ fn path_of(table: &str) -> String {
     if table.contains('/') { table.to_owned() } else { format!("tables/{table}") }
 }
 
-/// Compares two versions of a file: the entries of tables, the lines of other files.
-pub(super) fn diff(
-    path: &str,
-    before: Option<&[u8]>,
-    after: Option<&[u8]>,
-    limit: usize,
-) -> pb::FileDiff {
-    let (before, after) = (Side::of(path, before), Side::of(path, after));
-    let mut diff = pb::FileDiff { path: path.to_owned(), ..pb::FileDiff::default() };
-    let keys: BTreeSet<&str> =
-        before.entries.keys().chain(after.entries.keys()).map(String::as_str).collect();
-    for key in keys {
-        let (old, new) = (before.entries.get(key), after.entries.get(key));
-        if old == new {
-            continue;
-        }
-        match (old, new) {
-            (None, _) => diff.added += 1,
-            (_, None) => diff.removed += 1,
-            _ => diff.changed += 1,
-        }
-        if diff.shown.len() < limit {
-            diff.shown.push(pb::EntryDiff {
-                key: key.to_owned(),
-                before: old.cloned(),
-                after: new.cloned(),
-            });
-        }
-    }
-    lines(&before.lines, &after.lines, limit, &mut diff);
-    if path == PASSWORDS {
-        for entry in &mut diff.shown {
-            for value in [&mut entry.before, &mut entry.after].into_iter().flatten() {
-                "(not shown)".clone_into(value);
-            }
-        }
-    }
-    diff
-}
-
-/// This file has password hashes, so its values are not shown.
-const PASSWORDS: &str = "users/passwd";
-
-/// Compares lines without regard to their order. Counts and shows each copy of a line that only one
-/// side has.
-fn lines(before: &[String], after: &[String], limit: usize, diff: &mut pb::FileDiff) {
-    let mut count: BTreeMap<&str, i64> = BTreeMap::new();
-    before.iter().for_each(|line| *count.entry(line).or_default() -= 1);
-    after.iter().for_each(|line| *count.entry(line).or_default() += 1);
-    // Show removed lines first, then added ones, each in the order of the file.
-    for (lines, sign) in [(before, -1), (after, 1)] {
-        for line in lines {
-            let Some(left) = count.get_mut(line.as_str()).filter(|left| **left * sign > 0) else {
-                continue;
-            };
-            *left -= sign;
-            if sign > 0 {
-                diff.added += 1
-            } else {
-                diff.removed += 1
-            }
-            if diff.shown.len() < limit {
-                let text = Some(line.clone());
-                let (before, after) = if sign > 0 { (None, text) } else { (text, None) };
-                diff.shown.push(pb::EntryDiff { key: String::new(), before, after });
-            }
-        }
-    }
-}
-
-/// One side of a comparison.
-#[derive(Default)]
-struct Side {
-    entries: BTreeMap<String, String>,
-    lines: Vec<String>,
-}
-
-impl Side {
-    /// Reads a table's entries. Other files, patterns, and tables with errors are compared by line.
-    fn of(path: &str, content: Option<&[u8]>) -> Self {
-        let Some(content) = content else { return Self::default() };
-        if path != POLICY
-            && let Ok(parsed) = Parsed::of(path, content)
-        {
-            let tables = Tables::from_parsed([parsed]);
-            if let Some(name) = tables.names().find(|name| !tables.is_patterns(name)) {
-                let entries = tables.entries(name);
-                return Self {
-                    entries: entries.map(|(k, v, _)| (k.to_owned(), v.to_owned())).collect(),
-                    lines: tables.lines(name).map(<[String]>::to_vec).unwrap_or_default(),
-                };
-            }
-        }
-        let text = String::from_utf8_lossy(content);
-        Self { lines: text.lines().map(str::to_owned).collect(), ..Self::default() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn shown(diff: &pb::FileDiff) -> Vec<(&str, Option<&str>, Option<&str>)> {
@@ -443,12 +361,12 @@ mod tests {
 
     #[test]
     fn late_local_directory_does_not_replace_a_version() {
-        let made = || {
+        let built = || {
             let files =
                 BTreeMap::from([(POLICY.to_owned(), b"qualify_domain \"a.example\"".to_vec())]);
             Configuration::from_files(&files).unwrap()
         };
-        let (own, version) = (made(), made());
+        let (own, version) = (built(), built());
         let live = Live::default();
         live.run_own(own.clone());
         let watch = live.watch().unwrap();

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::executor::block_on;
 use ppsw_policy::Configuration;
 use tokio::{
     sync::watch,
@@ -15,12 +16,12 @@ const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Describes the open relays of a policy. The check never waits, so it runs on a thread of its
+/// Describes the open relays of a policy. The check never yields, so it runs on a thread of its
 /// own: the node must go on answering its peers.
 pub(super) async fn find(configuration: &Arc<Configuration>) -> Vec<String> {
     let configuration = Arc::clone(configuration);
-    let search = move || futures::executor::block_on(configuration.open_relays());
-    ppsw_sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
+    let relays = ppsw_sys::blocking::run(move || block_on(configuration.open_relays())).await;
+    relays.iter().map(ToString::to_string).collect()
 }
 
 impl Live {
@@ -40,11 +41,14 @@ impl Live {
             let found = find(&configuration).await;
             // It may hold large tables that the next version has replaced.
             drop(configuration);
+
             let known = std::mem::replace(&mut self.lock().open_relays, found.clone());
             for relay in found.iter().filter(|relay| !known.contains(relay)) {
                 tracing::error!("{relay}");
             }
-            sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+
+            let pause = started.elapsed() * PAUSE_FACTOR;
+            sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
             if running.changed().await.is_err() {
                 return;
             }
