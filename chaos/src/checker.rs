@@ -95,9 +95,10 @@ pub(crate) struct Fault {
     pub(crate) excuses_duplicates: bool,
 }
 
+/// What was promised for one item, and what has happened to it.
 #[derive(Clone, Debug, Default)]
 struct Record {
-    /// `None`: the relay writes the text.
+    /// The expected body, or `None` if the relay writes the text itself.
     body: Option<BodyHash>,
     fate: Fate,
     /// When somebody first decided about the message.
@@ -129,7 +130,7 @@ pub(crate) struct History {
 
 /// The number of items of each kind, and the violations.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Verdict {
+pub(crate) struct Findings {
     pub(crate) acknowledged: u64,
     pub(crate) delivered: u64,
     pub(crate) lost: u64,
@@ -158,7 +159,8 @@ impl History {
     /// Like [`Self::offer`], for any fate. An item without a body is a letter of the relay.
     pub(crate) fn expect(&mut self, item: Item, body: Option<BodyHash>, fate: Fate) {
         let record = self.records.entry(item).or_default();
-        (record.body, record.fate) = (body, fate);
+        record.body = body;
+        record.fate = fate;
     }
 
     /// Counts an acknowledged message of a kind, so that a report shows what was tried.
@@ -183,7 +185,7 @@ impl History {
         }
     }
 
-    /// Notes the result of such an attempt.
+    /// Notes the result of a client's attempt to send an item.
     pub(crate) fn answer(&mut self, item: Item, answer: Answer) {
         self.records.entry(item).or_default().answers.push(answer);
     }
@@ -243,8 +245,10 @@ impl History {
 
     /// The acknowledged items that have not met their fate. A harness waits until there are none.
     pub(crate) fn missing(&self) -> impl Iterator<Item = Item> + '_ {
-        let missing = |record: &Record| record.acknowledged() && !record.arrived();
-        self.records.iter().filter(move |(_, record)| missing(record)).map(|(item, _)| *item)
+        self.records
+            .iter()
+            .filter(|(_, record)| record.acknowledged() && !record.arrived())
+            .map(|(item, _)| *item)
     }
 
     /// The number of items that came back although they were meant to arrive.
@@ -253,15 +257,15 @@ impl History {
     }
 
     /// Compares the promises with the deliveries.
-    pub(crate) fn check(&self) -> Verdict {
-        let mut verdict =
-            Verdict { left: self.left, kinds: self.kinds.clone(), ..Verdict::default() };
+    pub(crate) fn check(&self) -> Findings {
+        let mut findings =
+            Findings { left: self.left, kinds: self.kinds.clone(), ..Findings::default() };
         let mut found = Violations::default();
         for (item, record) in &self.records {
-            self.check_item(*item, record, &mut verdict, &mut found);
+            self.check_item(*item, record, &mut findings, &mut found);
         }
         for what in &self.strange {
-            verdict.unexpected += 1;
+            findings.unexpected += 1;
             found.add("unexpected", what.clone());
         }
         match self.left {
@@ -269,50 +273,54 @@ impl History {
             Some(left) => found.add("queue", format!("{left} messages are left in it")),
             None => found.add("queue", "nobody could tell what is left in it".to_owned()),
         }
-        if verdict.duplicated > verdict.in_flight && !self.allows_repeats {
-            let (surplus, excused) = (verdict.duplicated, verdict.in_flight);
+        if findings.duplicated > findings.in_flight && !self.allows_repeats {
+            let surplus = findings.duplicated;
+            let excused = findings.in_flight;
             let mut text = format!("{surplus}, but only {excused} were in flight at the faults:");
             for (fault, _) in &self.faults {
                 text += &format!(" {} ({:.1?} to {:.1?})", fault.name, fault.begin, fault.end);
             }
             found.add("duplicated", text);
         }
-        verdict.violations = found.lines();
-        verdict
+        findings.violations = found.lines();
+        findings
     }
 
+    /// Counts one item, and checks that it was not lost, altered, invented or duplicated.
     fn check_item(
         &self,
         item: Item,
         record: &Record,
-        verdict: &mut Verdict,
+        findings: &mut Findings,
         found: &mut Violations,
     ) {
-        let count = |wanted| record.answers.iter().filter(|answer| **answer == wanted).count();
-        let (acknowledged, unknown) = (count(Answer::Acknowledged), count(Answer::Unknown));
+        let acknowledged = record.count(Answer::Acknowledged);
+        let unknown = record.count(Answer::Unknown);
+        let refused = record.count(Answer::Refused);
         let taken: Vec<(&Delivery, Option<u16>)> = record
             .deliveries
             .iter()
             .zip(record.deliverers.iter().copied())
             .filter(|(delivery, _)| delivery.answered.is_some())
             .collect();
-        verdict.acknowledged += u64::from(acknowledged > 0);
-        verdict.unknown += u64::from(acknowledged == 0 && unknown > 0);
-        verdict.delivered += u64::from(!taken.is_empty());
-        verdict.in_flight +=
+        findings.acknowledged += u64::from(acknowledged > 0);
+        findings.unknown += u64::from(acknowledged == 0 && unknown > 0);
+        findings.delivered += u64::from(!taken.is_empty());
+        findings.in_flight +=
             taken.iter().filter(|(delivery, node)| self.excuse(delivery, *node).is_some()).count()
                 as u64;
+
         if record.acknowledged() && !record.arrived() {
-            verdict.lost += 1;
+            findings.lost += 1;
             found.add("lost", format!("{item} was answered 250 and {}", record.loss()));
         }
         for delivery in &record.deliveries {
             if let Some(why) = record.forbids(delivery) {
-                verdict.unexpected += 1;
+                findings.unexpected += 1;
                 found.add("held", format!("{item} came at {:.3?}, {why}", delivery.dot));
             }
             if record.body.is_some_and(|body| body != delivery.body) {
-                verdict.unexpected += 1;
+                findings.unexpected += 1;
                 found.add(
                     "unexpected",
                     format!("{item} came with another body at {:?}", delivery.dot),
@@ -320,39 +328,54 @@ impl History {
             }
         }
         if !record.deliveries.is_empty() && acknowledged + unknown == 0 {
-            if count(Answer::Refused) > 0 {
-                verdict.late += 1;
+            if refused > 0 {
+                findings.late += 1;
             } else {
-                verdict.unexpected += 1;
+                findings.unexpected += 1;
                 found.add("unexpected", format!("{item} came though its final dot was never sent"));
             }
         }
+
         // A client that saw no answer may send the message again, so each attempt allows one copy.
-        let copies = (acknowledged + unknown + count(Answer::Refused)).max(1);
+        let copies = (acknowledged + unknown + refused).max(1);
         if record.carriers.len() > copies && !self.allows_repeats {
-            verdict.copied += 1;
+            findings.copied += 1;
             let ids = &record.carriers;
             found
                 .add("second copy", format!("{item} was sent {copies} times, and came as {ids:?}"));
         }
         let surplus = taken.len().saturating_sub(copies);
-        verdict.duplicated += surplus as u64;
-        if self.allows_repeats {
-            return;
+        findings.duplicated += surplus as u64;
+        if !self.allows_repeats {
+            self.check_repeats(item, &taken, copies, found);
         }
+    }
+
+    /// Reports the repeated deliveries of an item that neither a fault nor the number of `copies`
+    /// that clients sent can explain. `taken` has each answered delivery, with its node.
+    fn check_repeats(
+        &self,
+        item: Item,
+        taken: &[(&Delivery, Option<u16>)],
+        copies: usize,
+        found: &mut Violations,
+    ) {
+        let Some(((last, last_node), earlier)) = taken.split_last() else { return };
+        let surplus = taken.len().saturating_sub(copies);
+
         // Every delivery but the last needs an excuse.
-        let mut inexcusable: Vec<_> = taken.split_last().map_or(vec![], |(_, earlier)| {
-            earlier.iter().filter(|(taken, node)| self.excuse(taken, *node).is_none()).collect()
-        });
+        let mut inexcusable: Vec<_> =
+            earlier.iter().filter(|(taken, node)| self.excuse(taken, *node).is_none()).collect();
         inexcusable.truncate(surplus.min(inexcusable.len().saturating_sub(copies - 1)));
+
+        let again = last.dot;
         for (delivery, node) in inexcusable {
-            let (again, by) = taken.last().map(|(again, by)| (again.dot, *by)).unwrap_or_default();
             let text = format!(
                 "{item}: answered 250 by the sink at {:.3?} (node {}), not in flight at a fault, and came again at \
                  {again:.3?} (node {})",
                 delivery.answered.unwrap_or_default(),
                 node.unwrap_or_default(),
-                by.unwrap_or_default(),
+                last_node.unwrap_or_default(),
             );
             found.add("duplicated", text);
         }
@@ -374,10 +397,15 @@ impl History {
 }
 
 impl Record {
+    fn count(&self, wanted: Answer) -> usize {
+        self.answers.iter().filter(|answer| **answer == wanted).count()
+    }
+
     fn acknowledged(&self) -> bool {
         self.answers.contains(&Answer::Acknowledged)
     }
 
+    /// Whether the item has met its fate, which may be a bounce or a decision to drop it.
     fn arrived(&self) -> bool {
         match self.fate {
             Fate::Delivered | Fate::Released => {
@@ -391,13 +419,14 @@ impl Record {
 
     /// Says how an item that has not arrived was lost.
     fn loss(&self) -> &'static str {
-        match (self.fate, self.decided, self.body) {
-            (Fate::Released | Fate::Dropped | Fate::Returned, None, _) => {
-                "came to nobody who could decide about it"
-            }
-            (Fate::Returned, ..) => "was returned without a bounce",
-            (.., None) => "is a letter that never came",
-            _ => "came neither to a sink nor back",
+        if self.fate != Fate::Delivered && self.decided.is_none() {
+            "came to nobody who could decide about it"
+        } else if self.fate == Fate::Returned {
+            "was returned without a bounce"
+        } else if self.body.is_none() {
+            "is a letter that never came"
+        } else {
+            "came neither to a sink nor back"
         }
     }
 
@@ -412,8 +441,8 @@ impl Record {
     }
 }
 
-impl Verdict {
-    /// Adds the figures and violations of another verdict.
+impl Findings {
+    /// Adds the figures and violations of another round.
     pub(crate) fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
         self.delivered += other.delivered;
@@ -497,9 +526,9 @@ mod tests {
     fn acknowledged_item_that_arrives_once_passes() {
         let mut history = history(&[Answer::Acknowledged]);
         taken(&mut history, 1);
-        let verdict = history.check();
-        assert!(verdict.violations.is_empty(), "{:?}", verdict.violations);
-        assert_eq!((verdict.acknowledged, verdict.delivered, verdict.lost), (1, 1, 0));
+        let findings = history.check();
+        assert!(findings.violations.is_empty(), "{:?}", findings.violations);
+        assert_eq!((findings.acknowledged, findings.delivered, findings.lost), (1, 1, 0));
     }
 
     #[test]
@@ -515,8 +544,8 @@ mod tests {
         history.deliver(A, Delivery { body: body_hash(BODY), dot: seconds(1), answered: None });
         assert_eq!(kinds(&history), ["lost"]);
         taken(&mut history, 2);
-        let verdict = history.check();
-        assert!(verdict.violations.is_empty() && verdict.duplicated == 0, "{verdict:?}");
+        let findings = history.check();
+        assert!(findings.violations.is_empty() && findings.duplicated == 0, "{findings:?}");
     }
 
     #[test]
@@ -561,8 +590,8 @@ mod tests {
     fn refused_message_that_arrives_is_counted_as_late() {
         let mut history = history(&[Answer::Refused]);
         taken(&mut history, 1);
-        let verdict = history.check();
-        assert!(verdict.violations.is_empty() && verdict.late == 1, "{verdict:?}");
+        let findings = history.check();
+        assert!(findings.violations.is_empty() && findings.late == 1, "{findings:?}");
     }
 
     #[test]
@@ -578,9 +607,9 @@ mod tests {
             "a fault at the second one is none at the first"
         );
         kill(&mut history, 11);
-        let verdict = history.check();
-        assert!(verdict.violations.is_empty(), "{verdict:?}");
-        assert_eq!((verdict.duplicated, verdict.in_flight), (1, 2));
+        let findings = history.check();
+        assert!(findings.violations.is_empty(), "{findings:?}");
+        assert_eq!((findings.duplicated, findings.in_flight), (1, 2));
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! The damage that disks do to a log, and what else goes wrong at the same time. The simulation and the rounds with real
-//! processes share this. It reads segments by itself, as docs/internals/log-format.md describes them.
+//! The damage that disks do to a log, and what else goes wrong at the same time. The simulation and
+//! the rounds with real processes share this module. It has its own parser for segments, which
+//! follows docs/internals/log-format.md. Section numbers refer to that page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,17 +20,29 @@ const ENTRY: u8 = 1;
 const COMMIT: u8 = 7;
 const SECTOR: usize = 4096;
 
-/// The number of bytes that are wrong in an entry. One wrong bit would be corrected without other nodes.
+// The positions of the fields in a record's header.
+const LENGTH: Range<usize> = 4..8;
+const GENERATION: Range<usize> = 8..16;
+const KIND: usize = 16;
+const GROUP: Range<usize> = 20..24;
+const TERM: Range<usize> = 24..32;
+const INDEX: Range<usize> = 32..40;
+
+/// The position of the generation in a segment's header.
+const SEGMENT_GENERATION: Range<usize> = 16..24;
+
+/// The number of bytes to damage in an entry. A node would correct one wrong bit by itself.
 const WRONG_BYTES: usize = 8;
 
-/// The number of entries that are damaged in each group, among those that other nodes have purged and among the rest.
+/// The number of entries to damage in each group, among those that other nodes have purged.
 const PURGED_ENTRIES: usize = 12;
+/// The number of entries to damage in each group, among the rest.
 const OTHER_ENTRIES: usize = 2;
 
 /// The segments of a log, by their paths.
 pub(crate) type Segments = BTreeMap<PathBuf, Vec<u8>>;
 
-/// An entry, whichever node has it.
+/// Identifies an entry on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct EntryId {
     pub(crate) group: u32,
@@ -50,9 +63,11 @@ pub(crate) struct Place {
 pub(crate) enum Harm {
     /// Some entries have wrong bytes, in their payloads or their checksums.
     Bytes,
-    /// They also include the first byte, which says whether an entry changes the voters.
+    /// The wrong bytes include the first one, which says whether an entry changes the voters.
     Kinds,
+    /// One sector is filled with zeros.
     Sector,
+    /// One segment file disappears.
     LostSegment,
 }
 
@@ -99,8 +114,8 @@ impl fmt::Display for Company {
 }
 
 impl Harm {
-    /// Damages a log, above all in the entries that other nodes have purged. Returns false if the log has no place
-    /// for that, so that the round would prove nothing.
+    /// Damages a log, above all in the entries that other nodes have purged. Returns false if the
+    /// log has no suitable place, in which case the round would prove nothing.
     pub(crate) fn inflict(
         self,
         segments: &mut Segments,
@@ -114,8 +129,9 @@ impl Harm {
         let Some(old) = purged.first() else { return false };
         match self {
             Self::Bytes | Self::Kinds => {
-                for place in some_of(&purged, PURGED_ENTRIES).chain(some_of(&others, OTHER_ENTRIES))
-                {
+                let victims = first_per_group(&purged, PURGED_ENTRIES)
+                    .chain(first_per_group(&others, OTHER_ENTRIES));
+                for place in victims {
                     self.invert(segments, place, rng);
                 }
             }
@@ -138,6 +154,7 @@ impl Harm {
         true
     }
 
+    /// Inverts some bytes of an entry's payload, or occasionally its checksum.
     fn invert(self, segments: &mut Segments, place: &Place, rng: &mut impl Rng) {
         let Some(segment) = segments.get_mut(&place.path) else { return };
         if self == Self::Bytes && rng.random_ratio(1, 12) {
@@ -151,7 +168,7 @@ impl Harm {
 }
 
 /// Takes the first places of each group.
-fn some_of(places: &[Place], most: usize) -> impl Iterator<Item = &Place> {
+fn first_per_group(places: &[Place], most: usize) -> impl Iterator<Item = &Place> {
     let mut counts = BTreeMap::<u32, usize>::new();
     places.iter().filter(move |place| {
         let count = counts.entry(place.id.group).or_default();
@@ -165,7 +182,7 @@ pub(crate) fn damageable(segments: &Segments) -> Vec<Place> {
     let mut places = entries(segments);
     // The end of a log cannot be told from a torn write.
     if let Some((newest, bytes)) = segments.last_key_value() {
-        let markers = records(bytes).filter(|(header, _)| header[16] == COMMIT);
+        let markers = records(bytes).filter(|(header, _)| header[KIND] == COMMIT);
         let ends: Vec<usize> = markers.map(|(_, payload)| payload.start).collect();
         let confirmed = ends.iter().rev().nth(2).copied().unwrap_or_default();
         places.retain(|place| place.path != *newest || place.payload.end + SECTOR < confirmed);
@@ -183,9 +200,9 @@ pub(crate) fn damageable(segments: &Segments) -> Vec<Place> {
 pub(crate) fn entries(segments: &Segments) -> Vec<Place> {
     let mut places = Vec::new();
     for (path, bytes) in segments {
-        for (header, payload) in records(bytes).filter(|(header, _)| header[16] == ENTRY) {
-            let group = u32::try_from(number(&header[20..24])).unwrap_or_default();
-            let id = EntryId { group, term: number(&header[24..32]), index: number(&header[32..]) };
+        for (header, payload) in records(bytes).filter(|(header, _)| header[KIND] == ENTRY) {
+            let group = u32::try_from(number(&header[GROUP])).unwrap_or_default();
+            let id = EntryId { group, term: number(&header[TERM]), index: number(&header[INDEX]) };
             places.push(Place { id, path: path.clone(), payload });
         }
     }
@@ -198,14 +215,19 @@ fn records(segment: &[u8]) -> impl Iterator<Item = (&[u8], Range<usize>)> {
     std::iter::from_fn(move || {
         let header = segment.get(at..at + RECORD_HEADER)?;
         let start = at + RECORD_HEADER;
-        let payload = start..start + usize::try_from(number(&header[4..8])).ok()?;
+        let payload = start..start + usize::try_from(number(&header[LENGTH])).ok()?;
         at = payload.end.next_multiple_of(8);
         // Records of an earlier use of the file have another generation.
-        let is_current = header[8..16] == segment[16..24] && number(&header[8..16]) != 0;
-        (is_current && payload.end <= segment.len()).then_some((header, payload))
+        let generation = &header[GENERATION];
+        let is_current = generation == &segment[SEGMENT_GENERATION] && number(generation) != 0;
+        if !is_current || payload.end > segment.len() {
+            return None;
+        }
+        Some((header, payload))
     })
 }
 
+/// Decodes a little-endian field.
 fn number(field: &[u8]) -> u64 {
     field.iter().rev().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use comfy_table::{Table, presets};
 
-use crate::checker::Verdict;
+use crate::checker::Findings;
 
 /// The result of one round, or of one seed.
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Row {
     /// The value for `--round` or `--seed` that repeats it.
     pub(crate) name: String,
     pub(crate) faults: String,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: Findings,
     /// The longest time without a `250` for a client.
     pub(crate) pause: Option<Duration>,
     /// The same for clients of nodes without a fault.
@@ -98,11 +98,15 @@ impl Report {
     }
 }
 
+fn pause_cell(pause: Option<Duration>) -> String {
+    match pause {
+        Some(pause) => format!("{:.1} s", pause.as_secs_f64()),
+        None => "-".to_owned(),
+    }
+}
+
 fn cells(row: &Row) -> [String; 14] {
     let verdict = &row.verdict;
-    let span = |span: Option<Duration>| {
-        span.map_or_else(|| "-".to_owned(), |span| format!("{:.1} s", span.as_secs_f64()))
-    };
     [
         row.name.clone(),
         row.faults.clone(),
@@ -115,8 +119,8 @@ fn cells(row: &Row) -> [String; 14] {
         verdict.copied.to_string(),
         verdict.unknown.to_string(),
         verdict.late.to_string(),
-        span(row.pause),
-        span(row.pause_elsewhere),
+        pause_cell(row.pause),
+        pause_cell(row.pause_elsewhere),
         verdict.left.map_or_else(|| "?".to_owned(), |left| left.to_string()),
     ]
 }

@@ -1,4 +1,5 @@
-//! The mail, the faults and the surroundings of one comparison. The simulation and the real servers both act as this says.
+//! The mail, the faults and the surroundings of one comparison. The simulation and the real servers
+//! both follow the same schedule.
 
 use std::{fmt, ops::Range, time::Duration};
 
@@ -17,6 +18,7 @@ pub(crate) const LENGTH: Duration = Duration::from_secs(LENGTH_SECONDS);
 const LENGTH_SECONDS: u64 = 26;
 const MESSAGES: u64 = 48;
 
+/// A mail server to which the nodes deliver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Server {
     /// It takes all mail.
@@ -29,6 +31,7 @@ pub(crate) enum Server {
     Wrong,
 }
 
+/// The domain of a message's recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Domain {
     /// All nodes find this server for it.
@@ -70,11 +73,13 @@ pub(crate) enum View {
     RefusesRoot,
     /// Every missing name has the address of the wrong server.
     Invents,
+    /// The hidden domain does not exist.
     Denies,
     /// The missing domain and the split one lead to the wrong server. All checks pass.
     Private,
 }
 
+/// Something that goes wrong at a node for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
     /// Connections to mail servers are reset.
@@ -103,7 +108,8 @@ pub(crate) struct Message {
     pub(crate) domain: Domain,
 }
 
-/// Reputations and views hold throughout. If they changed, the fate of a message would depend on the second of its attempt.
+/// Everything that a seed determines. Reputations and views hold throughout the run, because
+/// otherwise the fate of a message would depend on the exact time of its attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     pub(crate) seed: u64,
@@ -126,12 +132,8 @@ impl Schedule {
             NODES.map(|_| pick(&[Usual, Usual, Usual, RefusesRoot, Invents, Denies], &mut rng));
         let dropped = pick(&[0.2, 0.5, 0.7], &mut rng);
         let faults = (0..rng.random_range(1..=3)).map(|_| Fault::new(&mut rng)).collect();
-        let message = |number| Message {
-            at: Duration::from_millis(number * 500),
-            node: pick(&NODES, &mut rng),
-            domain: pick(&DOMAINS, &mut rng),
-        };
-        let messages = (0..MESSAGES).map(message).collect();
+        let messages = (0..MESSAGES).map(|number| Message::new(number, &mut rng)).collect();
+
         let mut schedule = Self { seed, reputations, views, dropped, faults, messages };
         if schedule.has_majority_of_views() && rng.random_bool(0.6) {
             schedule.views[rng.random_range(0..NODES.len())] = Private;
@@ -139,16 +141,18 @@ impl Schedule {
         schedule
     }
 
-    /// Whether a private view can always be outvoted. Nobody could recognise it if it were the only view left, or if its node
-    /// took over the mail of another.
+    /// Whether a private view can always be outvoted. Nobody could recognise it if it were the only
+    /// view left, or if its node took over the mail of another.
     fn has_majority_of_views(&self) -> bool {
-        let count = |is_so: &dyn Fn(u16) -> bool| NODES.into_iter().filter(|it| is_so(*it)).count();
-        let is_unreliable = |node| {
-            self.ever_has(node, Trouble::DeadResolver)
-                || self.ever_has(node, Trouble::SlowResolver)
-                || self.view(node) == View::Invents
-        };
-        count(&is_unreliable) <= 1 && count(&|node| self.ever_has(node, Trouble::HangingDisk)) == 0
+        let unreliable = NODES.into_iter().filter(|node| self.has_unreliable_resolver(*node));
+        let has_hanging_disk = NODES.iter().any(|node| self.ever_has(*node, Trouble::HangingDisk));
+        unreliable.count() <= 1 && !has_hanging_disk
+    }
+
+    fn has_unreliable_resolver(&self, node: u16) -> bool {
+        self.ever_has(node, Trouble::DeadResolver)
+            || self.ever_has(node, Trouble::SlowResolver)
+            || self.view(node) == View::Invents
     }
 
     pub(crate) fn reputation(&self, node: u16) -> Reputation {
@@ -185,17 +189,26 @@ impl Schedule {
 
     /// Whether a node really has a fault with this cause at some time.
     pub(crate) fn has_cause(&self, node: u16, cause: &str) -> bool {
-        let has = |trouble| self.ever_has(node, trouble);
         match cause {
-            "connect" => has(Trouble::ClosedPort) || has(Trouble::SilentPort),
+            "connect" => {
+                self.ever_has(node, Trouble::ClosedPort) || self.ever_has(node, Trouble::SilentPort)
+            }
             "blocked" => self.reputation(node) == Reputation::Listed,
             "names" | "resolver" => {
-                has(Trouble::DeadResolver)
-                    || has(Trouble::SlowResolver)
-                    || matches!(self.view(node), View::Invents | View::Denies)
+                self.has_unreliable_resolver(node) || self.view(node) == View::Denies
             }
-            "disk" | STANDS_ASIDE => has(Trouble::HangingDisk),
+            "disk" | STANDS_ASIDE => self.ever_has(node, Trouble::HangingDisk),
             _ => false,
+        }
+    }
+}
+
+impl Message {
+    fn new(number: u64, rng: &mut StdRng) -> Self {
+        Self {
+            at: Duration::from_millis(number * 500),
+            node: pick(&NODES, rng),
+            domain: pick(&DOMAINS, rng),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Three nodes on a simulated clock. Their decisions are the real ones of `ppsw-healing`; queues, resolvers and mail servers
-//! are models, in which nothing takes time.
+//! Three nodes on a simulated clock. Their decisions are the real ones of `ppsw-healing`. Queues,
+//! resolvers and mail servers are models, in which nothing takes time.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -17,7 +17,7 @@ use ppsw_proto::control::{CheckupReply, FaultKind, SelfCheck};
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use super::{
-    Fate, Ledger, STANDS_ASIDE,
+    Ledger, MessageState, STANDS_ASIDE,
     schedule::{Domain, Message, NODES, Reputation, Schedule, Server, Trouble, View},
 };
 
@@ -38,6 +38,17 @@ struct Node {
     health: Health,
 }
 
+impl Node {
+    /// Returns what the node tells its peers about its health.
+    fn checkup(&self) -> CheckupReply {
+        CheckupReply {
+            checks: self.checks.clone(),
+            ready: self.fitness.aside.is_none(),
+            ..CheckupReply::default()
+        }
+    }
+}
+
 struct Cluster<'a> {
     schedule: &'a Schedule,
     heals: bool,
@@ -48,8 +59,9 @@ struct Cluster<'a> {
     ledger: Ledger,
 }
 
+/// Plays a schedule to its end, with or without self-healing.
 pub(super) fn run(schedule: &Schedule, heals: bool) -> Ledger {
-    let fates = vec![Fate::Waiting; schedule.messages.len()];
+    let fates = vec![MessageState::Waiting; schedule.messages.len()];
     let mut cluster = Cluster {
         schedule,
         heals,
@@ -67,7 +79,7 @@ pub(super) fn run(schedule: &Schedule, heals: bool) -> Ledger {
         for (number, message) in schedule.messages.iter().enumerate() {
             let is_due = message.at <= cluster.time
                 && (tick as usize + number).is_multiple_of(ROUND_TICKS as usize);
-            if is_due && cluster.ledger.fates[number] == Fate::Waiting {
+            if is_due && cluster.ledger.fates[number] == MessageState::Waiting {
                 cluster.ledger.fates[number] = cluster.attempt(message);
             }
         }
@@ -88,6 +100,10 @@ fn ends(server: Server) -> Ends {
     (None, SocketAddr::from((Ipv4Addr::new(192, 0, 2, server as u8), 25)))
 }
 
+fn self_check(kind: FaultKind, subject: &str, passed: bool) -> SelfCheck {
+    SelfCheck { kind: kind.into(), subject: subject.to_owned(), passed }
+}
+
 impl Cluster<'_> {
     fn node(&mut self, node: u16) -> &mut Node {
         &mut self.nodes[usize::from(node - 1)]
@@ -105,34 +121,33 @@ impl Cluster<'_> {
         self.ledger.blamed.insert((node, cause.to_owned()));
     }
 
-    fn check_nodes(&mut self) {
+    fn stands_aside(&self, node: u16) -> bool {
+        self.nodes[usize::from(node - 1)].fitness.aside.is_some()
+    }
+
+    fn run_self_checks(&mut self) {
         for node in NODES {
             let is_dead = self.has(node, Trouble::DeadResolver);
             let invents = self.schedule.view(node) == View::Invents && !is_dead;
             // On a full link, a round may pass without an answer to the probe or to any entry.
             let is_late =
                 self.has(node, Trouble::FullLink) && !self.time.as_secs().is_multiple_of(6);
-            let checks = [
-                (FaultKind::Resolver, ".", !is_dead),
-                (FaultKind::Resolver, MISSING_NAME, !invents),
-                (FaultKind::Disk, "", !self.has(node, Trouble::HangingDisk)),
-                (FaultKind::Links, "", !is_late),
+            self.node(node).checks = vec![
+                self_check(FaultKind::Resolver, ".", !is_dead),
+                self_check(FaultKind::Resolver, MISSING_NAME, !invents),
+                self_check(FaultKind::Disk, "", !self.has(node, Trouble::HangingDisk)),
+                self_check(FaultKind::Links, "", !is_late),
             ];
-            let check = |(kind, subject, passed): (FaultKind, &str, bool)| SelfCheck {
-                kind: kind.into(),
-                subject: subject.to_owned(),
-                passed,
-            };
-            self.node(node).checks = checks.map(check).into();
             self.node(node).health =
                 if is_dead || invents { Health::Failing } else { Health::Sound };
         }
-        let reply = |node: &Node| CheckupReply {
-            checks: node.checks.clone(),
-            ready: node.fitness.aside.is_none(),
-            ..CheckupReply::default()
-        };
-        let all: Checkups = (1..).zip(self.nodes.iter().map(reply)).collect();
+    }
+
+    /// Lets each node check itself and compare with its peers, and notes the faults it reports.
+    fn check_nodes(&mut self) {
+        self.run_self_checks();
+
+        let all: Checkups = (1..).zip(self.nodes.iter().map(Node::checkup)).collect();
         for node in NODES {
             let mut peers = all.clone();
             let own = peers.remove(&node.into()).unwrap_or_default().checks;
@@ -140,13 +155,13 @@ impl Cluster<'_> {
             let round = Round { own: &own, peers: &peers, is_mail_stuck, may_act: self.heals };
             let now = self.now();
             self.node(node).fitness.update(round, now);
-            let faults =
-                [self.node(node).fitness.faults.clone(), self.node(node).detours.faults(now)];
-            faults
-                .concat()
-                .iter()
-                .for_each(|fault| self.blame(node, &fitness::label(fault.kind())));
-            if self.node(node).fitness.aside.is_some() {
+
+            let mut faults = self.node(node).fitness.faults.clone();
+            faults.extend(self.node(node).detours.faults(now));
+            for fault in faults {
+                self.blame(node, &fitness::label(fault.kind()));
+            }
+            if self.stands_aside(node) {
                 self.blame(node, STANDS_ASIDE);
             }
         }
@@ -164,18 +179,19 @@ impl Cluster<'_> {
         }
     }
 
-    fn attempt(&mut self, message: &Message) -> Fate {
+    /// Makes one delivery attempt, from the message's own node unless that stands aside.
+    fn attempt(&mut self, message: &Message) -> MessageState {
         let home = message.node;
-        let is_aside = |node: &u16| self.nodes[usize::from(node - 1)].fitness.aside.is_some();
-        let leader = std::iter::once(home).chain(peers(home)).find(|node| !is_aside(node));
+        let leader =
+            std::iter::once(home).chain(peers(home)).find(|node| !self.stands_aside(*node));
         let Some(leader) = leader.filter(|node| !self.has(*node, Trouble::HangingDisk)) else {
-            return Fate::Waiting;
+            return MessageState::Waiting;
         };
         let fate = match self.route(leader, message.domain) {
             Ok(server) => self.deliver(leader, server),
             Err(fate) => fate,
         };
-        if fate == Fate::Failed && leader != home { Fate::Waiting } else { fate }
+        if fate == MessageState::Failed && leader != home { MessageState::Waiting } else { fate }
     }
 
     /// Returns the answer of a node's own resolver.
@@ -187,14 +203,16 @@ impl Cluster<'_> {
         }
     }
 
-    fn route(&mut self, node: u16, domain: Domain) -> Result<Server, Fate> {
+    /// Finds the mail host of a domain, with the help of peers if healing is on. If there is none,
+    /// the error says what becomes of the message.
+    fn route(&mut self, node: u16, domain: Domain) -> Result<Server, MessageState> {
         let (own, server) = match self.look_up(node, domain) {
             (_, Some(Server::Wrong)) if self.heals && self.schedule.view(node) == View::Invents => {
                 (Answer::Failure, None)
             }
             view => view,
         };
-        let fate = if own == Answer::NoName { Fate::Failed } else { Fate::Waiting };
+        let fate = if own == Answer::NoName { MessageState::Failed } else { MessageState::Waiting };
         if !self.heals || own == Answer::Records {
             return server.ok_or(fate);
         }
@@ -219,10 +237,10 @@ impl Cluster<'_> {
         }
         match question.judge(&answers) {
             Verdict::Own => Err(fate),
-            Verdict::Unknown => Err(Fate::Waiting),
+            Verdict::Unknown => Err(MessageState::Waiting),
             Verdict::Borrowed(peer) => {
                 self.blame(node, "names");
-                self.look_up(number(peer), domain).1.ok_or(Fate::Failed)
+                self.look_up(number(peer), domain).1.ok_or(MessageState::Failed)
             }
         }
     }
@@ -247,7 +265,7 @@ impl Cluster<'_> {
         }
     }
 
-    fn deliver(&mut self, node: u16, server: Server) -> Fate {
+    fn deliver(&mut self, node: u16, server: Server) -> MessageState {
         let now = self.now();
         let ends = ends(server);
         let mut lenders: Vec<NodeId> =
@@ -262,11 +280,11 @@ impl Cluster<'_> {
             search.hear(0, path, outcome);
             outcomes.push((path, outcome));
         }
-        let Choice::Of(path) = search.choice(0) else { return Fate::Waiting };
+        let Choice::Of(path) = search.choice(0) else { return MessageState::Waiting };
         match outcomes.into_iter().find(|(tried, _)| *tried == path) {
             Some((_, Outcome::Accepted)) => {}
-            Some((_, Outcome::Declined { is_permanent: true, .. })) => return Fate::Failed,
-            _ => return Fate::Waiting,
+            Some((_, Outcome::Declined { is_permanent: true, .. })) => return MessageState::Failed,
+            _ => return MessageState::Waiting,
         }
         if let Path::Through(through) = path {
             let carried = Carried {
@@ -279,7 +297,7 @@ impl Cluster<'_> {
             };
             self.node(node).detours.carried(ends, carried, now);
         }
-        Fate::Arrived(server)
+        MessageState::Arrived(server)
     }
 
     fn try_path(&mut self, node: u16, path: Path, server: Server) -> Outcome {

@@ -37,8 +37,8 @@ impl Ailment {
         }
     }
 
-    /// Whether the node must stand aside, because all its mail is stuck. A leader whose disk hangs still commits
-    /// entries on the disks of its two followers.
+    /// Whether the node must stand aside, because all its mail is stuck. A leader whose disk hangs
+    /// need not, because it still commits entries on the disks of its two followers.
     pub(super) const fn disables(self) -> bool {
         matches!(self, Self::MtuBlackHole)
     }
@@ -63,8 +63,6 @@ impl Ailment {
     ) -> Result<(), HarnessError> {
         for node in cluster.nodes() {
             let is_sick = sick.contains(&node.number);
-            let filter = |hook, rules: &[String]| network.filter(node.number, hook, rules);
-            let reset = |port| format!("tcp dport {port} reject with tcp reset");
             match self {
                 Self::LyingResolver => shared.refuse(Refusal::Names, node.number, is_sick),
                 Self::Blocklisted => shared.refuse(Refusal::Address, node.number, is_sick),
@@ -76,22 +74,32 @@ impl Ailment {
                         let from = network::node(peer, 0).ip();
                         format!("iifname eth0 ip saddr {from} meta length > 1400 drop")
                     });
-                    filter("input", &rules.collect::<Vec<_>>())?;
+                    network.filter(node.number, "input", &rules.collect::<Vec<_>>())?;
                 }
-                _ if !is_sick => filter("input", &[])?,
+                _ if !is_sick => network.filter(node.number, "input", &[])?,
                 Self::BlockedPort => {
                     // Open connections are reset, because a client must wait ten minutes for the
                     // answer to a final dot (RFC 5321 §4.5.3.2.6).
                     let new = format!("tcp dport {} tcp flags syn drop", sink::GOOD_PORT);
-                    filter("output", &[new, reset(sink::GOOD_PORT)])?;
+                    network.filter(node.number, "output", &[new, reset_rule(sink::GOOD_PORT)])?;
                 }
-                // Dropping the questions instead would give their sender an error at once.
-                Self::DeadResolver => filter("input", &[format!("th sport {} drop", names::PORT)])?,
-                Self::DeadScanner => filter("output", &[reset(scanner::PORT)])?,
+                Self::DeadResolver => {
+                    // Dropping the questions instead would give their sender an error at once.
+                    let drop_answers = format!("th sport {} drop", names::PORT);
+                    network.filter(node.number, "input", &[drop_answers])?;
+                }
+                Self::DeadScanner => {
+                    network.filter(node.number, "output", &[reset_rule(scanner::PORT)])?;
+                }
             }
         }
         Ok(())
     }
+}
+
+/// Returns the nftables rule that resets connections to a port.
+fn reset_rule(port: u16) -> String {
+    format!("tcp dport {port} reject with tcp reset")
 }
 
 impl fmt::Display for Ailment {

@@ -2,7 +2,7 @@
 //!
 //! Two copies of a post are equal byte by byte, so a sink cannot tell a second copy from a repeated
 //! delivery. But the nodes log the sink's reply, which names the post, beside the id of the copy. A
-//! crash loses the last 10 ms of a log: that can hide a second copy, but never feigns one.
+//! crash loses the last 10 ms of a log, which can hide a second copy but never invents one.
 
 use std::{
     collections::HashMap,
@@ -19,13 +19,13 @@ use super::{
 };
 use crate::{checker::Item, traffic::recipient};
 
-/// How far each log has been read.
+/// Reads the nodes' mail logs, and remembers the offset that it has reached in each.
 #[derive(Debug, Default)]
 pub(super) struct Carriers(HashMap<PathBuf, u64>);
 
-/// A line of `events.jsonl` about an attempt.
+/// A line of `events.jsonl` about a delivery attempt.
 #[derive(Deserialize)]
-struct Attempt {
+struct LoggedDelivery {
     id: String,
     address: String,
     text: String,
@@ -34,38 +34,43 @@ struct Attempt {
 impl Carriers {
     /// Adds the new deliveries in these logs to the histories. Returns their number.
     pub(super) fn read(&mut self, logs: &[PathBuf], shared: &Shared) -> Result<u64, HarnessError> {
-        let read = |path: &PathBuf| {
-            let failed = |error| HarnessError::File { path: path.clone(), error };
-            self.read_one(path, shared).map_err(failed)
-        };
-        logs.iter().map(read).sum()
+        let mut deliveries = 0;
+        for path in logs {
+            deliveries += self.read_one(path, shared).map_err(HarnessError::in_file(path))?;
+        }
+        Ok(deliveries)
     }
 
     fn read_one(&mut self, path: &Path, shared: &Shared) -> io::Result<u64> {
         let offset = self.0.entry(path.to_owned()).or_default();
         let mut file = BufReader::new(File::open(path)?);
         file.seek(SeekFrom::Start(*offset))?;
-        let (mut line, mut found) = (Vec::new(), 0);
+
+        let mut line = Vec::new();
+        let mut deliveries = 0;
         // A line without its end is still being written.
         while file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             *offset += line.len() as u64;
             if let Some((round, item, id)) = delivery(&line) {
                 shared.with(round, |history| history.carried(item, id));
-                found += 1;
+                deliveries += 1;
             }
             line.clear();
         }
-        Ok(found)
+        Ok(deliveries)
     }
 }
 
-/// Round, item and queue id, if the line is about the delivery of an item.
+/// Returns the round, the item and the queue id, if the line records the delivery of an item.
 fn delivery(line: &[u8]) -> Option<(u64, Item, String)> {
-    let Attempt { id, address, text } = serde_json::from_slice(line).ok()?;
+    let LoggedDelivery { id, address, text } = serde_json::from_slice(line).ok()?;
     let (round, message) = sink::round_and_number(text.strip_prefix(sink::TAKEN)?)?;
     let item = Item { message, recipient: recipient(&address)? };
     // Round 0 is the reply to bounces, and to mail without an id.
-    (round > 0).then_some((round, item, id))
+    if round == 0 {
+        return None;
+    }
+    Some((round, item, id))
 }
 
 #[cfg(test)]

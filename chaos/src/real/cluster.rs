@@ -109,15 +109,12 @@ impl Cluster {
         size: u16,
         (policy, settings): (&str, &str),
     ) -> Result<Self, HarnessError> {
-        let made = |path: PathBuf| {
-            fs::create_dir_all(&path).map_err(|error| HarnessError::File { path, error })
-        };
-        made(dir.join("config/tables"))?;
-        made(dir.join("certs"))?;
+        create_dir(&dir.join("config/tables"))?;
+        create_dir(&dir.join("certs"))?;
         write(&dir.join("config/policy.kdl"), policy.as_bytes())?;
         for list in lists::ALL {
             let own = dir.join("config/lists").join(list.name);
-            made(own.clone())?;
+            create_dir(&own)?;
             for (name, text) in list.tables() {
                 write(&own.join(name), text.as_bytes())?;
             }
@@ -152,12 +149,12 @@ impl Cluster {
 
     /// Creates the cluster on node 1, and lets the other nodes join.
     fn found(&mut self) -> Result<(), HarnessError> {
-        let config = |number: u16| self.dir.join(format!("node-{number}/ppswd.toml"));
-        let (admin, viewer) = (self.dir.join("admin"), self.dir.join("viewer"));
+        let admin = self.dir.join("admin");
+        let viewer = self.dir.join("viewer");
         process::run(
             Command::new(&self.programs.ppswd)
                 .args(["init", "--config"])
-                .arg(config(1))
+                .arg(self.dir.join("node-1/ppswd.toml"))
                 .arg("--admin")
                 .arg(admin)
                 .arg("--viewer")
@@ -574,4 +571,8 @@ fn configuration(number: u16, dir: &Path) -> String {
         dir = dir.display(),
         names = network::harness(names::PORT),
     )
+}
+
+fn create_dir(path: &Path) -> Result<(), HarnessError> {
+    fs::create_dir_all(path).map_err(HarnessError::in_file(path))
 }

@@ -11,7 +11,7 @@ use super::{
     cluster::{self, Cluster, Programs},
     incidents::{UNTIL_STARTED, until},
     load::{Load, Mix},
-    nemesis::Outcome,
+    nemesis::FaultReport,
     sink::Shared,
     staff::Staff,
 };
@@ -75,7 +75,7 @@ fn one_round(
         round,
         victim,
         other,
-        outcome: Outcome::default(),
+        outcome: FaultReport::default(),
     };
     incident.play(harm, company, &mut rng)?;
     let mut outcome = incident.outcome;
@@ -114,7 +114,7 @@ struct Incident<'a> {
     victim: u16,
     /// The node that may die.
     other: u16,
-    outcome: Outcome,
+    outcome: FaultReport,
 }
 
 impl Incident<'_> {
@@ -214,12 +214,14 @@ impl Incident<'_> {
     fn remove_other(&self) -> bool {
         let other = self.other.to_string();
         let removal = ["node", "remove", &other, "--force", "--reason", "dead", "--timeout", "5s"];
-        let is_done = self.cluster.ctl(&removal).is_ok();
-        let is_removing = |node: &Value| node["id"] == self.other && node["removing"].is_object();
-        is_done
-            || (1..=3)
-                .filter_map(|at| self.cluster.status_at(at))
-                .any(|it| nodes(&it).any(is_removing))
+        if self.cluster.ctl(&removal).is_ok() {
+            return true;
+        }
+
+        let mut statuses = (1..=3).filter_map(|node| self.cluster.status_at(node));
+        statuses.any(|status| {
+            nodes(&status).any(|node| node["id"] == self.other && node["removing"].is_object())
+        })
     }
 
     /// Expects every machine to lead its partition, with no damage left and without further help.
@@ -267,9 +269,16 @@ fn nodes(status: &Value) -> impl Iterator<Item = &Value> {
 
 /// Describes a node in a status, unless all is well with it.
 fn trouble(node: &Value) -> Option<String> {
-    let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
     let is_well = node["state"] == "up" && is_empty(&node["defects"]) && is_empty(&node["damaged"]);
-    (!is_well).then(|| {
-        format!("node {} is {}: {} {}", node["id"], node["state"], node["defects"], node["damaged"])
-    })
+    if is_well {
+        return None;
+    }
+    Some(format!(
+        "node {} is {}: {} {}",
+        node["id"], node["state"], node["defects"], node["damaged"]
+    ))
+}
+
+fn is_empty(list: &Value) -> bool {
+    list.as_array().is_none_or(Vec::is_empty)
 }

@@ -30,6 +30,7 @@ const CLOCK_SHIM: &str = include_str!("../../shim/clock.c");
 /// The compiled libraries.
 #[derive(Clone, Debug)]
 pub(super) struct Shims {
+    /// Their paths, in the form of `LD_PRELOAD`.
     libraries: String,
 }
 
@@ -38,7 +39,9 @@ pub(super) struct Shims {
 pub(super) struct Disk {
     /// The mount point of the tmpfs: the node's `data` directory.
     pub(super) data: PathBuf,
+    /// The file that tells the disk library which faults to inject.
     rules: PathBuf,
+    /// The file that tells the clock library how many nanoseconds to add.
     offset: PathBuf,
 }
 
@@ -47,7 +50,8 @@ impl Shims {
     pub(super) fn build(dir: &Path) -> Result<Self, HarnessError> {
         let mut libraries = Vec::new();
         for (name, source) in [("stall", STALL_SHIM), ("disk", DISK_SHIM), ("clock", CLOCK_SHIM)] {
-            let (from, to) = (dir.join(format!("{name}.c")), dir.join(format!("{name}.so")));
+            let from = dir.join(format!("{name}.c"));
+            let to = dir.join(format!("{name}.so"));
             write(&from, source.as_bytes())?;
             process::run(
                 Command::new("cc")
@@ -67,8 +71,7 @@ impl Disk {
     /// disappears with it.
     pub(super) fn create(dir: &Path) -> Result<Self, HarnessError> {
         let data = dir.join("data");
-        fs::create_dir_all(&data)
-            .map_err(|error| HarnessError::File { path: data.clone(), error })?;
+        fs::create_dir_all(&data).map_err(HarnessError::in_file(&data))?;
         let size = format!("size={DISK_BYTES},mode=700");
         process::run(
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "ppsw-chaos"]).arg(&data),
@@ -100,37 +103,34 @@ impl Disk {
     pub(super) fn rules(&self, rules: &[&str]) -> Result<(), HarnessError> {
         let next = self.rules.with_extension("next");
         write(&next, (rules.join("\n") + "\n").as_bytes())?;
-        fs::rename(&next, &self.rules)
-            .map_err(|error| HarnessError::File { path: self.rules.clone(), error })
+        fs::rename(&next, &self.rules).map_err(HarnessError::in_file(&self.rules))
     }
 
     /// Makes all syncs hang, or lets them finish.
     pub(super) fn hang(&self, hangs: bool) -> Result<(), HarnessError> {
         let path = self.stall();
-        match hangs {
-            true => write(&path, b""),
-            false if !path.exists() => Ok(()),
-            false => fs::remove_file(&path).map_err(|error| HarnessError::File { path, error }),
+        if hangs {
+            write(&path, b"")?;
+        } else if path.exists() {
+            fs::remove_file(&path).map_err(HarnessError::in_file(&path))?;
         }
+        Ok(())
     }
 
     /// Sets the wall clock this many seconds ahead, or back if negative.
     pub(super) fn set_clock(&self, seconds: i64) -> Result<(), HarnessError> {
-        let failed = |error| HarnessError::File { path: self.offset.clone(), error };
+        let path = &self.offset;
         // Write in place, because the file is mapped.
-        let file = File::options().write(true).open(&self.offset).map_err(failed)?;
+        let file = File::options().write(true).open(path).map_err(HarnessError::in_file(path))?;
         let nanoseconds = seconds.saturating_mul(1_000_000_000);
-        file.write_all_at(&nanoseconds.to_ne_bytes(), 0).map_err(failed)
+        file.write_all_at(&nanoseconds.to_ne_bytes(), 0).map_err(HarnessError::in_file(path))
     }
 
     /// Shrinks the disk until it is full.
     pub(super) fn fill(&self) -> Result<(), HarnessError> {
-        let failed = |error: rustix::io::Errno| HarnessError::File {
-            path: self.data.clone(),
-            error: error.into(),
-        };
-        let about = rustix::fs::statvfs(&self.data).map_err(failed)?;
-        let used = (about.f_blocks - about.f_bfree) * about.f_frsize;
+        let stats = rustix::fs::statvfs(&self.data)
+            .map_err(|error| HarnessError::File { path: self.data.clone(), error: error.into() })?;
+        let used = (stats.f_blocks - stats.f_bfree) * stats.f_frsize;
         self.resize(used + LEFT_BYTES)
     }
 
@@ -169,8 +169,13 @@ impl Disk {
 
     /// Reads the segments of the log. If the node runs, those that it frees meanwhile are left out.
     pub(super) fn segments(&self) -> Result<Segments, HarnessError> {
-        let read = |path: PathBuf| Some((path.clone(), fs::read(path).ok()?));
-        Ok(self.segment_paths()?.into_iter().filter_map(read).collect())
+        let mut segments = Segments::new();
+        for path in self.segment_paths()? {
+            if let Ok(bytes) = fs::read(&path) {
+                segments.insert(path, bytes);
+            }
+        }
+        Ok(segments)
     }
 
     /// Makes these the only segments of the log. The node must be down.
@@ -207,12 +212,12 @@ impl Disk {
 
     /// Keeps a copy of the log. The node must be down.
     pub(super) fn copy_log(&self) -> Result<(), HarnessError> {
-        copy_files(&self.log(), &self.copy())
+        copy_files(&self.log(), &self.copy()).map_err(HarnessError::in_file(&self.copy()))
     }
 
     /// Replaces the log by the copy. The node must be down.
     pub(super) fn restore_log(&self) -> Result<(), HarnessError> {
-        copy_files(&self.copy(), &self.log())
+        copy_files(&self.copy(), &self.log()).map_err(HarnessError::in_file(&self.log()))
     }
 
     /// Deletes what the node remembers of the logs of other nodes. The node must be down.
@@ -220,6 +225,7 @@ impl Disk {
         write(&self.log().join("peers"), b"")
     }
 
+    /// The file whose existence makes syncs hang.
     fn stall(&self) -> PathBuf {
         self.data.with_file_name("disk.hangs")
     }
@@ -234,19 +240,16 @@ impl Disk {
 }
 
 /// Makes `to` a copy of the directory `from`, which has only files.
-fn copy_files(from: &Path, to: &Path) -> Result<(), HarnessError> {
-    let copied = || -> std::io::Result<()> {
-        if to.exists() {
-            fs::remove_dir_all(to)?;
-        }
-        fs::create_dir(to)?;
-        for file in fs::read_dir(from)? {
-            let file = file?;
-            fs::copy(file.path(), to.join(file.file_name()))?;
-        }
-        Ok(())
-    };
-    copied().map_err(|error| HarnessError::File { path: to.to_owned(), error })
+fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    fs::create_dir(to)?;
+    for file in fs::read_dir(from)? {
+        let file = file?;
+        fs::copy(file.path(), to.join(file.file_name()))?;
+    }
+    Ok(())
 }
 
 /// The rule for a slow disk.
@@ -255,5 +258,5 @@ pub(super) fn slow(delay: Duration) -> String {
 }
 
 pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), HarnessError> {
-    fs::write(path, bytes).map_err(|error| HarnessError::File { path: path.to_owned(), error })
+    fs::write(path, bytes).map_err(HarnessError::in_file(path))
 }

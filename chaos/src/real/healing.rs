@@ -16,7 +16,7 @@ use super::{
     cluster::{Cluster, Node},
     load::{Load, Mix},
     measure, names,
-    nemesis::Outcome,
+    nemesis::FaultReport,
     network::{self, Network},
     scanner,
     sink::{self, Refusal, Shared},
@@ -134,7 +134,7 @@ fn round(
             expire(&cluster, Duration::ZERO).is_ok() && matches!(cluster.queued(), Ok(Some(0)))
         });
     }
-    let mut outcome = Outcome { violations, ..Outcome::default() };
+    let mut outcome = FaultReport { violations, ..FaultReport::default() };
     run.drain(round, &mut cluster, &mut outcome)?;
     run.carriers.read(&cluster.mail_logs(), &run.shared)?;
 
@@ -179,9 +179,9 @@ impl Trial<'_> {
         node: u16,
         within: Duration,
     ) -> Result<(), HarnessError> {
-        self.aside = ailment.disables().then_some(node);
-        let is_serving = |it: &u16| *it != node || ailment.lets_mail_in();
-        let serving: Vec<u16> = NODES.into_iter().filter(is_serving).collect();
+        self.aside = if ailment.disables() { Some(node) } else { None };
+        let serving: Vec<u16> =
+            NODES.into_iter().filter(|other| *other != node || ailment.lets_mail_in()).collect();
         self.during(ailment, &[node], |trial| {
             let begin = Instant::now();
             let until = begin + within;
@@ -194,8 +194,10 @@ impl Trial<'_> {
             });
             trial.note("named by status", is_named, begin);
             if ailment.disables() {
-                let has_heir = || serving.iter().any(|heir| measure::leads(*heir, node));
-                let is_aside = wait(until, || !Node::is_ready(node) && has_heir());
+                let is_aside = wait(until, || {
+                    !Node::is_ready(node)
+                        && serving.iter().any(|other| measure::leads(*other, node))
+                });
                 trial.note("handed over", is_aside, begin);
             }
             let flows = trial.accepts(&serving, until) && trial.catches_up(until);
@@ -309,10 +311,13 @@ impl Trial<'_> {
 
     /// Waits for all mail that has been accepted so far.
     fn catches_up(&self, until: Instant) -> bool {
-        let missing =
-            || self.shared.with(self.round, |history| history.missing().collect::<Vec<_>>());
-        let awaited = missing();
-        wait(until, || !missing().iter().any(|item| awaited.contains(item)))
+        let awaited = self.missing();
+        wait(until, || !self.missing().iter().any(|item| awaited.contains(item)))
+    }
+
+    /// Returns the acknowledged items that have not arrived yet.
+    fn missing(&self) -> Vec<crate::checker::Item> {
+        self.shared.with(self.round, |history| history.missing().collect())
     }
 
     /// Returns a node's entry in the `status` of another node.

@@ -10,7 +10,8 @@ use ppsw_kit::patient;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{HarnessError, cluster::Cluster, nemesis::Outcome, sink::Shared};
+use super::{HarnessError, cluster::Cluster, nemesis::FaultReport, sink::Shared};
+use crate::checker::Findings;
 
 /// The time in which mail must flow again. It allows for elections, and for clients that wait.
 const FLOW_MAX: Duration = Duration::from_secs(30);
@@ -26,11 +27,22 @@ pub(super) const UNTIL_STARTED: Duration = Duration::from_secs(3600);
 /// Exit code of a `ppswd` whose data must not be used.
 const COPY_REFUSED: i32 = 65;
 
+/// A statement in one node's status that a node is safe to stop.
+struct Claim {
+    /// The node that may be stopped.
+    node: u16,
+    /// The node that says so.
+    claimant: u16,
+    /// The ids of the groups in which `node` votes, all of which must go on without it.
+    groups: Vec<Value>,
+}
+
+/// Stages incidents in one round, and records what goes wrong in `outcome`.
 pub(super) struct Incidents<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) shared: &'a Shared,
     pub(super) round: u64,
-    pub(super) outcome: &'a mut Outcome,
+    pub(super) outcome: &'a mut FaultReport,
 }
 
 impl Incidents<'_> {
@@ -39,36 +51,39 @@ impl Incidents<'_> {
     /// claim. `turn` chooses among equal ones.
     pub(super) fn trial(&mut self, faulty: &[u16], turn: usize) {
         let mut claims = Vec::new();
-        until(if faulty.is_empty() { CLAIM_MAX } else { Duration::ZERO }, || {
+        let patience = if faulty.is_empty() { CLAIM_MAX } else { Duration::ZERO };
+        until(patience, || {
             claims = self.claims();
             !claims.is_empty()
         });
-        if claims.iter().any(|(node, ..)| !faulty.contains(node)) {
-            claims.retain(|(node, ..)| !faulty.contains(node));
+        if claims.iter().any(|claim| !faulty.contains(&claim.node)) {
+            claims.retain(|claim| !faulty.contains(&claim.node));
         }
-        let Some((node, asked, groups)) = claims.get(turn % claims.len().max(1)) else {
-            return self.outcome.notes.push("no node was called safe to stop".to_owned());
-        };
+        if claims.is_empty() {
+            self.outcome.notes.push("no node was called safe to stop".to_owned());
+            return;
+        }
+
+        let Claim { node, claimant, groups } = &claims[turn % claims.len()];
         self.cluster.kill(*node, UNTIL_STARTED);
         self.outcome.has_tried_a_claim = true;
-        self.outcome.notes.push(format!("{node} stopped on the word of {asked}"));
-        self.expect_flow(groups, &format!("node {asked} called node {node} safe to stop"));
+        self.outcome.notes.push(format!("{node} stopped on the word of {claimant}"));
+        self.expect_flow(groups, &format!("node {claimant} called node {node} safe to stop"));
         self.cluster.kill(*node, Duration::ZERO);
     }
 
+    /// Keeps `first` down until it counts as away, then kills `second` and brings `first` back.
+    /// Mail must flow, because only one node is down.
     pub(super) fn away(&mut self, first: u16, second: u16) -> Result<(), HarnessError> {
         self.outcome.spoilt = true;
         let status = self.cluster.ctl(&["status"])?;
         self.cluster.ctl(&["placement", "set", "--replace-after", "5s"])?;
         self.cluster.kill(first, UNTIL_STARTED);
-        let is_away = |node: &Value| !node["away_since"].is_null();
-        let sees_it = |(_, status): (u16, Value)| {
-            status["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_away))
-        };
-        if !until(AWAY_MAX, || self.views().any(sees_it)) {
+        if !until(AWAY_MAX, || self.views().any(|(_, status)| shows_node_away(&status))) {
             self.outcome.violations.push(format!("node {first} does not count as away"));
         }
-        // Time for the changes of voters.
+
+        // Leave time for the voters to change.
         sleep(2 * STEP);
         self.cluster.kill(second, UNTIL_STARTED);
         self.cluster.start(first)?;
@@ -77,8 +92,8 @@ impl Incidents<'_> {
         self.cluster.start(second)
     }
 
-    /// The second node stops at its snapshot, so that the newest one stores all later mail, and none
-    /// may be lost.
+    /// Restarts three nodes from snapshots of different ages. The second node stops at its
+    /// snapshot, so that the newest one stores all later mail, and none may be lost.
     pub(super) fn revert(&mut self, newest: u16) -> Result<(), HarnessError> {
         self.outcome.spoilt = true;
         self.shared.with(self.round, |history| history.allow_repeats());
@@ -101,6 +116,7 @@ impl Incidents<'_> {
         self.cluster.start(newest)
     }
 
+    /// Starts a clone of a running node's machine, which must refuse to run.
     pub(super) fn start_clone(&mut self, node: u16) -> Result<(), HarnessError> {
         let config = self.frozen(node, |cluster| cluster.copy_machine(node))?;
         // At a second start, an old copy would try to rejoin.
@@ -118,14 +134,16 @@ impl Incidents<'_> {
         Ok(())
     }
 
-    /// Returns each node that is called safe to stop, who says so, and the groups that need not stop.
-    fn claims(&self) -> Vec<(u16, u16, Vec<Value>)> {
+    /// Collects the claims of all nodes that answer.
+    fn claims(&self) -> Vec<Claim> {
         let mut claims = Vec::new();
-        for (asked, status) in self.views() {
+        for (claimant, status) in self.views() {
             let nodes = status["nodes"].as_array().into_iter().flatten();
             for node in nodes.filter(|node| node["may_stop"] == true && node["state"] == "up") {
-                let machine = self.cluster.machine_of(node);
-                claims.extend(machine.map(|it| (it, asked, voted_in(&status, &node["id"]))));
+                if let Some(machine) = self.cluster.machine_of(node) {
+                    let groups = voted_in(&status, &node["id"]);
+                    claims.push(Claim { node: machine, claimant, groups });
+                }
             }
         }
         claims
@@ -143,38 +161,54 @@ impl Incidents<'_> {
 
     /// Expects these groups to get leaders, and mail to be accepted and delivered after that.
     fn expect_flow(&mut self, ids: &[Value], claim: &str) {
-        let are_led = |(_, status): (u16, Value)| {
-            groups(&status).all(|group| !ids.contains(&group["id"]) || group["unknown"] == false)
-        };
-        let counts = || {
-            let verdict = self.shared.with(self.round, |history| history.check());
-            (verdict.acknowledged, verdict.delivered)
-        };
         // A leader that has lost its majority still counts as one for a moment.
         sleep(STEP);
-        let flows = until(FLOW_MAX, || self.views().any(are_led)) && {
-            let before = counts();
-            until(FLOW_MAX, || counts().0 > before.0 && counts().1 > before.1)
-        };
-        if !flows {
+        let has_leaders = until(FLOW_MAX, || self.views().any(|(_, status)| are_led(&status, ids)));
+        if !has_leaders || !self.wait_for_progress() {
             self.outcome.violations.push(format!("false claim: {claim}, but mail does not flow"));
         }
     }
 
-    /// The status as each node sees it that answers.
+    /// Waits until more mail has been both accepted and delivered. Returns false on a timeout.
+    fn wait_for_progress(&self) -> bool {
+        let before = self.findings();
+        until(FLOW_MAX, || {
+            self.findings().acknowledged > before.acknowledged
+                && self.findings().delivered > before.delivered
+        })
+    }
+
+    fn findings(&self) -> Findings {
+        self.shared.with(self.round, |history| history.check())
+    }
+
+    /// Yields each node that answers, with its view of the cluster's status.
     fn views(&self) -> impl Iterator<Item = (u16, Value)> + '_ {
         (1..=self.cluster.size()).filter_map(|node| Some((node, self.cluster.status_at(node)?)))
     }
 }
 
+fn shows_node_away(status: &Value) -> bool {
+    let Some(nodes) = status["nodes"].as_array() else { return false };
+    nodes.iter().any(|node| !node["away_since"].is_null())
+}
+
+/// Whether each of the groups with these ids has a leader.
+fn are_led(status: &Value, ids: &[Value]) -> bool {
+    groups(status).all(|group| !ids.contains(&group["id"]) || group["unknown"] == false)
+}
+
+/// Yields the status of each Raft group: the partitions, and then the control group.
 fn groups(status: &Value) -> impl Iterator<Item = &Value> {
     status["partitions"].as_array().into_iter().flatten().chain([&status["control"]])
 }
 
 /// The groups in which a node votes.
 fn voted_in(status: &Value, node: &Value) -> Vec<Value> {
-    let votes = |group: &&Value| group["voters"].as_array().is_some_and(|all| all.contains(node));
-    groups(status).filter(votes).map(|group| group["id"].clone()).collect()
+    groups(status)
+        .filter(|group| group["voters"].as_array().is_some_and(|voters| voters.contains(node)))
+        .map(|group| group["id"].clone())
+        .collect()
 }
 
 /// Waits for a condition, and returns whether it became true in time.

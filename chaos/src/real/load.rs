@@ -106,7 +106,7 @@ struct Message {
 }
 
 /// The reason why a connection cannot be used any longer, as the answer to the current message.
-struct Fault {
+struct SendFailure {
     answer: Answer,
     /// Whether the node has answered `5xx`.
     is_permanent: bool,
@@ -427,20 +427,23 @@ pub(super) fn connect(address: SocketAddr, max_wait: Duration) -> io::Result<Cli
 }
 
 /// Sends one message. After an `Err`, the connection cannot be used any longer.
-fn send(client: &mut Client, letter: &Message) -> Result<Answer, Fault> {
-    let before = |_| Fault { answer: Answer::NotOffered, is_permanent: false };
+fn send(client: &mut Client, letter: &Message) -> Result<Answer, SendFailure> {
+    const NOT_OFFERED: SendFailure =
+        SendFailure { answer: Answer::NotOffered, is_permanent: false };
+    const UNANSWERED: SendFailure = SendFailure { answer: Answer::Unknown, is_permanent: false };
+
     let envelope = client.envelope(&letter.sender, &letter.recipients);
-    let code = envelope.map_err(before)?.code;
+    let code = envelope.map_err(|_| NOT_OFFERED)?.code;
     if code != 354 {
-        return Err(Fault { answer: Answer::NotOffered, is_permanent: code >= 500 });
+        return Err(SendFailure { answer: Answer::NotOffered, is_permanent: code >= 500 });
     }
-    client.send_raw(&stuff(&letter.content)).map_err(before)?;
+    client.send_raw(&stuff(&letter.content)).map_err(|_| NOT_OFFERED)?;
+
     // From here on, the result is unknown until there is an answer.
-    let unknown = |_| Fault { answer: Answer::Unknown, is_permanent: false };
-    client.send_raw(b".\r\n").map_err(unknown)?;
-    match client.reply().map_err(unknown)?.code {
+    client.send_raw(b".\r\n").map_err(|_| UNANSWERED)?;
+    match client.reply().map_err(|_| UNANSWERED)?.code {
         250 => Ok(Answer::Acknowledged),
-        code => Err(Fault { answer: Answer::Refused, is_permanent: code >= 500 }),
+        code => Err(SendFailure { answer: Answer::Refused, is_permanent: code >= 500 }),
     }
 }
 

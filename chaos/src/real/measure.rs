@@ -6,10 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    cluster::Node,
-    sink::{Shared, Takeover},
-};
+use super::{cluster::Node, sink::Shared};
 
 /// Time between two checks of who leads. A check itself takes a few milliseconds.
 const POLL: Duration = Duration::from_millis(5);
@@ -21,6 +18,7 @@ const GIVE_UP: Duration = Duration::from_secs(30);
 pub(super) struct Measure {
     samples: Arc<Mutex<Samples>>,
     watchers: Vec<JoinHandle<()>>,
+    /// The nodes that were killed in this round, and when.
     kills: Vec<(u16, Duration)>,
 }
 
@@ -41,7 +39,8 @@ impl Measure {
     /// Watches for the next leader after one was killed just now.
     pub(super) fn killed(&mut self, node: u16, size: u16, at: Duration) {
         self.kills.push((node, at));
-        let (samples, begin) = (Arc::clone(&self.samples), Instant::now());
+        let samples = Arc::clone(&self.samples);
+        let begin = Instant::now();
         self.watchers.push(std::thread::spawn(move || {
             while begin.elapsed() < GIVE_UP {
                 if others(node, size).any(|other| leads(other, node)) {
@@ -57,14 +56,17 @@ impl Measure {
     pub(super) fn drained(&mut self, node: u16, size: u16) {
         let samples = Arc::clone(&self.samples);
         self.watchers.push(std::thread::spawn(move || {
-            let (begin, mut led) = (Instant::now(), None);
+            let begin = Instant::now();
+            let mut last_led = None;
             while begin.elapsed() < GIVE_UP {
                 // Take the time before the question, because the node led at least until then.
                 let asked = Instant::now();
                 if leads(node, node) {
-                    led = Some(asked);
-                } else if led.is_some() && others(node, size).any(|other| leads(other, node)) {
-                    lock(&samples).handover.extend(led.map(|led| led.elapsed()));
+                    last_led = Some(asked);
+                } else if let Some(last_led) = last_led
+                    && others(node, size).any(|other| leads(other, node))
+                {
+                    lock(&samples).handover.push(last_led.elapsed());
                     return;
                 }
                 std::thread::sleep(POLL);
@@ -72,9 +74,14 @@ impl Measure {
         }));
     }
 
-    /// Collects the samples of a round that is over. `alone`: the round had only one fault, so that
-    /// the samples of its kills count.
-    pub(super) fn round(&mut self, shared: &Shared, alone: bool, elsewhere: Option<Duration>) {
+    /// Collects the samples of a round that is over. The deliveries and pauses after a kill count
+    /// only if it was the round's single fault.
+    pub(super) fn round(
+        &mut self,
+        shared: &Shared,
+        has_single_fault: bool,
+        elsewhere: Option<Duration>,
+    ) {
         for watcher in self.watchers.drain(..) {
             // Watchers do not panic. If one did, only a sample would be missing.
             let _ = watcher.join();
@@ -82,9 +89,11 @@ impl Measure {
         let takeovers = shared.takeovers();
         let mut samples = lock(&self.samples);
         for (node, at) in self.kills.drain(..) {
-            if alone {
-                let first = |takeover: &&Takeover| takeover.accepted_by == node && takeover.at > at;
-                samples.delivery.extend(takeovers.iter().find(first).map(|first| first.at - at));
+            if has_single_fault {
+                let first = takeovers
+                    .iter()
+                    .find(|takeover| takeover.accepted_by == node && takeover.at > at);
+                samples.delivery.extend(first.map(|first| first.at - at));
                 samples.elsewhere.extend(elsewhere);
             }
         }
@@ -118,6 +127,7 @@ pub(super) fn leads(node: u16, partition: u16) -> bool {
     Node::metric(node, &format!("ppsw_raft_leading{{group=\"{partition}\"}}")) == Some(1.0)
 }
 
+/// Summarises samples by their minimum, median, maximum and count.
 pub(super) fn line(what: &str, samples: &[Duration]) -> String {
     let mut sorted = samples.to_vec();
     sorted.sort();

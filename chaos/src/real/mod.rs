@@ -45,7 +45,7 @@ use cluster::{Cluster, Programs};
 use disk::Shims;
 use load::{Load, Mix, Pauses};
 use measure::Measure;
-use nemesis::{Nemesis, Outcome};
+use nemesis::{FaultReport, Nemesis};
 use network::Network;
 use schedule::Plan;
 use sink::Shared;
@@ -139,6 +139,14 @@ pub(crate) enum HarnessError {
     Client { node: u16, error: io::Error },
 }
 
+impl HarnessError {
+    /// Returns a function for `map_err` that adds the path to an I/O error.
+    fn in_file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::File { path: path.to_owned(), error }
+    }
+}
+
+/// Acts as the supervisor, or as the harness if a supervisor has started this process.
 pub(crate) fn run(args: &RealArgs) -> Result<Report, Box<dyn std::error::Error>> {
     match (args.supervisor, &args.dir) {
         (Some(pid), Some(dir)) => Ok(harness(args, Network::named(pid), dir)?),
@@ -168,6 +176,7 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
     if let Some(count) = args.compare {
         return comparison::run(&mut run, count);
     }
+
     names::start(&run.shared)?;
     let servers = sink::start(&run.shared)?;
     scanner::start(&servers, &run.shared)?;
@@ -181,6 +190,7 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
         },
     };
     run.cluster = None;
+
     // Check again, because deliveries after the end of their round count too.
     for row in &mut report.rows {
         let Ok(round) = row.name.parse() else { continue };
@@ -204,6 +214,7 @@ fn random_rounds(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessEr
     Ok(Report { rows, measured: run.measure.lines() })
 }
 
+/// Finds `ppswd` and `ppswctl`, by default beside this program.
 fn programs(args: &RealArgs) -> Result<Programs, HarnessError> {
     if let Some(dir) = &args.program {
         return Programs::find(dir);
@@ -219,23 +230,24 @@ fn planned(args: &RealArgs, round: u64) -> Result<Plan, HarnessError> {
         return Ok(schedule::single(args.seed, round, verdicts::FAULT_TIME));
     }
     let Some(only) = &args.only else { return Ok(schedule::plan(args.seed, round, args.long)) };
-    let found = |plan: &Plan| {
-        let mut faults = plan.faults.iter().filter(|fault| {
-            let name = fault.kind.to_string();
-            // `kill` must not match `kill all`.
-            name.strip_prefix(only.as_str()).is_some_and(|rest| !rest.starts_with(" all"))
-        });
-        faults.next().cloned()
-    };
-    let mut plans = (1..10_000).map(|round| schedule::plan(args.seed, round, args.long));
-    let mut matching = plans.by_ref().filter_map(|plan| found(&plan).map(|fault| (plan, fault)));
+
     let skip = usize::try_from(round - 1).unwrap_or(usize::MAX);
-    let (plan, fault) = matching
-        .by_ref()
-        .filter(|(plan, _)| plan.nodes == 3)
+    (1..10_000)
+        .map(|round| schedule::plan(args.seed, round, args.long))
+        .filter_map(|plan| keep_only_fault(plan, only))
+        .filter(|plan| plan.nodes == 3)
         .nth(skip)
-        .ok_or_else(|| HarnessError::NoSuchFault(only.clone()))?;
-    Ok(Plan { faults: vec![fault], ..plan })
+        .ok_or_else(|| HarnessError::NoSuchFault(only.clone()))
+}
+
+/// Reduces a plan to its first fault whose name begins with `prefix`, if it has one.
+fn keep_only_fault(plan: Plan, prefix: &str) -> Option<Plan> {
+    let fault = plan.faults.iter().find(|fault| {
+        let name = fault.kind.to_string();
+        // `kill` must not match `kill all`.
+        name.strip_prefix(prefix).is_some_and(|rest| !rest.starts_with(" all"))
+    })?;
+    Some(Plan { faults: vec![fault.clone()], ..plan })
 }
 
 /// The state that is kept from round to round.
@@ -251,10 +263,13 @@ struct Run<'a> {
     cluster: Option<Cluster>,
     /// Number of clusters created so far.
     made: u32,
+    /// Whether the status pages are compared with what happens to the mail (`--verdicts`).
     compares_verdicts: bool,
 }
 
 impl Run<'_> {
+    /// Injects the faults of a plan under load, and checks the result. The next round reuses the
+    /// cluster, unless this one has failed or damaged it.
     fn round(&mut self, round: u64, plan: &Plan) -> Result<Row, HarnessError> {
         let names: Vec<String> = plan.faults.iter().map(ToString::to_string).collect();
         println!("round {round}: {} nodes: {}", plan.nodes, names.join(", "));
@@ -266,6 +281,7 @@ impl Run<'_> {
                 self.create(plan.nodes)?
             }
         };
+
         self.shared.set_calm(false);
         // Witnesses have the highest numbers.
         let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
@@ -279,6 +295,7 @@ impl Run<'_> {
         };
         let load = Load::start(&self.shared, round, self.seed, serving, mix);
         let staff = Staff::start(&self.shared, cluster.remote(), serving);
+
         let nemesis = Nemesis::new(
             &mut cluster,
             self.network,
@@ -291,10 +308,12 @@ impl Run<'_> {
         outcome.violations.extend(observer.into_iter().flat_map(Observer::finish));
         let pauses = self.calm_down(round, &mut cluster, load, &mut outcome)?;
         drop(staff);
+
         let faulty: Vec<u16> = plan.faults.iter().flat_map(|fault| fault.kind.nodes()).collect();
         let all_faulty = plan.faults.iter().any(|fault| fault.kind.nodes().is_empty());
         let pause_elsewhere = if all_faulty { None } else { pauses.longest_elsewhere(&faulty) };
         self.measure.round(&self.shared, plan.faults.len() == 1, pause_elsewhere);
+
         let is_spoilt = outcome.spoilt;
         let row = Row { pause_elsewhere, ..self.judge(round, &cluster, names, &pauses, outcome)? };
         if !is_spoilt && row.passed() {
@@ -309,7 +328,7 @@ impl Run<'_> {
         round: u64,
         cluster: &mut Cluster,
         load: Load,
-        outcome: &mut Outcome,
+        outcome: &mut FaultReport,
     ) -> Result<Pauses, HarnessError> {
         self.shared.set_calm(true);
         let pauses = load.stop();
@@ -324,7 +343,7 @@ impl Run<'_> {
         cluster: &Cluster,
         names: Vec<String>,
         pauses: &Pauses,
-        mut outcome: Outcome,
+        mut outcome: FaultReport,
     ) -> Result<Row, HarnessError> {
         let logged = self.carriers.read(&cluster.mail_logs(), &self.shared)?;
         let mut verdict = self.shared.with(round, |history| history.check());
@@ -351,10 +370,13 @@ impl Run<'_> {
     }
 
     fn observer(&self, round: u64, nodes: u16, fault_time: Duration) -> Option<Observer> {
-        self.compares_verdicts.then(|| Observer::start(&self.shared, round, nodes, fault_time))
+        if !self.compares_verdicts {
+            return None;
+        }
+        Some(Observer::start(&self.shared, round, nodes, fault_time))
     }
 
-    /// `settings` are lines for each `ppswd.toml`.
+    /// Creates a cluster with this policy. `settings` are lines for each `ppswd.toml`.
     fn create_with(
         &mut self,
         nodes: u16,
@@ -372,7 +394,7 @@ impl Run<'_> {
         &self,
         round: u64,
         cluster: &mut Cluster,
-        outcome: &mut Outcome,
+        outcome: &mut FaultReport,
     ) -> Result<(), HarnessError> {
         let begin = Instant::now();
         let mut last_mail = begin;

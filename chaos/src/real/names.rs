@@ -30,8 +30,8 @@ pub(super) const NXDOMAIN: u8 = 3;
 /// Serves until the process ends.
 pub(super) fn start(shared: &Arc<Shared>) -> Result<(), HarnessError> {
     let address = network::harness(PORT);
-    let failed = |error| HarnessError::Listen { address, error };
-    let socket = UdpSocket::bind(address).map_err(failed)?;
+    let socket =
+        UdpSocket::bind(address).map_err(|error| HarnessError::Listen { address, error })?;
     let shared = Arc::clone(shared);
     std::thread::spawn(move || {
         let mut question = [0; 512];

@@ -52,7 +52,7 @@ pub(super) struct Nemesis<'a> {
     rolling: Option<Rolling>,
     /// Running commands `ppswctl drain` and `undrain`.
     operators: Vec<Operator>,
-    outcome: Outcome,
+    outcome: FaultReport,
 }
 
 /// An operator who drains a node, or ends the drain.
@@ -66,7 +66,7 @@ struct Operator {
 
 /// The unplanned events of a round.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct FaultReport {
     /// Notes for the table, for example that a process ended because of its fault.
     pub(super) notes: Vec<String>,
     pub(super) violations: Vec<String>,
@@ -112,12 +112,16 @@ impl<'a> Nemesis<'a> {
             active: vec![],
             rolling: None,
             operators: vec![],
-            outcome: Outcome::default(),
+            outcome: FaultReport::default(),
         }
     }
 
     /// Injects all faults of the plan. Returns when they are over and the nodes are ready again.
-    pub(super) fn run(mut self, plan: &Plan, ready_max: Duration) -> Result<Outcome, HarnessError> {
+    pub(super) fn run(
+        mut self,
+        plan: &Plan,
+        ready_max: Duration,
+    ) -> Result<FaultReport, HarnessError> {
         self.alone = plan.faults.len() == 1;
         self.inject(plan, plan.faults.clone(), ready_max)?;
         let trial = plan.faults.iter().find(|fault| matches!(fault.kind, Kind::Trial));
@@ -304,7 +308,8 @@ impl<'a> Nemesis<'a> {
             matches!(active.fault.kind, Kind::Kill { .. } | Kind::KillAll | Kind::BitFlips { .. });
         let end = if instant { active.began } else { self.shared.now() };
         let kind = &active.fault.kind;
-        let (name, excuses_duplicates) = (kind.to_string(), kind.excuses_duplicates());
+        let name = kind.to_string();
+        let excuses_duplicates = kind.excuses_duplicates();
         self.record(Fault { name, begin: active.began, end, excuses_duplicates }, kind.nodes());
         Ok(())
     }
@@ -322,14 +327,17 @@ impl<'a> Nemesis<'a> {
         });
     }
 
+    fn others(&self, node: u16) -> impl Iterator<Item = u16> {
+        (1..=self.cluster.size()).filter(move |other| *other != node)
+    }
+
     /// The directions that a fault cuts, as (from, to).
     fn cuts(&self, kind: &Kind) -> Vec<(u16, u16)> {
-        let others = |node: u16| (1..=self.cluster.size()).filter(move |other| *other != node);
         match kind {
-            Kind::Mute { node } => others(*node).map(|other| (*node, other)).collect(),
-            Kind::Deaf { node } => others(*node).map(|other| (other, *node)).collect(),
+            Kind::Mute { node } => self.others(*node).map(|other| (*node, other)).collect(),
+            Kind::Deaf { node } => self.others(*node).map(|other| (other, *node)).collect(),
             Kind::Isolate { node } | Kind::Lossy { node } => {
-                others(*node).flat_map(|other| [(*node, other), (other, *node)]).collect()
+                self.others(*node).flat_map(|other| [(*node, other), (other, *node)]).collect()
             }
             Kind::Pair { nodes: (a, b) } => vec![(*a, *b), (*b, *a)],
             Kind::CutSite { site } | Kind::KillSite { site } => {
@@ -481,7 +489,8 @@ impl<'a> Nemesis<'a> {
         if late > STALL {
             let now = self.shared.now();
             println!("  {:7.2} this machine stood still for {late:.1?}", now.as_secs_f64());
-            let (name, begin) = ("stall".to_owned(), now.saturating_sub(late));
+            let name = "stall".to_owned();
+            let begin = now.saturating_sub(late);
             self.record(Fault { name, begin, end: now, excuses_duplicates: true }, vec![]);
         }
     }

@@ -108,7 +108,8 @@ impl Network {
     }
 
     fn create_node(self, node: u16) -> Result<(), HarnessError> {
-        let (hub, own) = (self.hub(), self.node(node));
+        let hub = self.hub();
+        let own = self.node(node);
         let port = format!("n{node}");
         ip(&["netns", "add", &own])?;
         ip(&["-n", &own, "link", "set", "lo", "up"])?;
@@ -183,7 +184,8 @@ impl Network {
     }
 
     fn neighbour(self, from: u16, to: u16, lladdr: &str) -> Result<(), HarnessError> {
-        let (own, address) = (self.node(from), format!("10.99.0.{to}"));
+        let own = self.node(from);
+        let address = format!("10.99.0.{to}");
         ip(&[
             "-n",
             &own,
@@ -261,13 +263,16 @@ fn remove(name: &str) {
 }
 
 pub(super) fn ip(arguments: &[&str]) -> Result<(), HarnessError> {
-    let failed = |reason| HarnessError::Network { command: arguments.join(" "), reason };
     let Output { status, stderr, .. } = Command::new("ip")
         .args(arguments)
         .output()
-        .map_err(|error| failed(format!("{error}; is iproute2 installed?")))?;
+        .map_err(|error| ip_error(arguments, format!("{error}; is iproute2 installed?")))?;
     if status.success() {
         return Ok(());
     }
-    Err(failed(format!("{status}: {}", String::from_utf8_lossy(&stderr).trim())))
+    Err(ip_error(arguments, format!("{status}: {}", String::from_utf8_lossy(&stderr).trim())))
+}
+
+fn ip_error(arguments: &[&str], reason: String) -> HarnessError {
+    HarnessError::Network { command: arguments.join(" "), reason }
 }

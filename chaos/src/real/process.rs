@@ -17,9 +17,14 @@ pub(super) struct Process(Child);
 impl Process {
     /// Starts a command and appends its output to `output`.
     pub(super) fn start(command: &mut Command, output: &Path) -> Result<Self, HarnessError> {
-        let file = |error| HarnessError::File { path: output.to_owned(), error };
-        let output = File::options().create(true).append(true).open(output).map_err(file)?;
-        command.stdin(Stdio::null()).stdout(output.try_clone().map_err(file)?).stderr(output);
+        let stderr = File::options()
+            .create(true)
+            .append(true)
+            .open(output)
+            .map_err(HarnessError::in_file(output))?;
+        let stdout = stderr.try_clone().map_err(HarnessError::in_file(output))?;
+        command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
+
         let child = command.spawn().map_err(|error| HarnessError::Program {
             command: format!("{command:?}"),
             reason: error.to_string(),

@@ -181,14 +181,27 @@ fn planned(kind: u32, nodes: u16, long: bool, rng: &mut StdRng) -> Planned {
 /// leaves, the others cannot bear another loss of that kind. Faults that pass can be combined with
 /// all others.
 fn compatible(a: &Kind, b: &Kind) -> bool {
-    let planned = |kind: &Kind| matches!(kind, Kind::Rolling | Kind::Drain { .. });
-    let loss = |kind: &Kind| matches!(kind, Kind::BitFlips { .. } | Kind::OldCopy { .. });
-    let last = |kind: &Kind| matches!(kind, Kind::FullDisk { .. } | Kind::KillAll | Kind::Rolling);
-    let clash = planned(a) && planned(b) || loss(a) && (loss(b) || last(b)) || loss(b) && last(a);
-    !clash
+    !a.rules_out(b) && !b.rules_out(a)
 }
 
 impl Kind {
+    fn rules_out(&self, other: &Self) -> bool {
+        if self.loses_data() {
+            other.loses_data()
+                || matches!(other, Self::FullDisk { .. } | Self::KillAll | Self::Rolling)
+        } else {
+            self.is_maintenance() && other.is_maintenance()
+        }
+    }
+
+    fn is_maintenance(&self) -> bool {
+        matches!(self, Self::Rolling | Self::Drain { .. })
+    }
+
+    fn loses_data(&self) -> bool {
+        matches!(self, Self::BitFlips { .. } | Self::OldCopy { .. })
+    }
+
     /// The nodes that have the fault. An empty list means all.
     pub(super) fn nodes(&self) -> Vec<u16> {
         match self {

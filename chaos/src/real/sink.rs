@@ -190,7 +190,8 @@ impl Shared {
         let Some((round, message)) = mail.about() else {
             // Without an id, the round is unknown. Report it in the first one.
             self.with(1, |history| {
-                let (sender, recipients) = (&mail.sender, &mail.recipients);
+                let sender = &mail.sender;
+                let recipients = &mail.recipients;
                 history.stranger(format!("mail without id from <{sender}> to {recipients:?}"));
             });
             return;

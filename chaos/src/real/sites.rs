@@ -57,19 +57,22 @@ impl Layout {
 
     /// Returns each round's plan, with the site that it loses.
     fn plans(self) -> Vec<(Site, Plan)> {
-        let lost = |kind, begin| Planned { kind, begin, length: OUTAGE };
         let mut rounds = Vec::new();
         for &site in self.sites() {
-            rounds.push((site, vec![lost(Kind::CutSite { site }, LEAD_IN)]));
-            rounds.push((site, vec![lost(Kind::KillSite { site }, LEAD_IN)]));
+            rounds.push((site, vec![outage(Kind::CutSite { site }, LEAD_IN)]));
+            rounds.push((site, vec![outage(Kind::KillSite { site }, LEAD_IN)]));
         }
         if matches!(self, Self::Witness) {
-            // Of the nodes that are left, only the witness has the newest entries, so it must be elected.
-            let apart = lost(Kind::CutLink { sites: (A, B) }, LEAD_IN);
-            rounds.push((A, vec![apart, lost(Kind::KillSite { site: A }, LEAD_IN + APART)]));
+            // Among the survivors only the witness has the newest entries, so it must be elected.
+            let apart = outage(Kind::CutLink { sites: (A, B) }, LEAD_IN);
+            rounds.push((A, vec![apart, outage(Kind::KillSite { site: A }, LEAD_IN + APART)]));
         }
         rounds.into_iter().map(|(site, faults)| (site, Plan { nodes: NODES_MAX, faults })).collect()
     }
+}
+
+fn outage(kind: Kind, begin: Duration) -> Planned {
+    Planned { kind, begin, length: OUTAGE }
 }
 
 /// Runs all rounds for each round-trip time.
@@ -84,7 +87,9 @@ pub(super) fn run(
     };
     run.network = run.network.with_sites(layout.sites())?;
     let mut wan = Wan::create(run.dir, args.impairments)?;
-    let (mut report, mut round) = (Report::default(), 0);
+
+    let mut report = Report::default();
+    let mut round = 0;
     for &ms in round_trips {
         wan.set(Duration::from_millis(ms))?;
         let limit = RECOVERY_MAX + RECOVERY_ROUND_TRIPS * Duration::from_millis(ms);
@@ -116,14 +121,17 @@ fn lose(
         None => run.create(plan.nodes)?,
     };
     wait_placed(&cluster, |survives| survives["any_site"] == true)?;
-    let (network, logs) = (run.network, cluster.mail_logs());
+    let network = run.network;
+    let logs = cluster.mail_logs();
     run.cluster = Some(cluster);
+
     let lost_at = Instant::now() + plan.faults.last().map_or(LEAD_IN, |fault| fault.begin);
     let (row, takeover) = thread::scope(|scope| {
         let watcher = scope.spawn(|| takeover(network, site, lost_at));
         (run.round(round, plan), watcher.join().ok().flatten())
     });
     let mut row = row?;
+
     let mut problems = Vec::new();
     if let Some(pause) = row.pause_elsewhere.filter(|pause| *pause > limit) {
         problems.push(format!("a node of another site accepted nothing for {pause:.1?}"));
@@ -132,12 +140,12 @@ fn lose(
         problems.push(format!("other sites did not lead all partitions within {limit:?}"));
     }
     for (node, log) in (1..).zip(logs).filter(|(node, _)| network.is_witness(*node)) {
-        let text = std::fs::read_to_string(&log)
-            .map_err(|error| HarnessError::File { path: log, error })?;
+        let text = std::fs::read_to_string(&log).map_err(HarnessError::in_file(&log))?;
         if text.contains(sink::TAKEN) {
             problems.push(format!("the witness, node {node}, has delivered mail"));
         }
     }
+
     for problem in &problems {
         println!("  FAILED nevertheless: {problem}");
     }
@@ -150,10 +158,6 @@ pub(super) fn wait_placed(
     cluster: &Cluster,
     is_enough: fn(&Value) -> bool,
 ) -> Result<(), HarnessError> {
-    let is_settled = |group: &Value| {
-        let wanted = group["wanted"].as_array().map(Vec::len);
-        group["voters"].as_array().map(Vec::len) == wanted && group["leader"] == group["id"]
-    };
     let begin = Instant::now();
     loop {
         let reasons = match cluster.ctl(&["status"]) {
@@ -173,16 +177,26 @@ pub(super) fn wait_placed(
     }
 }
 
+/// Whether a partition has its intended number of voters, and is led by its home node.
+fn is_settled(group: &Value) -> bool {
+    let wanted = group["wanted"].as_array().map(Vec::len);
+    group["voters"].as_array().map(Vec::len) == wanted && group["leader"] == group["id"]
+}
+
 /// Measures the time until nodes of other sites lead the partitions of a lost one. A witness does
-/// not count. `None` if they do not before the site returns.
+/// not count. Returns `None` if that does not happen before the site returns.
 fn takeover(network: Network, site: Site, lost_at: Instant) -> Option<Duration> {
     thread::sleep(lost_at.saturating_duration_since(Instant::now()));
-    let serves = |node: &u16| !network.is_witness(*node);
-    let heirs = || (1..=NODES_MAX).filter(|node| !site.nodes.contains(node)).filter(serves);
-    let mut left: Vec<u16> = site.nodes.iter().copied().filter(serves).collect();
+
+    let survivors: Vec<u16> = (1..=NODES_MAX)
+        .filter(|node| !site.nodes.contains(node) && !network.is_witness(*node))
+        .collect();
+    let mut leaderless = site.nodes.to_vec();
+    leaderless.retain(|node| !network.is_witness(*node));
     while lost_at.elapsed() < OUTAGE {
-        left.retain(|partition| !heirs().any(|heir| measure::leads(heir, *partition)));
-        if left.is_empty() {
+        leaderless
+            .retain(|partition| !survivors.iter().any(|node| measure::leads(*node, *partition)));
+        if leaderless.is_empty() {
             return Some(lost_at.elapsed());
         }
         thread::sleep(WATCH);

@@ -11,7 +11,7 @@ use comfy_table::{Table, presets};
 
 use super::{
     HarnessError, READY_MAX, RealArgs, Run, cluster, load,
-    nemesis::Outcome,
+    nemesis::FaultReport,
     network::Site,
     sink::{self, Shared},
     wan::Wan,
@@ -26,7 +26,7 @@ use crate::{
 const SITES: [Site; 3] = [site(&[1]), site(&[2]), site(&[3])];
 const NODES: u16 = 3;
 const ROUND_TRIPS_MS: [u64; 3] = [2, 20, 80];
-/// Sessions, and the size of their messages.
+/// Each load is a number of parallel sessions, and the size of their messages in bytes.
 const LOADS: [(u16, usize); 4] = [(1, 4 << 10), (1, 1 << 20), (30, 4 << 10), (300, 4 << 10)];
 /// Time for the sessions to connect, and for TCP to open its windows.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -44,6 +44,7 @@ struct Clients<'a> {
     shared: &'a Shared,
     round: u64,
     body: Vec<u8>,
+    /// The number of the next message.
     next: AtomicU64,
     begin: Instant,
 }
@@ -67,7 +68,9 @@ pub(super) fn run(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessE
         "accepted/s",
         "delivered/s",
     ]);
-    let (mut rows, mut round) = (Vec::new(), 0);
+
+    let mut rows = Vec::new();
+    let mut round = 0;
     for &ms in round_trips {
         wan.set(Duration::from_millis(ms))?;
         // A new cluster each time, so that TCP remembers nothing of the other distance.
@@ -80,7 +83,8 @@ pub(super) fn run(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessE
             println!("round {round}: {faults}");
             let figures = measure(&run.shared, round, sessions, bytes)?;
             table.add_row([load.as_slice(), figures.as_slice()].concat());
-            let mut outcome = Outcome::default();
+
+            let mut outcome = FaultReport::default();
             run.drain(round, &mut cluster, &mut outcome)?;
             let mut verdict = run.shared.with(round, |history| history.check());
             verdict
@@ -93,7 +97,8 @@ pub(super) fn run(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessE
     Ok(Report { rows, measured: vec![title, table.to_string()] })
 }
 
-/// Returns the median and the 99th percentile of the waits, and the rates of acceptance and delivery.
+/// Runs one load. Returns the table cells for the median and the 99th percentile of the waits, and
+/// for the rates of acceptance and delivery.
 fn measure(
     shared: &Shared,
     round: u64,
@@ -103,52 +108,74 @@ fn measure(
     let line = [[b'x'; 62].as_slice(), b"\r\n"].concat();
     let body = line.repeat(bytes / line.len());
     let clients = &Clients { shared, round, body, next: AtomicU64::new(1), begin: Instant::now() };
-    let waiting_at = |time: Duration| {
-        thread::sleep(time.saturating_sub(clients.begin.elapsed()));
-        shared.with(round, |history| history.missing().count())
-    };
-    let (results, before, after) = thread::scope(|scope| {
-        let spawn = |session: u16| {
+
+    let mut backlog_before = 0;
+    let mut backlog_after = 0;
+    let session_waits = thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for session in 0..sessions {
             let node = session % NODES + 1;
-            scope.spawn(move || {
+            threads.push(scope.spawn(move || {
                 clients.session(node).map_err(|error| HarnessError::Client { node, error })
-            })
-        };
-        let threads: Vec<_> = (0..sessions).map(spawn).collect();
-        let (before, after) = (waiting_at(WARM_UP), waiting_at(WARM_UP + MEASURED));
+            }));
+        }
+        backlog_before = clients.backlog_at(WARM_UP);
+        backlog_after = clients.backlog_at(WARM_UP + MEASURED);
+
         // A client does not panic. If it did, its messages would be missing in the history.
         let results = threads.into_iter().filter_map(|thread| thread.join().ok());
-        (results.collect::<Result<Vec<_>, _>>(), before, after)
-    });
-    let mut waits = results?.concat();
+        results.collect::<Result<Vec<_>, _>>()
+    })?;
+
+    let mut waits = session_waits.concat();
     waits.sort_unstable();
-    let percentile = |percent: usize| {
-        let wait = waits.get(waits.len() * percent / 100);
-        wait.map_or_else(|| "-".to_owned(), |wait| format!("{:.1} ms", wait.as_secs_f64() * 1e3))
-    };
-    let rate = |messages: usize| format!("{:.0}", messages as f64 / MEASURED.as_secs_f64());
-    let delivered = (waits.len() + before).saturating_sub(after);
-    Ok([percentile(50), percentile(99), rate(waits.len()), rate(delivered)])
+    let delivered = (waits.len() + backlog_before).saturating_sub(backlog_after);
+    Ok([
+        percentile_cell(&waits, 50),
+        percentile_cell(&waits, 99),
+        rate_cell(waits.len()),
+        rate_cell(delivered),
+    ])
+}
+
+fn percentile_cell(sorted_waits: &[Duration], percent: usize) -> String {
+    match sorted_waits.get(sorted_waits.len() * percent / 100) {
+        Some(wait) => format!("{:.1} ms", wait.as_secs_f64() * 1e3),
+        None => "-".to_owned(),
+    }
+}
+
+fn rate_cell(messages: usize) -> String {
+    format!("{:.0}", messages as f64 / MEASURED.as_secs_f64())
 }
 
 impl Clients<'_> {
-    /// Sends one message after another. Returns how long those took that were accepted in the measured time.
+    /// Sleeps until `time` after the start, and counts the messages that still await delivery.
+    fn backlog_at(&self, time: Duration) -> usize {
+        thread::sleep(time.saturating_sub(self.begin.elapsed()));
+        self.shared.with(self.round, |history| history.missing().count())
+    }
+
+    /// Sends one message after another. Returns the wait for each `250` in the measured period.
     fn session(&self, node: u16) -> io::Result<Vec<Duration>> {
         let mut client = load::connect(cluster::smtp(node), PATIENCE)?;
-        let (hash, mut waits) = (body_hash(&self.body), Vec::new());
+        let hash = body_hash(&self.body);
+        let mut waits = Vec::new();
         let period = Duration::from_secs_f64(self.body.len() as f64 / SESSION_BYTES_PER_SECOND);
         while self.begin.elapsed() < WARM_UP + MEASURED {
             let message = self.next.fetch_add(1, Ordering::Relaxed);
-            let (item, to) =
-                (Item { message, recipient: 0 }, format!("r0.{message}@{}", domain(1)));
+            let item = Item { message, recipient: 0 };
+            let to = format!("r0.{message}@{}", domain(1));
             let head = format!("{}: {}-{message}\r\nTo: {to}\r\n\r\n", sink::ID_FIELD, self.round);
             let content = [head.as_bytes(), self.body.as_slice(), b".\r\n"].concat();
             self.shared.with(self.round, |history| history.offer(item, hash));
+
             client.envelope(sink::SENDER, &[to])?.want(354)?;
             let sent = Instant::now();
             client.send_raw(&content)?;
             client.reply()?.want(250)?;
             let wait = sent.elapsed();
+
             self.shared.with(self.round, |history| history.answer(item, Answer::Acknowledged));
             if (WARM_UP..WARM_UP + MEASURED).contains(&self.begin.elapsed()) {
                 waits.push(wait);

@@ -50,6 +50,8 @@ impl Observer {
     }
 }
 
+/// Compares the pages with the mail until `stopped` closes. Returns a violation if a page is wrong
+/// for longer than `lag_max`, or if none ever answers.
 fn watch(
     shared: &Shared,
     round: u64,
@@ -64,6 +66,7 @@ fn watch(
         let now = shared.with(round, |history| history.check());
         let is_flowing = now.acknowledged > before.acknowledged && now.delivered > before.delivered;
         before = now;
+
         let truth = if is_flowing { "flows" } else { "does not flow" };
         let sentences: Vec<String> = (1..=nodes).filter_map(sentence).collect();
         for sentence in &sentences {
@@ -71,6 +74,7 @@ fn watch(
                 println!("  {:7.2} mail {truth}: {sentence}", shared.now().as_secs_f64());
             }
         }
+
         match sentences.iter().find(|sentence| !agrees(sentence, is_flowing)) {
             None => agreed = Instant::now(),
             Some(wrong) if agreed.elapsed() > lag_max => {
@@ -79,14 +83,20 @@ fn watch(
             Some(_) => {}
         }
     }
-    Vec::from_iter(printed.is_empty().then(|| "no status page has answered".to_owned()))
+
+    if printed.is_empty() {
+        return vec!["no status page has answered".to_owned()];
+    }
+    Vec::new()
 }
 
-/// A node that is cut off cannot know better, and says so.
+/// Whether a sentence matches what the mail does. A node that is cut off may be wrong, provided
+/// that it admits to its limited view.
 fn agrees(sentence: &str, is_flowing: bool) -> bool {
     sentence.starts_with("Mail is flowing") == is_flowing || sentence.contains(", as far as ")
 }
 
+/// Fetches the first sentence of a node's status page.
 fn sentence(node: u16) -> Option<String> {
     let page = Node::status_page(node)?;
     let (_, banner) = page.split_once("id=\"health\"")?;

@@ -46,11 +46,13 @@ pub(super) struct Wan {
 impl Wan {
     /// Creates the link in the namespace of this process, which must be that of the harness.
     pub(super) fn create(dir: &Path, impairments: Impairments) -> Result<Self, HarnessError> {
-        let (source, program) = (dir.join("delay.c"), dir.join("delay"));
+        let source = dir.join("delay.c");
+        let program = dir.join("delay");
         write(&source, SOURCE.as_bytes())?;
         process::run(
             Command::new("cc").args(["-std=gnu11", "-O2", "-o"]).arg(&program).arg(source),
         )?;
+
         ip(&["tuntap", "add", "dev", DEVICE, "mode", "tun", "vnet_hdr"])?;
         ip(&["link", "set", DEVICE, "txqueuelen", "10000", "up"])?;
         ip(&["route", "add", "default", "dev", DEVICE, "table", TABLE])?;
@@ -64,6 +66,7 @@ impl Wan {
         for (name, value) in settings {
             write(&Path::new("/proc/sys/net/ipv4").join(name), value.as_bytes())?;
         }
+
         let mut wan = Self { program, process: None, impairments };
         wan.set(Duration::ZERO)?;
         Ok(wan)
@@ -78,6 +81,7 @@ impl Wan {
         command.arg((self.impairments.jitter * 1_000 / 2).to_string());
         command.arg((self.impairments.loss * 10_000.0).to_string());
         self.process = Some(Process::start(&mut command, &log)?);
+
         let begin = Instant::now();
         while !process::run(Command::new("ip").args(["link", "show", DEVICE]))?.contains("LOWER_UP")
         {

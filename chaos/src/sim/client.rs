@@ -119,12 +119,13 @@ struct Draft {
 }
 
 fn draft(process: &Process) -> Draft {
-    let (ledger, mut rng) = (&process.world.ledger, rand::rng());
+    let ledger = &process.world.ledger;
+    let mut rng = rand::rng();
     let has_case = process.world.has_cases && rng.random_ratio(1, CASE_ONE_IN);
-    match has_case.then(|| cases::choose(&mut rng, |_| true)).flatten() {
-        Some(case) => special(ledger, Tag { round: 1, number: ledger.next_message(), case }),
-        None => ordinary(ledger),
+    if has_case && let Some(case) = cases::choose(&mut rng, |_| true) {
+        return special(ledger, Tag { round: 1, number: ledger.next_message(), case });
     }
+    ordinary(ledger)
 }
 
 fn ordinary(ledger: &Ledger) -> Draft {

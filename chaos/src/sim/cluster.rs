@@ -16,7 +16,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use turmoil::{Builder, Sim};
 
 use super::{
-    Outcome,
+    SeedResult,
     injector::Injector,
     invariants::Invariants,
     ledger::Ledger,
@@ -45,7 +45,7 @@ const CALM_FOR: Duration = Duration::from_secs(2);
 
 /// Runs one seed. Without `faults`, it has three nodes and checks only the result, so that most of its
 /// work is that of the nodes.
-pub(crate) fn simulate(seed: u64, faults: bool) -> Outcome {
+pub(crate) fn simulate(seed: u64, faults: bool) -> SeedResult {
     let mut rng = StdRng::seed_from_u64(seed);
     let nodes: Vec<NodeId> = (1..=if rng.random_ratio(1, 5) && faults { 5 } else { 3 }).collect();
     let random = Duration::from_secs(rng.random_range(15..40));
@@ -136,13 +136,13 @@ impl<I: Injector> Run<I> {
     }
 
     /// Sums up a run that has ended with this result.
-    pub(super) fn outcome(&self, seed: u64, sim: &Sim<'_>, result: turmoil::Result) -> Outcome {
+    pub(super) fn outcome(&self, seed: u64, sim: &Sim<'_>, result: turmoil::Result) -> SeedResult {
         let ledger = &self.world.ledger;
         if let Err(error) = result {
             ledger.violation(sim.elapsed(), &format!("the simulation failed: {error}"));
         }
         let (elections, forwarded) = ledger.figures();
-        Outcome {
+        SeedResult {
             seed,
             faults: ledger.faults(),
             verdict: ledger.verdict(),
@@ -249,13 +249,14 @@ impl<I: Injector> Run<I> {
     fn unsettled(&self) -> Vec<String> {
         let placement = self.world.placement();
         let machines = self.world.machines();
-        let lives = || machines.values().filter_map(|machine| machine.life.as_ref());
+        let lives = machines.values().filter_map(|machine| machine.life.as_ref());
         let mut unsettled = Vec::new();
-        for damage in lives().flat_map(|life| life.groups.damage()) {
+        for damage in lives.clone().flat_map(|life| life.groups.damage()) {
             unsettled.push(format!("a node {damage}"));
         }
         for (id, wanted) in &placement {
-            let groups = lives().filter_map(|life| life.spool.get(*id)).map(|p| p.group());
+            let replicas = lives.clone().filter_map(|life| life.spool.get(*id));
+            let groups = replicas.map(|partition| partition.group());
             let Some(leader) = groups.filter(Group::leads).max_by_key(|group| group.status().term)
             else {
                 unsettled.push(format!("nobody leads partition {id}"));

@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use turmoil::Sim;
 
 use super::{
-    Outcome,
+    SeedResult,
     cluster::{self, Run},
     injector::Injector,
     invariants::Invariants,
@@ -78,7 +78,7 @@ struct Incident {
 }
 
 /// Runs one seed.
-pub(crate) fn simulate(seed: u64) -> Outcome {
+pub(crate) fn simulate(seed: u64) -> SeedResult {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut world = cluster::world(&mut rng, &FOUNDERS);
     for spare in [NEWCOMER, REJOINED] {
@@ -171,18 +171,18 @@ impl Incident {
         PartitionId::try_from(self.victim).unwrap_or_default()
     }
 
+    /// Whether a node delivers from the victim's partition, and that has seen some traffic.
+    fn has_mail(&self, life: &Life) -> bool {
+        let Some(partition) = life.spool.get(self.home()) else { return false };
+        partition.may_deliver() && partition.group().last().is_some_and(|last| last.index > 30)
+    }
+
     fn rewrite(&self, world: &World) -> bool {
         let partition = self.home();
-        let has_mail = |life: Life| {
-            life.spool.get(partition).is_some_and(|it| {
-                it.may_deliver() && it.group().last().is_some_and(|last| last.index > 30)
-            })
-        };
-        let Some(leader) =
-            FOUNDERS.into_iter().find(|node| world.life(*node).is_some_and(has_mail))
-        else {
-            return false;
-        };
+        let leader = FOUNDERS
+            .into_iter()
+            .find(|node| world.life(*node).is_some_and(|life| self.has_mail(&life)));
+        let Some(leader) = leader else { return false };
         world.order(leader, Command::Outgrow { partition });
         true
     }
@@ -203,8 +203,6 @@ impl Incident {
             FOUNDERS.into_iter().filter(|it| *it != self.victim).filter_map(|it| world.life(it));
         let purged = lives.filter_map(|life| life.log.state(self.home()).purged).max();
         let home = self.home();
-        let is_purged =
-            |id: EntryId| id.group == home && purged.is_some_and(|it| id.index <= it.index);
         let Some(disk) = world.machine(self.victim, |machine| machine.disk.clone()) else {
             return false;
         };
@@ -212,7 +210,13 @@ impl Incident {
             .files()
             .into_iter()
             .partition(|(path, _)| path.extension().is_some_and(|it| it == "seg"));
-        if !self.harm.inflict(&mut segments, is_purged, &mut self.rng) {
+
+        let is_damaged = self.harm.inflict(
+            &mut segments,
+            |id: EntryId| id.group == home && purged.is_some_and(|last| id.index <= last.index),
+            &mut self.rng,
+        );
+        if !is_damaged {
             // A message still keeps the old entries in the logs.
             self.steps = 0;
             return false;

@@ -31,13 +31,20 @@ use crate::{
     traffic,
 };
 
+/// The port on which a node receives the outcomes that others forward.
 const OUTCOME_PORT: u16 = 2591;
-/// Similar to ppswd: time between two checks of the queue, concurrent attempts, deadline and pause
-/// for recording, and attempts to forward.
-const LOOK: Duration = Duration::from_millis(10);
+
+// The following values are similar to those of ppswd.
+
+/// The time between two checks of the queue.
+const POLL: Duration = Duration::from_millis(10);
+/// The limit on concurrent delivery attempts.
 const ATTEMPTS_MAX: usize = 20;
+/// How long one try to record an outcome may take.
 const RECORD_DEADLINE: Duration = Duration::from_secs(5);
+/// The pause before the next try.
 const RECORD_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node tries to forward an outcome to the leader.
 const FORWARD_TRIES_MAX: u32 = 20;
 
 /// The answer of a sink.
@@ -54,9 +61,36 @@ enum Reply {
     Cut(u64),
 }
 
+impl Reply {
+    /// Whether the recipient needs no further attempt.
+    fn is_final(self) -> bool {
+        matches!(self, Self::Taken | Self::Refused)
+    }
+
+    /// Converts the reply to the result that the queue records for a recipient.
+    fn result_for(self, recipient: u32) -> Delivered {
+        let verdict = match self {
+            Self::Taken => Verdict::Delivered,
+            Self::Refused => Verdict::Failed,
+            Self::Later(at) | Self::Cut(at) => Verdict::Deferred { next_due: UnixMs(at) },
+        };
+        Delivered {
+            recipient,
+            address: format!("r{recipient}@sink.example"),
+            verdict,
+            text: "simulated".to_owned(),
+            obstacle: None,
+            reason: Reason::Other,
+            host: String::new(),
+            began: None,
+            has_siblings: false,
+        }
+    }
+}
+
 /// The outcome of one attempt, in the form in which nodes forward it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Account {
+struct AttemptReport {
     partition: PartitionId,
     message: String,
     replies: Vec<(u32, Reply)>,
@@ -64,43 +98,27 @@ struct Account {
     bounces: Vec<(String, String)>,
 }
 
-impl Account {
+impl AttemptReport {
+    /// Returns the numbers of the recipients that need no further attempt.
     fn finished(&self) -> Vec<u32> {
-        let ends = |reply: &Reply| matches!(reply, Reply::Taken | Reply::Refused);
-        self.replies.iter().filter(|(_, reply)| ends(reply)).map(|(number, _)| *number).collect()
+        self.replies
+            .iter()
+            .filter(|(_, reply)| reply.is_final())
+            .map(|(number, _)| *number)
+            .collect()
     }
 
+    /// Converts this to the form that the queue records. Returns `None` if an id is malformed.
     fn outcome(&self) -> Option<Outcome> {
-        let result = |(recipient, reply): &(u32, Reply)| {
-            let verdict = match reply {
-                Reply::Taken => Verdict::Delivered,
-                Reply::Refused => Verdict::Failed,
-                Reply::Later(at) | Reply::Cut(at) => Verdict::Deferred { next_due: UnixMs(*at) },
-            };
-            let address = format!("r{recipient}@sink.example");
-            let (text, host) = ("simulated".to_owned(), String::new());
-            Delivered {
-                recipient: *recipient,
-                address,
-                verdict,
-                text,
-                obstacle: None,
-                reason: Reason::Other,
-                host,
-                began: None,
-                has_siblings: false,
-            }
-        };
-        let bounce = |(id, text): &(String, String)| {
-            let sender = Recipient { address: SENDER.to_owned(), ..Recipient::default() };
-            let envelope = Envelope { recipients: vec![sender], ..Envelope::default() };
-            Some(Created::new(id.parse().ok()?, envelope, Bytes::from(text.clone())))
-        };
         Some(Outcome {
             message: self.message.parse().ok()?,
-            results: self.replies.iter().map(result).collect(),
+            results: self.replies.iter().map(|(number, reply)| reply.result_for(*number)).collect(),
             finished: self.finished(),
-            creates: self.bounces.iter().map(bounce).collect::<Option<_>>()?,
+            creates: self
+                .bounces
+                .iter()
+                .map(|(id, text)| bounce(id, text))
+                .collect::<Option<_>>()?,
             warned: false,
             partial: false,
             obsolete: Vec::new(),
@@ -108,10 +126,16 @@ impl Account {
     }
 }
 
+fn bounce(id: &str, text: &str) -> Option<Created> {
+    let sender = Recipient { address: SENDER.to_owned(), ..Recipient::default() };
+    let envelope = Envelope { recipients: vec![sender], ..Envelope::default() };
+    Some(Created::new(id.parse().ok()?, envelope, Bytes::from(text.to_owned())))
+}
+
 /// Delivers due messages as long as the process lives.
 pub(crate) async fn run(process: Process) {
     loop {
-        sleep(LOOK).await;
+        sleep(POLL).await;
         for partition in process.spool.partitions() {
             if !partition.may_deliver() {
                 continue;
@@ -153,41 +177,48 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
     let bytes = match read(partition, message).await {
         Ok(bytes) => bytes,
         Err(error) => {
-            let there = partition.get(message.id).is_some() && partition.may_deliver();
+            let is_deliverable = partition.get(message.id).is_some() && partition.may_deliver();
             let is_excused = match error {
                 LogError::DamagedEntry { .. } => process.world.has_damage,
                 _ => matches!(error, LogError::Disk(_)),
             };
-            if there && !is_excused {
+            if is_deliverable && !is_excused {
                 let text = format!("message {} cannot be read: {error}", message.id);
                 process.world.ledger.violation(now(), &text);
             }
             return;
         }
     };
-    // As in ppswd, first the attempt mark, then the SMTP dialogue, then the check of the lease.
+
+    // Like ppswd, mark the attempt first, then hold the SMTP dialogue, and then check the lease.
     if !partition.begin(message.id).await {
         return;
     }
     if lists::process(process, partition, message, &bytes).await.is_none() {
         return;
     }
+
     // With faults, the lease matters most when a dialogue takes longer than an election.
     let is_short = process.world.sinks_accept || process.world.has_damage;
     let (one_in, slow) = if is_short { (50, 200..1500) } else { (10, 200..5000) };
     pause(if rand::rng().random_ratio(1, one_in) { slow } else { 1..30 }).await;
+
     // Also give up if a former leader has recorded an outcome meanwhile. In ppswd this ends the
     // transaction too, and the next attempt delivers to the remaining recipients.
-    let open = |message: &QueuedMessage| {
-        message.recipients.iter().map(Attempt::is_open).collect::<Vec<_>>()
-    };
-    let unchanged = partition.get(message.id).is_some_and(|now| open(&now) == open(message));
+    let unchanged = partition
+        .get(message.id)
+        .is_some_and(|current| open_flags(&current) == open_flags(message));
     if !unchanged || !partition.may_deliver() {
         return;
     }
-    let Some(account) = dot(process, partition, message, &bytes) else { return };
+    let Some(report) = dot(process, partition, message, &bytes) else { return };
     pause(1..15).await;
-    record(process, partition, &account).await;
+    record(process, partition, &report).await;
+}
+
+/// Returns for each recipient whether it still awaits delivery.
+fn open_flags(message: &QueuedMessage) -> Vec<bool> {
+    message.recipients.iter().map(Attempt::is_open).collect()
 }
 
 async fn read(partition: &Partition, message: &QueuedMessage) -> Result<Vec<u8>, LogError> {
@@ -205,7 +236,7 @@ fn dot(
     partition: &Partition,
     message: &QueuedMessage,
     bytes: &[u8],
-) -> Option<Account> {
+) -> Option<AttemptReport> {
     let ledger = &process.world.ledger;
     let open: Vec<u32> = (0..)
         .zip(&message.recipients)
@@ -213,19 +244,17 @@ fn dot(
         .map(|(number, _)| number)
         .collect();
     let status = partition.group().status();
-    let claims = (status.leader == Some(process.node)).then_some(status.term);
-    ledger.dot(now(), process.node, partition.id(), message.id, &open, claims);
-    let mut account = Account {
+    let led_term = if status.leader == Some(process.node) { Some(status.term) } else { None };
+    ledger.dot(now(), process.node, partition.id(), message.id, &open, led_term);
+
+    let mut report = AttemptReport {
         partition: partition.id(),
         message: message.id.to_string(),
         replies: Vec::new(),
         bounces: Vec::new(),
     };
-    let Some(body) = bytes.strip_prefix(if message.envelope.sender.is_empty() {
-        &b""[..]
-    } else {
-        PREPEND.as_bytes()
-    }) else {
+    let added_header = if message.envelope.sender.is_empty() { "" } else { PREPEND };
+    let Some(body) = bytes.strip_prefix(added_header.as_bytes()) else {
         ledger.stranger(format!("{} without its added header", message.id));
         return None;
     };
@@ -253,13 +282,15 @@ fn dot(
                 Reply::Taken
             }
         };
-        if let (Reply::Refused, Some(Content::Message(text))) = (reply, content) {
+        if reply == Reply::Refused
+            && let Some(Content::Message(text)) = content
+        {
             let id = process.spool.new_id()?;
-            account.bounces.push((id.to_string(), format!("bounce {text} {recipient}\r\n")));
+            report.bounces.push((id.to_string(), format!("bounce {text} {recipient}\r\n")));
         }
-        account.replies.push((number, reply));
+        report.replies.push((number, reply));
     }
-    Some(account)
+    Some(report)
 }
 
 /// Chooses the sink's answer for one recipient.
@@ -274,7 +305,7 @@ fn sink(process: &Process, item: Item, body: &[u8]) -> Reply {
         _ => Reply::Taken,
     };
     if matches!(reply, Reply::Taken | Reply::Cut(_)) {
-        let answered = (reply == Reply::Taken).then(now);
+        let answered = if reply == Reply::Taken { Some(now()) } else { None };
         let delivery = Delivery { body: body_hash(body), dot: now(), answered };
         process.world.ledger.delivered(now(), item, delivery);
     }
@@ -306,20 +337,24 @@ impl Content {
 }
 
 /// Records the outcome of an attempt, here or through the node that leads by now.
-async fn record(process: &Process, partition: &Partition, account: &Account) {
-    let (Some(outcome), ledger) = (account.outcome(), &process.world.ledger) else { return };
+async fn record(process: &Process, partition: &Partition, report: &AttemptReport) {
+    let Some(outcome) = report.outcome() else { return };
+    let ledger = &process.world.ledger;
     let mut forwards = 0;
     loop {
         match partition.record(outcome.clone(), RECORD_DEADLINE).await {
-            Ok(()) => return ledger.recorded(now(), outcome.message, &account.finished()),
+            Ok(()) => return ledger.recorded(now(), outcome.message, &report.finished()),
             Err(RecordError::Propose(ProposeError::Timeout(_))) => {}
             Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 let leader = leader.filter(|leader| *leader != process.node);
                 if let Some(leader) = leader
-                    && matches!(timeout(RECORD_DEADLINE, tell(leader, account)).await, Ok(Ok(true)))
+                    && matches!(
+                        timeout(RECORD_DEADLINE, forward(leader, report)).await,
+                        Ok(Ok(true))
+                    )
                 {
                     ledger.forwarded();
-                    return ledger.recorded(now(), outcome.message, &account.finished());
+                    return ledger.recorded(now(), outcome.message, &report.finished());
                 }
                 forwards += 1;
                 if forwards == FORWARD_TRIES_MAX {
@@ -336,9 +371,9 @@ async fn record(process: &Process, partition: &Partition, account: &Account) {
 }
 
 /// Asks another node to record an outcome. Returns whether it did.
-async fn tell(node: NodeId, account: &Account) -> io::Result<bool> {
+async fn forward(node: NodeId, report: &AttemptReport) -> io::Result<bool> {
     let mut stream = TcpStream::connect((host(node), OUTCOME_PORT)).await?;
-    let bytes = serde_json::to_vec(account)?;
+    let bytes = serde_json::to_vec(report)?;
     stream.write_u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX)).await?;
     stream.write_all(&bytes).await?;
     Ok(stream.read_u8().await? == 1)
@@ -351,17 +386,18 @@ pub(crate) async fn serve(process: Process) {
         let process = process.clone();
         tokio::spawn(async move {
             // After an error, the other node tries again or gives up.
-            let _ = take(&process, stream).await;
+            let _ = receive_outcome(&process, stream).await;
         });
     }
 }
 
-async fn take(process: &Process, mut stream: TcpStream) -> io::Result<()> {
+/// Records one forwarded outcome, and answers whether that has worked.
+async fn receive_outcome(process: &Process, mut stream: TcpStream) -> io::Result<()> {
     let length = stream.read_u32().await?;
     let mut bytes = vec![0; usize::try_from(length).unwrap_or_default()];
     stream.read_exact(&mut bytes).await?;
-    let account: Account = serde_json::from_slice(&bytes)?;
-    let done = match (process.spool.get(account.partition), account.outcome()) {
+    let report: AttemptReport = serde_json::from_slice(&bytes)?;
+    let done = match (process.spool.get(report.partition), report.outcome()) {
         (Some(partition), Some(outcome)) => {
             partition.record(outcome, RECORD_DEADLINE).await.is_ok()
         }

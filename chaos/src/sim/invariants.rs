@@ -115,12 +115,13 @@ impl Invariants {
             ] {
                 match found {
                     // The disk has a fault, or an entry was purged between two steps.
-                    Ok(()) | Err(Wrong::Log(LogError::Disk(_) | LogError::Missing { .. })) => {}
-                    Err(Wrong::Log(LogError::DamagedEntry { .. })) if self.allows_damage => {}
-                    Err(Wrong::Log(error)) => {
+                    Ok(()) | Err(CheckError::Log(LogError::Disk(_) | LogError::Missing { .. })) => {
+                    }
+                    Err(CheckError::Log(LogError::DamagedEntry { .. })) if self.allows_damage => {}
+                    Err(CheckError::Log(error)) => {
                         ledger.violation(at, &format!("the log of node {node}: {error}"));
                     }
-                    Err(Wrong::Invariant(what)) => {
+                    Err(CheckError::Invariant(what)) => {
                         ledger.violation(at, &format!("{what} (node {node}, group {})", status.id));
                     }
                 }
@@ -134,12 +135,12 @@ impl Invariants {
     }
 }
 
-enum Wrong {
+enum CheckError {
     Log(LogError),
     Invariant(String),
 }
 
-impl From<LogError> for Wrong {
+impl From<LogError> for CheckError {
     fn from(error: LogError) -> Self {
         Self::Log(error)
     }
@@ -171,20 +172,25 @@ impl Known {
         Ok(())
     }
 
+    /// Whether the log has an entry with this index and term.
+    fn has_entry(log: &Log, group: GroupId, position: Position) -> bool {
+        let Ok(entries) = log.read(group, position.index..position.index + 1, 1) else {
+            return false;
+        };
+        entries.first().is_some_and(|entry| entry.position == position)
+    }
+
     /// Log matching: entries with the same index and term are equal, and so is everything before
     /// them.
-    fn match_logs(&mut self, group: GroupId, log: &Log, seen: &mut Seen) -> Result<(), Wrong> {
+    fn match_logs(&mut self, group: GroupId, log: &Log, seen: &mut Seen) -> Result<(), CheckError> {
         let state = log.state(group);
-        let (Some(first), Some(last)) = (state.first, state.last) else { return Ok(()) };
-        let same = |old: Position| {
-            old.index >= first
-                && old.index <= last.index
-                && log
-                    .read(group, old.index..old.index + 1, 1)
-                    .is_ok_and(|read| read.first().is_some_and(|entry| entry.position == old))
-        };
+        let Some(first) = state.first else { return Ok(()) };
+        let Some(last) = state.last else { return Ok(()) };
+
         // If the end of the log was truncated and overwritten, check all of it again.
-        let old = seen.last.filter(|old| same(*old));
+        let old = seen.last.filter(|old| {
+            (first..=last.index).contains(&old.index) && Self::has_entry(log, group, *old)
+        });
         let (start, mut before) = match old {
             Some(old) => (old.index + 1, Some(old.term)),
             None => {
@@ -197,7 +203,7 @@ impl Known {
             let known = *self.entries.entry(entry.position).or_insert(new);
             let contradicts = known.1.is_some() && before.is_some() && known.1 != before;
             if known.0 != new.0 || contradicts {
-                return Err(Wrong::Invariant(format!(
+                return Err(CheckError::Invariant(format!(
                     "log matching: entry {index} of term {} differs from another node's",
                     entry.position.term
                 )));
@@ -214,7 +220,7 @@ impl Known {
         status: &GroupStatus,
         log: &Log,
         seen: &mut Seen,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), CheckError> {
         let Some(applied) = status.applied_index else { return Ok(()) };
         let state = log.state(status.id);
         let start = seen.applied.max(state.first.unwrap_or(u64::MAX));
@@ -224,7 +230,7 @@ impl Known {
             let known = *self.applied.entry(index).or_insert(new);
             seen.applied = index + 1;
             if known != new {
-                return Err(Wrong::Invariant(format!(
+                return Err(CheckError::Invariant(format!(
                     "state machine safety: entry {index} is applied with term {}, another node's has term {}",
                     new.0, known.0
                 )));

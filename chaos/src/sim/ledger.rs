@@ -11,7 +11,7 @@ use std::{
 use ppsw_base::{MessageId, NodeId, PartitionId};
 
 use crate::{
-    checker::{Answer, BodyHash, Delivery, Fault, History, Item, Verdict},
+    checker::{Answer, BodyHash, Delivery, Fault, Findings, History, Item},
     traffic::cases::{Case, Plan},
 };
 
@@ -215,7 +215,7 @@ impl Ledger {
     }
 
     /// The checker's verdict. Violated invariants come first, then broken promises.
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Findings {
         let inner = self.lock();
         let mut verdict = inner.history.check();
         let mut violations = inner.violations.clone();

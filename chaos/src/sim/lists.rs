@@ -23,30 +23,33 @@ pub(super) fn is_list(attempt: &Attempt) -> bool {
     attempt.recipient.address.ends_with(lists::DOMAIN)
 }
 
-/// Queues what the lists among the recipients make of a message. `None`: the attempt must end,
-/// because some of it may be missing.
+/// Whether a recipient is a list whose copies have not been queued yet.
+fn awaits_copies(attempt: &Attempt) -> bool {
+    is_list(attempt) && attempt.is_open() && !attempt.done.contains(&attempt.recipient.address)
+}
+
+/// Queues the copies and notices for each list among the recipients. Returns `None` if some of them
+/// may be missing, in which case the delivery attempt must end.
 pub(super) async fn process(
     process: &Process,
     partition: &Partition,
     message: &QueuedMessage,
     content: &[u8],
 ) -> Option<()> {
-    let waits = |attempt: &Attempt| {
-        is_list(attempt) && attempt.is_open() && !attempt.done.contains(&attempt.recipient.address)
-    };
-    let waiting: Vec<_> = (0..).zip(&message.recipients).filter(|(_, to)| waits(to)).collect();
+    let waiting: Vec<_> =
+        (0..).zip(&message.recipients).filter(|(_, to)| awaits_copies(to)).collect();
     if waiting.is_empty() {
         return Some(());
     }
     let job = Job { process, partition, message, content };
-    // ppswd records each list by itself. Several together test larger outcomes, but every attempt must group them alike, because the
-    // queue recognises only a complete repetition.
-    let together = if message.id.counter.is_multiple_of(2) { waiting.len() } else { 1 };
-    for some in waiting.chunks(together) {
-        job.queue(some).await?;
-        // An attempt that does not know of the first outcome makes copies with other ids.
+    // ppswd records each list by itself. Batches test larger outcomes, but every attempt must form
+    // the same batches, because the queue recognises only a complete repetition.
+    let batch_size = if message.id.counter.is_multiple_of(2) { waiting.len() } else { 1 };
+    for batch in waiting.chunks(batch_size) {
+        job.queue(batch).await?;
+        // Imitate an attempt that has missed the first outcome, and makes copies with other ids.
         if rand::rng().random_ratio(1, 10) {
-            job.queue(some).await?;
+            job.queue(batch).await?;
         }
     }
     Some(())
@@ -63,15 +66,19 @@ pub(super) fn notice(process: &Process, to: &str, about: Tag) -> Option<Created>
 }
 
 fn envelope(process: &Process, sender: &str, recipients: &[&str]) -> Envelope {
-    let to = |address: &&str| Recipient { address: (*address).to_owned(), ..Recipient::default() };
+    let recipients = recipients
+        .iter()
+        .map(|&address| Recipient { address: address.to_owned(), ..Recipient::default() })
+        .collect();
     Envelope {
         sender: sender.to_owned(),
-        recipients: recipients.iter().map(to).collect(),
+        recipients,
         received: process.clock.now(),
         ..Envelope::default()
     }
 }
 
+/// A post that is being distributed.
 struct Job<'a> {
     process: &'a Process,
     partition: &'a Partition,
@@ -98,15 +105,14 @@ impl Job<'_> {
                 last.about.push((recipient, address.clone()));
             }
             outcome.creates.append(&mut made);
-            let (verdict, text, host) = (Verdict::Delivered, String::new(), String::new());
             outcome.results.push(Delivered {
                 recipient,
                 address,
-                verdict,
-                text,
+                verdict: Verdict::Delivered,
+                text: String::new(),
                 obstacle: None,
                 reason: Reason::Other,
-                host,
+                host: String::new(),
                 began: None,
                 has_siblings: false,
             });
@@ -145,6 +151,7 @@ impl Job<'_> {
         Some(vec![self.copy(envelope, &list.ending()).await?, question])
     }
 
+    /// Copies the post in pieces of a random size, and appends `ending`.
     async fn copy(&self, envelope: Envelope, ending: &str) -> Option<Created> {
         let mut draft = self.partition.derive(self.process.spool.new_id()?);
         let piece_bytes = rand::rng().random_range(20_000..400_000);

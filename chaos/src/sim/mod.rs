@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::process::{Running, Shim};
 use crate::{
-    checker::Verdict,
+    checker::Findings,
     report::{Report, Row},
 };
 
@@ -69,7 +69,7 @@ impl SimArgs {
     /// The flags that choose the kind of simulation.
     fn modes(&self) -> impl Iterator<Item = &'static str> {
         let all = [(self.salvage, "--salvage"), (self.damage, "--damage"), (self.calm, "--calm")];
-        all.into_iter().filter_map(|(given, flag)| given.then_some(flag))
+        all.into_iter().filter(|(is_given, _)| *is_given).map(|(_, flag)| flag)
     }
 }
 
@@ -102,10 +102,11 @@ const FAULTS: [&str; 8] = [
 
 /// The result of one seed, as its process reports it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Outcome {
+struct SeedResult {
     seed: u64,
     faults: String,
-    verdict: Verdict,
+    verdict: Findings,
+    /// The longest time without an acknowledgement for a client.
     pause_ms: u64,
     /// Hash of all events. It is the same for each run of a seed.
     trace: String,
@@ -115,14 +116,19 @@ struct Outcome {
     committed: u64,
 }
 
-impl Outcome {
+impl SeedResult {
+    fn has_failed(&self) -> bool {
+        !self.verdict.violations.is_empty()
+    }
+
     /// The result of a simulation that reported none.
     fn broken(seed: u64, why: &str) -> Self {
-        let verdict = Verdict { violations: vec![why.to_owned()], ..Verdict::default() };
+        let verdict = Findings { violations: vec![why.to_owned()], ..Findings::default() };
         Self { seed, verdict, ..Self::default() }
     }
 }
 
+/// Runs the seeds that the command line asks for, and reports on them.
 pub(crate) fn run(args: &SimArgs) -> Result<Report, Box<dyn std::error::Error>> {
     if args.alone {
         return alone(args);
@@ -135,6 +141,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<Report, Box<dyn std::error::Error>> 
             return Err(SimError::NoFaults.into());
         }
     }
+
     let first = args.seed.unwrap_or(1);
     let default = if args.seed.is_some() { 1 } else { SEEDS_DEFAULT };
     let count = args.seeds.unwrap_or(default);
@@ -152,6 +159,7 @@ fn alone(args: &SimArgs) -> Result<Report, Box<dyn std::error::Error>> {
         .with_writer(std::io::stderr)
         .without_time()
         .init();
+
     let default = std::panic::take_hook();
     // Abort at any panic. Otherwise the task would only disappear, and each panic here is a
     // finding.
@@ -159,6 +167,7 @@ fn alone(args: &SimArgs) -> Result<Report, Box<dyn std::error::Error>> {
         default(info);
         std::process::abort();
     }));
+
     let seed = args.seed.unwrap_or(1);
     let outcome = if args.salvage {
         salvage::simulate(seed)
@@ -172,11 +181,13 @@ fn alone(args: &SimArgs) -> Result<Report, Box<dyn std::error::Error>> {
     std::process::exit(0)
 }
 
-fn run_all(args: &SimArgs, first: u64, count: u64) -> Result<Vec<Outcome>, SimError> {
+/// Runs `count` seeds from `first` on, one process per core. The results are sorted by seed.
+fn run_all(args: &SimArgs, first: u64, count: u64) -> Result<Vec<SeedResult>, SimError> {
     let shim = Shim::build()?;
     let at_once = std::thread::available_parallelism().map_or(1, usize::from);
     let mut seeds = first..first.saturating_add(count);
-    let (mut running, mut outcomes) = (Vec::<Running>::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut outcomes = Vec::new();
     loop {
         while running.len() < at_once
             && let Some(seed) = seeds.next()
@@ -186,16 +197,17 @@ fn run_all(args: &SimArgs, first: u64, count: u64) -> Result<Vec<Outcome>, SimEr
         if running.is_empty() {
             break;
         }
-        let mut still = Vec::new();
-        for mut one in running {
-            match one.poll()? {
+
+        let mut unfinished = Vec::new();
+        for mut process in running {
+            match process.poll()? {
                 Some(outcome) => outcomes.push(outcome),
-                None => still.push(one),
+                None => unfinished.push(process),
             }
         }
-        running = still;
-        let failed = |outcome: &Outcome| !outcome.verdict.violations.is_empty();
-        if args.until_failure && outcomes.iter().any(failed) {
+        running = unfinished;
+
+        if args.until_failure && outcomes.iter().any(SeedResult::has_failed) {
             break;
         }
         std::thread::sleep(Duration::from_millis(5));
@@ -204,7 +216,8 @@ fn run_all(args: &SimArgs, first: u64, count: u64) -> Result<Vec<Outcome>, SimEr
     Ok(outcomes)
 }
 
-fn report(args: &SimArgs, outcomes: &[Outcome]) -> Report {
+/// Builds the report, which includes a command to repeat each seed that has failed.
+fn report(args: &SimArgs, outcomes: &[SeedResult]) -> Report {
     let mut report = Report::default();
     let mut again =
         args.fault.as_ref().map(|fault| format!(" --fault {fault}")).unwrap_or_default();
@@ -230,18 +243,22 @@ fn report(args: &SimArgs, outcomes: &[Outcome]) -> Report {
         }
         report.rows.push(row);
     }
-    let sum = |of: fn(&Outcome) -> u64| outcomes.iter().map(of).sum::<u64>();
+
     if args.calm {
-        let accepted = sum(|outcome| outcome.verdict.acknowledged);
+        let accepted = sum(outcomes, |outcome| outcome.verdict.acknowledged);
         report.measured.push(format!("{accepted} recipients accepted"));
         return report;
     }
     report.measured.push(format!(
         "simulated {} s, {} entries committed, {} leaders elected, {} outcomes forwarded",
-        sum(|outcome| outcome.simulated_ms) / 1000,
-        sum(|outcome| outcome.committed),
-        sum(|outcome| outcome.elections),
-        sum(|outcome| outcome.forwarded),
+        sum(outcomes, |outcome| outcome.simulated_ms) / 1000,
+        sum(outcomes, |outcome| outcome.committed),
+        sum(outcomes, |outcome| outcome.elections),
+        sum(outcomes, |outcome| outcome.forwarded),
     ));
     report
+}
+
+fn sum(outcomes: &[SeedResult], figure: fn(&SeedResult) -> u64) -> u64 {
+    outcomes.iter().map(figure).sum()
 }

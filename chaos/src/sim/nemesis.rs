@@ -74,7 +74,8 @@ impl Nemesis {
     /// Creates the injector. The first fault comes at `begin`.
     pub(crate) fn new(rng: StdRng, nodes: Vec<NodeId>, begin: Duration) -> Self {
         let ills = nodes.iter().map(|node| (*node, Ills::default())).collect();
-        let (links, undo) = (BTreeMap::new(), Vec::new());
+        let links = BTreeMap::new();
+        let undo = Vec::new();
         let distances = BTreeMap::new();
         Self { rng, nodes, ills, distances, links, undo, next: begin, next_command: begin }
     }
@@ -290,14 +291,16 @@ impl Nemesis {
         if other == node {
             return;
         }
-        let (delay, lasts) = (self.span(50..700), self.span(1_000..8_000));
+        let delay = self.span(50..700);
+        let lasts = self.span(1_000..8_000);
         self.set_jitter(sim, node, other, delay);
         self.undo.push((at + lasts, Undo::Latency(node, other)));
         world.ledger.fault(at, fault(format!("slow-link {node} {other}"), at, lasts));
     }
 
     fn slow_disk(&mut self, at: Duration, node: NodeId, world: &World) {
-        let (delay, lasts) = (self.rng.random_range(50..1_500), self.span(1_000..8_000));
+        let delay = self.rng.random_range(50..1_500);
+        let lasts = self.span(1_000..8_000);
         world.machine(node, |machine| machine.disk_latency.store(delay, Ordering::Relaxed));
         self.undo.push((at + lasts, Undo::Disk(node)));
         world.ledger.fault(at, fault(format!("slow-disk {node}"), at, lasts));
@@ -307,7 +310,8 @@ impl Nemesis {
         let lasts = self.span(1_000..6_000);
         world.machine(node, |machine| machine.disk.fill(true));
         if let Some(ills) = self.ills.get_mut(&node) {
-            (ills.disk, ills.full) = (true, true);
+            ills.disk = true;
+            ills.full = true;
         }
         self.undo.push((at + lasts, Undo::Space(node)));
         world.ledger.fault(at, fault(format!("full-disk {node}"), at, lasts));

@@ -43,46 +43,46 @@ pub(crate) fn host(node: NodeId) -> String {
 }
 
 /// The connections of one node on the simulated network.
-pub(crate) struct Dialer {
+pub(crate) struct SimulatedDialer {
     world: World,
     channels: Mutex<HashMap<(NodeId, PeerChannel), Channel>>,
 }
 
-impl Dialer {
+impl SimulatedDialer {
     pub(crate) fn new(world: World) -> Self {
         Self { world, channels: Mutex::default() }
     }
 }
 
-impl Dial for Dialer {
+impl Dial for SimulatedDialer {
     fn nodes(&self) -> Vec<NodeId> {
         self.world.members().into_iter().filter(|_| self.world.has_damage).collect()
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = || {
-            let endpoint =
-                Endpoint::from_shared(format!("http://{}:{RAFT_PORT}", host(node))).ok()?;
-            Some(
-                endpoint
-                    .connect_timeout(CONNECT_TIMEOUT)
-                    .http2_keep_alive_interval(PING_INTERVAL)
-                    .keep_alive_timeout(PING_TIMEOUT)
-                    .keep_alive_while_idle(true)
-                    .initial_stream_window_size(WINDOW_BYTES)
-                    .initial_connection_window_size(WINDOW_BYTES)
-                    .max_frame_size(FRAME_BYTES)
-                    .connect_with_connector_lazy(tower::service_fn(connect)),
-            )
-        };
         if let Some(channel) = channels.get(&(node, which)) {
             return Some(channel.clone());
         }
-        let channel = open()?;
+        let channel = open_channel(node)?;
         channels.insert((node, which), channel.clone());
         Some(channel)
     }
+}
+
+/// Creates a channel to a node, which connects when it is first used.
+fn open_channel(node: NodeId) -> Option<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://{}:{RAFT_PORT}", host(node))).ok()?;
+    let channel = endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES)
+        .connect_with_connector_lazy(tower::service_fn(connect));
+    Some(channel)
 }
 
 async fn connect(uri: Uri) -> io::Result<TokioIo<TcpStream>> {

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 
 use super::{
     client, deliverer,
-    network::{self, Dialer, RAFT_PORT},
+    network::{self, RAFT_PORT, SimulatedDialer},
     salvage, staff, voters,
     world::{Command, Failure, Life, Machine, Process, SimClock, World, now},
 };
@@ -72,7 +72,7 @@ async fn live(world: &World, node: NodeId) -> Result<String, LogError> {
         node,
         log.clone(),
         clock.clone(),
-        Arc::new(Dialer::new(world.clone())),
+        Arc::new(SimulatedDialer::new(world.clone())),
         Timing::default(),
     );
     let takeover_grace = if world.has_damage { SHORT_GRACE } else { TAKEOVER_GRACE };
@@ -191,8 +191,8 @@ async fn obey_one(process: &Process, command: Command) {
             let _ = partition.group().checkpoint().await;
         }
         Command::Carry { message, .. } => {
-            let oldest = || partition.list().first().map(|message| message.id);
-            if let Some(message) = message.or_else(oldest) {
+            let message = message.or_else(|| partition.list().first().map(|oldest| oldest.id));
+            if let Some(message) = message {
                 let carried = partition.carry(message, DEADLINE).await;
                 process.world.ledger.trace(now(), &format!("carry: {}", carried.is_ok()));
             }

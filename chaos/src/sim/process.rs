@@ -13,12 +13,13 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{Outcome, SimArgs, SimError};
+use super::{SeedResult, SimArgs, SimError};
 
 /// The C source that replaces `getrandom` and `clock_gettime`.
 const SOURCE: &str = include_str!("../../shim/seeded.c");
 
-/// A seed that takes longer than this hangs. Most take seconds, but far longer under valgrind or on a busy machine.
+/// A seed that takes longer than this is taken to hang. Most take seconds, but far longer under
+/// valgrind or on a busy machine.
 const SEED_MAX: Duration = Duration::from_secs(3_600);
 
 /// The compiled library. Dropping this deletes it.
@@ -85,24 +86,26 @@ impl Running {
     }
 
     /// The result, if the process has ended.
-    pub(crate) fn poll(&mut self) -> io::Result<Option<Outcome>> {
+    pub(crate) fn poll(&mut self) -> io::Result<Option<SeedResult>> {
         let Some(status) = self.child.try_wait()? else {
             if self.begun.elapsed() < SEED_MAX {
                 return Ok(None);
             }
             self.child.kill()?;
             self.child.wait()?;
-            return Ok(Some(Outcome::broken(self.seed, "it hangs: nothing after an hour")));
+            return Ok(Some(SeedResult::broken(self.seed, "it hangs: nothing after an hour")));
         };
+
         let mut text = String::new();
         std::fs::File::open(&self.output)?.read_to_string(&mut text)?;
         std::fs::remove_file(&self.output)?;
         let outcome = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
-        let broken = || {
-            let why = format!("the simulation has ended with {status}; its last words are above");
-            Outcome::broken(self.seed, &why)
-        };
-        Ok(Some(outcome.unwrap_or_else(broken)))
+        if outcome.is_some() {
+            return Ok(outcome);
+        }
+
+        let why = format!("the simulation has ended with {status}; its last words are above");
+        Ok(Some(SeedResult::broken(self.seed, &why)))
     }
 }
 

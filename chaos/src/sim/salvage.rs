@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use turmoil::Sim;
 
 use super::{
-    Outcome, client, cluster,
+    SeedResult, client, cluster,
     deliverer::Content,
     ledger::Ledger,
     world::{Command, Process, World, now},
@@ -52,14 +52,14 @@ const COMMIT_DEADLINE: Duration = Duration::from_secs(20);
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The messages that were found in a log, by what is left to deliver.
-type Found = BTreeMap<Item, MessageId>;
+type SalvagedItems = BTreeMap<Item, MessageId>;
 
 /// Runs one seed.
-pub(crate) fn simulate(seed: u64) -> Outcome {
-    run(seed).unwrap_or_else(|error| Outcome::broken(seed, &error.to_string()))
+pub(crate) fn simulate(seed: u64) -> SeedResult {
+    run(seed).unwrap_or_else(|error| SeedResult::broken(seed, &error.to_string()))
 }
 
-fn run(seed: u64) -> Result<Outcome, Box<dyn Error>> {
+fn run(seed: u64) -> Result<SeedResult, Box<dyn Error>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let old = cluster::world(&mut rng, &NODES);
     let mut sim = cluster::start(&mut rng, &old, &NODES);
@@ -91,13 +91,13 @@ fn run(seed: u64) -> Result<Outcome, Box<dyn Error>> {
         left = delivered.then(|| waiting(&world));
     }
     ledger.left(left);
-    Ok(Outcome {
+    Ok(SeedResult {
         seed,
         faults: format!("disks:2 bits:{flips} damaged:{damaged}"),
         verdict: ledger.verdict(),
         trace: format!("{:016x}", ledger.trace_hash()),
         simulated_ms: u64::try_from((LOAD + sim.elapsed()).as_millis()).unwrap_or(u64::MAX),
-        ..Outcome::default()
+        ..SeedResult::default()
     })
 }
 
@@ -170,12 +170,13 @@ fn items(salvage: &Arc<Salvage>, salvaged: &Salvaged) -> Option<(Vec<u8>, Vec<It
     Some((body, items))
 }
 
-fn found(salvage: &Arc<Salvage>) -> Found {
-    let of = |salvaged: Salvaged| {
+fn found(salvage: &Arc<Salvage>) -> SalvagedItems {
+    let mut found = SalvagedItems::new();
+    for salvaged in salvage.messages() {
         let (_, items) = items(salvage, &salvaged).unwrap_or_default();
-        items.into_iter().map(move |item| (item, salvaged.message.id))
-    };
-    salvage.messages().flat_map(of).collect()
+        found.extend(items.into_iter().map(|item| (item, salvaged.message.id)));
+    }
+    found
 }
 
 /// The first line of a message's content, which is nowhere else in the log.
@@ -185,43 +186,54 @@ fn first_line(item: Item) -> String {
 
 /// Everything that was acknowledged, not delivered, and is on the disk must be found. Messages in
 /// several chunks are left out, because the rest of them may be missing.
-fn check_whole(ledger: &Ledger, old: &Ledger, files: &Files, found: &Found) {
-    let contains = |item: Item| {
-        let (line, long) = (first_line(item), client::body(item.message, WHOLE_BYTES_MAX));
-        let segments = files.iter().filter(|(path, _)| is_segment(path));
-        let mut places = segments.filter_map(|(_, bytes)| {
-            memmem::find(bytes, line.as_bytes()).and_then(|at| bytes.get(at..))
-        });
-        places.next().is_some_and(|content| !content.starts_with(&long))
-    };
+fn check_whole(ledger: &Ledger, old: &Ledger, files: &Files, found: &SalvagedItems) {
     for item in old.waiting() {
-        if !found.contains_key(&item) && contains(item) {
+        if !found.contains_key(&item) && is_whole_on_disk(files, item) {
             ledger.violation(LOAD, &format!("{item} is on the disk, and was not found"));
         }
     }
 }
 
+/// Whether a segment contains the item's message, and that is short enough to be in one piece.
+fn is_whole_on_disk(files: &Files, item: Item) -> bool {
+    let line = first_line(item);
+    let long_body = client::body(item.message, WHOLE_BYTES_MAX);
+    for (_, bytes) in files.iter().filter(|(path, _)| is_segment(path)) {
+        if let Some(start) = memmem::find(bytes, line.as_bytes()) {
+            return !bytes[start..].starts_with(&long_body);
+        }
+    }
+    false
+}
+
+/// Whether a report of damage names an item's message, or the bytes that contained it.
+fn is_named(damage: &[Damage], intact: &Files, item: Item, id: MessageId) -> bool {
+    let line = first_line(item);
+    damage.iter().any(|damage| match damage {
+        Damage::Message { id: named, .. } => *named == id,
+        Damage::Place { id: Some(named), .. } if *named == id => true,
+        Damage::Place { file, offset, bytes, .. } => {
+            let begin = usize::try_from(*offset).unwrap_or(usize::MAX);
+            let end = begin + usize::try_from(*bytes).unwrap_or(usize::MAX);
+            let lost = intact.get(file).and_then(|intact| intact.get(begin..end));
+            lost.is_some_and(|lost| memmem::find(lost, line.as_bytes()).is_some())
+        }
+    })
+}
+
 /// Checks that the salvage names all that flipped bits have destroyed: the message, or the part of
 /// the file that contained it. Returns the number of lost items.
-fn check_damaged(ledger: &Ledger, intact: &Files, before: &Found, salvage: &Arc<Salvage>) -> usize {
+fn check_damaged(
+    ledger: &Ledger,
+    intact: &Files,
+    before: &SalvagedItems,
+    salvage: &Arc<Salvage>,
+) -> usize {
     let after = found(salvage);
     let damage = salvage.damage();
-    let is_named = |item: Item, id: MessageId| {
-        let line = first_line(item);
-        damage.iter().any(|damage| match damage {
-            Damage::Message { id: named, .. } => *named == id,
-            Damage::Place { id: Some(named), .. } if *named == id => true,
-            Damage::Place { file, offset, bytes, .. } => {
-                let begin = usize::try_from(*offset).unwrap_or(usize::MAX);
-                let end = begin + usize::try_from(*bytes).unwrap_or(usize::MAX);
-                let lost = intact.get(file).and_then(|intact| intact.get(begin..end));
-                lost.is_some_and(|lost| memmem::find(lost, line.as_bytes()).is_some())
-            }
-        })
-    };
     let lost: Vec<_> = before.iter().filter(|(item, _)| !after.contains_key(item)).collect();
     for (item, id) in &lost {
-        if !is_named(**item, **id) {
+        if !is_named(damage, intact, **item, **id) {
             ledger.violation(LOAD, &format!("{item} ({id}) is lost, and not named: {damage:?}"));
         }
     }

@@ -20,13 +20,14 @@ use crate::{
     },
 };
 
-const LOOK: Duration = Duration::from_millis(500);
+/// The time between two checks of the held messages.
+const POLL: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Decides about held messages as long as the process lives.
 pub(crate) async fn run(process: Process) {
     loop {
-        sleep(LOOK).await;
+        sleep(POLL).await;
         for partition in process.spool.partitions() {
             if !partition.may_deliver() {
                 continue;
@@ -38,7 +39,8 @@ pub(crate) async fn run(process: Process) {
                 process.world.ledger.held(now(), process.node, message.id);
                 match lot {
                     0..3 if process.in_flight().insert(key) => {
-                        let (process, partition) = (process.clone(), partition.clone());
+                        let process = process.clone();
+                        let partition = partition.clone();
                         tokio::spawn(async move {
                             let done = decide(&process, &partition, &message).await.is_some();
                             let event = format!("decision about {}: {done}", message.id);
@@ -57,7 +59,7 @@ pub(crate) async fn run(process: Process) {
     }
 }
 
-/// Takes the next step for a held message. `None`: it is not known to have worked.
+/// Takes the next step for a held message. Returns `None` unless it is known to have worked.
 async fn decide(process: &Process, partition: &Partition, message: &QueuedMessage) -> Option<()> {
     let tag = Tag::find(&message.envelope.sender)?;
     let unchecked = !message.envelope.quarantine.as_ref()?.unchecked.is_empty();

@@ -17,7 +17,7 @@ use super::world::{Process, now};
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 /// Time between two checks of the voters, as in ppswd.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A voter that has answered within this time is up.
 const UP_MS: u64 = 600;
@@ -26,11 +26,11 @@ const UP_MS: u64 = 600;
 pub(crate) async fn take_out(process: &Process, partition: &Partition, voter: NodeId) {
     let group = partition.group();
     let GroupStatus { voters, joint, heard_ms, .. } = group.status();
-    let up = |node: &NodeId| {
-        *node == process.node || heard_ms.get(node).copied().flatten().is_some_and(|ms| ms < UP_MS)
-    };
-    let others = voters.iter().filter(|node| **node != voter);
-    if group.leads() && voter != process.node && joint.is_empty() && others.clone().all(up) {
+    let others_are_up = voters
+        .iter()
+        .filter(|node| **node != voter && **node != process.node)
+        .all(|node| heard_ms.get(node).copied().flatten().is_some_and(|ms| ms < UP_MS));
+    if group.leads() && voter != process.node && joint.is_empty() && others_are_up {
         change(process, &group, "out", voter).await;
     }
 }
@@ -38,25 +38,27 @@ pub(crate) async fn take_out(process: &Process, partition: &Partition, voter: No
 /// Gives each partition that this node leads its intended voters, and finishes interrupted changes.
 pub(crate) async fn tend(process: Process) {
     loop {
-        sleep(LOOK).await;
+        sleep(CHECK_INTERVAL).await;
         for (id, wanted) in &process.world.placement() {
             if !wanted.contains(&process.node) {
                 continue;
             }
-            // A replica that waits for a damaged entry cannot start yet. Other errors end the process.
+            // A replica that waits for a damaged entry cannot start yet. Other errors end the
+            // process.
             let Ok(partition) = process.spool.open(*id).await else { continue };
             let group = partition.group();
             let GroupStatus { voters, joint, .. } = group.status();
             if !group.leads() {
                 continue;
             }
-            // Completing and undoing the change are both correct.
-            let ways: Vec<_> = joint.iter().filter(|set| set.contains(&process.node)).collect();
-            let way = ways.choose(&mut rand::rng()).copied();
-            if let Some(way) = way {
-                let finished = group.finish_change(way, CHANGE_MAX).await.is_ok();
-                let what = format!("partition {id}: {joint:?} becomes {way:?}: {finished}");
-                process.world.ledger.trace(now(), &what);
+
+            // An interrupted change has two sets of voters, and it is correct to settle on either.
+            let targets: Vec<_> = joint.iter().filter(|set| set.contains(&process.node)).collect();
+            let target = targets.choose(&mut rand::rng()).copied();
+            if let Some(target) = target {
+                let finished = group.finish_change(target, CHANGE_MAX).await.is_ok();
+                let event = format!("partition {id}: {joint:?} becomes {target:?}: {finished}");
+                process.world.ledger.trace(now(), &event);
             } else if let Some(lost) = voters.iter().find(|node| !wanted.contains(node)) {
                 change(&process, &group, "out", *lost).await;
             } else if let Some(missing) = wanted.iter().find(|node| !voters.contains(node)) {
@@ -66,20 +68,25 @@ pub(crate) async fn tend(process: Process) {
     }
 }
 
-/// Adds or removes a voter. Sometimes makes only the first of the two steps that older versions take.
-async fn change(process: &Process, group: &Group, way: &str, voter: NodeId) {
+/// Adds or removes a voter. Half of the time, this makes only the first of the two steps that older
+/// versions take. `direction` is only used in the trace.
+async fn change(process: &Process, group: &Group, direction: &str, voter: NodeId) {
     let mut voters = group.status().voters;
     let is_added = !voters.contains(&voter);
     voters.retain(|node| *node != voter);
-    voters.extend(is_added.then_some(voter));
-    let (step, made) = if rand::rng().random_ratio(1, 2) {
+    if is_added {
+        voters.push(voter);
+    }
+
+    let (step, result) = if rand::rng().random_ratio(1, 2) {
         ("interrupted", group.begin_joint_change(&voters, CHANGE_MAX).await)
     } else if is_added {
         ("done", group.add_voter(voter, CHANGE_MAX).await)
     } else {
         ("done", group.remove_voter(voter, CHANGE_MAX).await)
     };
-    let ended = if made.is_ok() { step } else { "failed" };
-    let what = format!("partition {}: voter {voter} {way}: {ended}", group.id());
-    process.world.ledger.trace(now(), &what);
+
+    let state = if result.is_ok() { step } else { "failed" };
+    let event = format!("partition {}: voter {voter} {direction}: {state}", group.id());
+    process.world.ledger.trace(now(), &event);
 }

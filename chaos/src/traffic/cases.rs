@@ -32,6 +32,7 @@ pub(crate) enum Gate {
     Scanner { finds: Finding, outage: bool },
 }
 
+/// What the scanner finds in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     Clean,
@@ -41,9 +42,11 @@ pub(crate) enum Finding {
     Virus,
 }
 
+/// One way through the relay, such as a post that its moderator rejects.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
+    /// How often the case is chosen, relative to the others.
     weight: u32,
     pub(crate) gate: Gate,
     /// The fate of the recipients behind the gate.
@@ -105,9 +108,16 @@ pub(crate) struct Tag {
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) recipients: Vec<String>,
-    /// The final addresses, each with what is added to its text, and its fate. Letters of a list
-    /// have `None`, because they do not contain the text.
-    expected: Vec<(String, Option<String>, Fate)>,
+    expected: Vec<ExpectedItem>,
+}
+
+/// A final recipient of a message.
+#[derive(Debug)]
+struct ExpectedItem {
+    address: String,
+    /// What is appended to the text. It is `None` for a list's letter, which has its own text.
+    ending: Option<String>,
+    fate: Fate,
 }
 
 impl fmt::Display for Tag {
@@ -121,7 +131,8 @@ impl Tag {
     pub(crate) fn find(text: &str) -> Option<Self> {
         text.split("chaos-").skip(1).find_map(|rest| {
             let mut parts = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let (round, number) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+            let round = parts.next()?.parse().ok()?;
+            let number = parts.next()?.parse().ok()?;
             let name = parts.next()?;
             Some(Self { round, number, case: CASES.iter().find(|case| case.name == name)? })
         })
@@ -143,13 +154,13 @@ impl Tag {
             Gate::Open => plan.post_openly(rng, fate),
             Gate::Request => {
                 plan.recipients.push(lists::OPEN[0].address("-request"));
-                plan.expected.push((MANAGER.to_owned(), Some(String::new()), fate));
+                plan.expect(MANAGER.to_owned(), Some(String::new()), fate);
             }
             Gate::Moderator | Gate::ListOperator => {
-                plan.expected.push((MODERATOR.to_owned(), None, Fate::Delivered));
+                plan.expect(MODERATOR.to_owned(), None, Fate::Delivered);
                 if fate == Fate::Returned {
                     // A list sends no bounce, but a letter to the author.
-                    plan.expected.push((AUTHOR.to_owned(), None, Fate::Released));
+                    plan.expect(AUTHOR.to_owned(), None, Fate::Released);
                     plan.post(&lists::MODERATED, Fate::Dropped);
                 } else {
                     plan.post(&lists::MODERATED, fate);
@@ -169,7 +180,7 @@ impl Tag {
             let domain = domain(rng.random_range(1..=DOMAINS));
             let address = format!("r0.{}@{domain}", self.number);
             plan.recipients.push(address.clone());
-            plan.expected.push((address, Some(String::new()), beside));
+            plan.expect(address, Some(String::new()), beside);
         }
         plan
     }
@@ -179,16 +190,23 @@ impl Plan {
     /// Adds the items of a message with this body to a history, and returns them.
     pub(crate) fn offer(&self, history: &mut History, message: u64, body: &[u8]) -> Vec<Item> {
         let mut hashes = BTreeMap::new();
-        let offer = |(address, ending, fate): &(String, Option<String>, Fate)| {
-            let item = Item { message, recipient: recipient(address)? };
-            let hash = ending.clone().map(|ending| {
-                let hash = |ending: &String| body_hash(&[body, ending.as_bytes()].concat());
-                *hashes.entry(ending).or_insert_with_key(hash)
+        let mut items = Vec::new();
+        for ExpectedItem { address, ending, fate } in &self.expected {
+            let Some(recipient) = recipient(address) else { continue };
+            let item = Item { message, recipient };
+            let hash = ending.as_ref().map(|ending| {
+                *hashes
+                    .entry(ending)
+                    .or_insert_with(|| body_hash(&[body, ending.as_bytes()].concat()))
             });
             history.expect(item, hash, *fate);
-            Some(item)
-        };
-        self.expected.iter().filter_map(offer).collect()
+            items.push(item);
+        }
+        items
+    }
+
+    fn expect(&mut self, address: String, ending: Option<String>, fate: Fate) {
+        self.expected.push(ExpectedItem { address, ending, fate });
     }
 
     /// Adds one or more of the open lists.
@@ -199,8 +217,9 @@ impl Plan {
 
     fn post(&mut self, list: &List, fate: Fate) {
         self.recipients.push(list.address(""));
-        let member = |address: &&str| ((*address).to_owned(), Some(list.ending()), fate);
-        self.expected.extend(list.members.iter().map(member));
+        for &member in list.members {
+            self.expect(member.to_owned(), Some(list.ending()), fate);
+        }
     }
 }
 
@@ -226,7 +245,7 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         for case in CASES.iter().cycle().take(1_000) {
             let plan = Tag { round: 1, number: 1, case }.plan(&mut rng);
-            let numbers = plan.expected.iter().filter_map(|(to, ..)| recipient(to));
+            let numbers = plan.expected.iter().filter_map(|item| recipient(&item.address));
             assert_eq!(numbers.collect::<BTreeSet<_>>().len(), plan.expected.len(), "{plan:?}");
             assert!(!plan.recipients.is_empty());
         }

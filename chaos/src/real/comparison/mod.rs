@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     comparison::{
-        Fate, Ledger, STANDS_ASIDE, compare,
+        Ledger, MessageState, STANDS_ASIDE, compare,
         schedule::{Domain, LENGTH, Message, NODES, Schedule, Server, Trouble},
     },
     report::Report,
@@ -89,7 +89,7 @@ fn play(
 fn is_behind(world: &World, without: &Ledger) -> bool {
     let stage = world.locked();
     let mut fates = without.fates.iter().zip(&stage.fates);
-    fates.any(|(without, with)| without.is_success() && *with == Fate::Waiting)
+    fates.any(|(without, with)| without.is_success() && *with == MessageState::Waiting)
 }
 
 /// Begins and ends the faults that the servers cannot imitate, until all are over.
@@ -134,7 +134,7 @@ fn offer(world: &World, number: usize, message: &Message, is_over: &AtomicBool) 
     while !is_over.load(Ordering::Relaxed) {
         match send(message.node, message.domain, &content) {
             Some(250) => return,
-            Some(500..) => return world.locked().note(number, Fate::Failed),
+            Some(500..) => return world.locked().note(number, MessageState::Failed),
             _ => sleep(PAUSE),
         }
     }

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     comparison::{
-        Fate,
+        MessageState,
         schedule::{DOMAINS, Domain, Reputation, Schedule, Server, Trouble, View},
     },
     real::{
@@ -45,7 +45,7 @@ pub(super) struct Stage {
     pub(super) schedule: Schedule,
     /// `None` while the cluster is being set up.
     pub(super) begin: Option<Instant>,
-    pub(super) fates: Vec<Fate>,
+    pub(super) fates: Vec<MessageState>,
     rng: StdRng,
 }
 
@@ -56,7 +56,7 @@ impl Stage {
         Self {
             schedule: schedule.clone(),
             begin: None,
-            fates: vec![Fate::Waiting; schedule.messages.len()],
+            fates: vec![MessageState::Waiting; schedule.messages.len()],
             rng: StdRng::seed_from_u64(schedule.seed),
         }
     }
@@ -66,9 +66,9 @@ impl Stage {
     }
 
     /// Notes the fate of a message. A second copy changes nothing, unless it has gone to the wrong server.
-    pub(super) fn note(&mut self, number: usize, fate: Fate) {
+    pub(super) fn note(&mut self, number: usize, fate: MessageState) {
         if let Some(known) = self.fates.get_mut(number)
-            && (*known == Fate::Waiting || fate == Fate::Arrived(Server::Wrong))
+            && (*known == MessageState::Waiting || fate == MessageState::Arrived(Server::Wrong))
         {
             *known = fate;
         }
@@ -77,17 +77,19 @@ impl Stage {
     /// Returns the response code and the data of the record for a node's question.
     fn look_up(&self, node: u16, name: &str, kind: u8) -> (u8, Option<Vec<u8>>) {
         let view = self.schedule.view(node);
-        let address = |server| (kind == TYPE_A).then(|| names::address_data(address_of(server)));
         if let Some(server) = SERVERS.into_iter().find(|server| host_name(*server) == name) {
-            return (NOERROR, address(server));
+            return (NOERROR, address_record(server, kind));
         }
         let domain = DOMAINS.into_iter().find(|domain| domain_name(*domain) == name);
         let is_missing = domain.is_none_or(|domain| domain == Domain::Missing);
         match domain.and_then(|domain| self.schedule.mail_host(node, domain)) {
             _ if name.is_empty() && view == View::RefusesRoot => (REFUSED, None),
             _ if name.is_empty() || name == OUR_DOMAIN => (NOERROR, None),
-            _ if is_missing && view == View::Invents => (NOERROR, address(Server::Wrong)),
-            Some(server) => (NOERROR, (kind == TYPE_MX).then(|| mx_data(server))),
+            _ if is_missing && view == View::Invents => {
+                (NOERROR, address_record(Server::Wrong, kind))
+            }
+            Some(server) if kind == TYPE_MX => (NOERROR, Some(mx_data(server))),
+            Some(_) => (NOERROR, None),
             None => (NXDOMAIN, None),
         }
     }
@@ -209,7 +211,9 @@ async fn talk(
                 let mut content = Vec::new();
                 while !client.content(&mut content).await? {}
                 if let Some(number) = number_in(&content) {
-                    world.locked().note(number, server.map_or(Fate::Failed, Fate::Arrived));
+                    world
+                        .locked()
+                        .note(number, server.map_or(MessageState::Failed, MessageState::Arrived));
                 }
                 "250 2.0.0 taken"
             }
@@ -227,4 +231,12 @@ fn number_in(content: &[u8]) -> Option<usize> {
     let start = String::from_utf8_lossy(&content[..content.len().min(16 << 10)]);
     let field = start.lines().find_map(|line| line.strip_prefix(NUMBER_FIELD)?.strip_prefix(": "));
     field?.parse().ok()
+}
+
+/// Returns the data of a server's A record, if that is the kind of record asked for.
+fn address_record(server: Server, kind: u8) -> Option<Vec<u8>> {
+    if kind != TYPE_A {
+        return None;
+    }
+    Some(names::address_data(address_of(server)))
 }
