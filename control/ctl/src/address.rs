@@ -12,7 +12,8 @@ use crate::Failure;
 /// A connection to any node of the cluster.
 pub(crate) type Admin = AdminClient<Channel>;
 
-/// The global options that say where the cluster is. Their files are read only when a command needs the cluster.
+/// The global options that say where the cluster is. The files that they name are read only when a
+/// command needs the cluster.
 pub(crate) struct Target {
     pub(crate) cluster: Option<PathBuf>,
     pub(crate) address: Vec<String>,
@@ -63,29 +64,10 @@ fn user_config() -> PathBuf {
     std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default().join(".config/ppswctl.toml")
 }
 
-/// Reads the cluster's addresses and credentials from the command line, or else from the user's configuration file.
+/// Takes the addresses and credentials from the command line, or else from the user's settings.
 pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
     if let Some(path) = &target.cluster {
-        let file: ClusterFile = serde_json::from_str(&read(path)?).map_err(|e| {
-            Failure::Usage(format!(
-                "{}: {e}; expected a cluster.json written by `ppswd dev`",
-                path.display()
-            ))
-        })?;
-        let credentials = if target.viewer {
-            file.viewer.ok_or_else(|| {
-                Failure::Usage("--viewer: the cluster file names no viewer credentials".to_owned())
-            })?
-        } else {
-            file.credentials
-        };
-        return Ok(Cluster {
-            addresses: file.nodes.into_iter().map(|node| node.control).collect(),
-            credentials: target
-                .credentials
-                .clone()
-                .unwrap_or_else(|| relative_to(path, credentials)),
-        });
+        return read_cluster_file(path, target);
     }
     if !target.address.is_empty() {
         let credentials = target.credentials.clone().ok_or_else(|| {
@@ -95,6 +77,7 @@ pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
         })?;
         return Ok(Cluster { addresses: target.address.clone(), credentials });
     }
+
     let path = user_config();
     let text = read(&path).map_err(|_| {
         Failure::Usage(format!(
@@ -108,7 +91,29 @@ pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
     Ok(Cluster { addresses: file.address, credentials })
 }
 
-/// Resolves a directory named in a cluster file: relative to the working directory if it exists there, else to the file.
+/// Reads the `cluster.json` of a development cluster. `--credentials` overrides what it names.
+fn read_cluster_file(path: &Path, target: &Target) -> Result<Cluster, Failure> {
+    let file: ClusterFile = serde_json::from_str(&read(path)?).map_err(|error| {
+        Failure::Usage(format!(
+            "{}: {error}; expected a cluster.json written by `ppswd dev`",
+            path.display()
+        ))
+    })?;
+
+    let from_file = if target.viewer {
+        file.viewer.ok_or_else(|| {
+            Failure::Usage("--viewer: the cluster file names no viewer credentials".to_owned())
+        })?
+    } else {
+        file.credentials
+    };
+    let credentials = target.credentials.clone().unwrap_or_else(|| relative_to(path, from_file));
+    let addresses = file.nodes.into_iter().map(|node| node.control).collect();
+    Ok(Cluster { addresses, credentials })
+}
+
+/// Resolves a directory that a cluster file names. It is relative to the working directory if it
+/// exists there, and otherwise relative to the file.
 fn relative_to(file: &Path, name: PathBuf) -> PathBuf {
     match file.parent() {
         Some(dir) if name.is_relative() && !name.exists() => dir.join(name),
@@ -116,19 +121,22 @@ fn relative_to(file: &Path, name: PathBuf) -> PathBuf {
     }
 }
 
-/// Connects to the first node that answers. One that cannot start yet is used only if there is no other.
+/// Connects to the first node that answers. A node that is still waiting to start is used only if
+/// there is no other.
 pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
     let credentials = Credentials::load(&cluster.credentials).map_err(|error| {
         Failure::Usage(format!("{error}; use --credentials DIR to choose others"))
     })?;
-    let (mut reasons, mut foreign) = (Vec::new(), false);
+
+    let mut reasons = Vec::new();
+    let mut has_foreign_ca = false;
     let mut waiting = None;
     for address in &cluster.addresses {
         match Operator::connect(address, &credentials).await {
             Ok(operator) if operator.is_waiting().await => waiting = Some((address, operator)),
             Ok(operator) => return Ok(operator.admin()),
             Err(error) => {
-                foreign |= matches!(error, ConnectError::Foreign { .. });
+                has_foreign_ca |= matches!(error, ConnectError::Foreign { .. });
                 reasons.push(error.to_string());
             }
         }
@@ -136,8 +144,9 @@ pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
     if let Some((address, operator)) = waiting {
         return Ok(running_node_at(address, &credentials).await.unwrap_or(operator).admin());
     }
+
     let reasons = reasons.join("; ");
-    Err(if foreign {
+    Err(if has_foreign_ca {
         Failure::Refused(format!(
             "{reasons}; use --credentials DIR with credentials of this cluster, and with newer ones if its CA was replaced"
         ))

@@ -1,4 +1,6 @@
-//! Parses and prints durations and times. Durations are written as `30s`, `5m`, `2h`, `1d`, or a number of seconds.
+//! Parses and prints durations and times.
+//!
+//! Durations are written as `30s`, `5m`, `2h`, `1d`, or a number of seconds.
 
 use std::time::Duration;
 
@@ -20,20 +22,33 @@ pub(crate) enum Time {
     At(u64),
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected a past duration like 2h or 7d, or a time in UTC like 2026-11-23 or 2026-11-23T20:00"
+)]
+pub(crate) struct InvalidTime;
+
 /// Parses a past duration, or a time, which is in UTC unless it says otherwise.
-pub(crate) fn time(text: &str) -> Result<Time, String> {
+pub(crate) fn time(text: &str) -> Result<Time, InvalidTime> {
     if let Ok(ago) = duration(text) {
         return Ok(Time::Ago(ago));
     }
-    let in_utc = |time: jiff::civil::DateTime| time.to_zoned_datetime(jiff::tz::TimeZone::UTC);
-    let time = text
-        .parse::<jiff::Timestamp>()
-        .or_else(|_| text.parse().and_then(in_utc).map(|time| time.timestamp()));
-    let unix_ms = time.ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    unix_ms.map(Time::At).ok_or_else(|| {
-        "expected a past duration like 2h or 7d, or a time in UTC like 2026-11-23 or 2026-11-23T20:00"
-            .to_owned()
-    })
+    let timestamp = parse_timestamp(text).map_err(|_| InvalidTime)?;
+    let unix_ms = u64::try_from(timestamp.as_millisecond()).map_err(|_| InvalidTime)?;
+    Ok(Time::At(unix_ms))
+}
+
+fn parse_timestamp(text: &str) -> Result<jiff::Timestamp, jiff::Error> {
+    if let Ok(timestamp) = text.parse() {
+        return Ok(timestamp);
+    }
+    let without_zone: jiff::civil::DateTime = text.parse()?;
+    Ok(without_zone.to_zoned_datetime(jiff::tz::TimeZone::UTC)?.timestamp())
+}
+
+/// Converts a duration to the milliseconds that requests carry, saturating at `u64::MAX`.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Parses an age: `2h` means older than two hours, `-2h` younger.
@@ -57,7 +72,8 @@ pub(crate) fn moment(unix_ms: u64) -> serde_json::Value {
 
 /// The time of day in UTC, with milliseconds.
 pub(crate) fn clock(unix_ms: u64) -> String {
-    let (seconds, ms) = (unix_ms / 1000 % 86_400, unix_ms % 1000);
+    let seconds = unix_ms / 1000 % 86_400;
+    let ms = unix_ms % 1000;
     format!("{:02}:{:02}:{:02}.{ms:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
@@ -86,7 +102,9 @@ mod tests {
         ] {
             assert_eq!(time(text), Ok(expected), "{text}");
         }
-        assert!(time("").is_err() && time("yesterday").unwrap_err().contains("2026-11-23"));
+        assert!(
+            time("").is_err() && time("yesterday").unwrap_err().to_string().contains("2026-11-23")
+        );
         assert!(duration("soon").unwrap_err().contains("30s"));
         assert_eq!(span(3_661_000), "1h01m");
         assert_eq!(moment(1_764_424_951_100), "2025-11-29T14:02:31.100Z");

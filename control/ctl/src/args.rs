@@ -1,8 +1,10 @@
-//! The command line.
+//! The global options and the top-level commands. The submodules define the subcommands.
+//!
+//! clap turns the doc comments in these files into the help text and the man pages.
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args as ClapArgs, Parser, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
+use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
 use ppsw_control::Pattern;
 
 use crate::age;
@@ -14,11 +16,16 @@ mod credentials;
 mod destination;
 mod dkim;
 mod dns;
+mod domains;
 mod groups;
 mod log;
+mod membership;
 mod postfix;
 mod queue;
 mod rehearsal;
+mod tables;
+mod trace;
+mod user;
 
 pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use certificates::{CertificateOrder, CertificatesCommand, Challenge};
@@ -27,13 +34,18 @@ pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use destination::DestinationCommand;
 pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use dns::DnsCommand;
+pub(crate) use domains::{DomainsCommand, SetDomain};
 pub(crate) use groups::with_grouped_help;
 pub(crate) use log::LogFilter;
+pub(crate) use membership::{NodeCommand, PlacementCommand, TokenCommand};
 pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, Grouping, QueueCommand, Selection};
 pub(crate) use rehearsal::{
     NewPolicy, PolicyCommand, PolicyTest, Pull, Replay, Route, Session, SoftBounce, Unpushed,
 };
+pub(crate) use tables::{ListsCommand, Push, TablesCommand};
+pub(crate) use trace::Trace;
+pub(crate) use user::{UserChange, UserCommand};
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Global options";
@@ -317,373 +329,6 @@ pub(crate) enum Command {
     },
 }
 
-/// A directory to activate.
-#[derive(Clone, Debug, ClapArgs)]
-pub(crate) struct Push {
-    /// Directory with policy.kdl, tables/, users/, domains/ and lists/.
-    pub(crate) dir: PathBuf,
-    /// Reason; stored with the version.
-    #[arg(long)]
-    pub(crate) reason: String,
-    /// Author, if the credentials are shared.
-    #[arg(long, default_value = "")]
-    pub(crate) author: String,
-    /// Push even if a table shrinks by more than a quarter and by more than four entries. Also implies --allow-open-relay, with a warning.
-    #[arg(long)]
-    pub(crate) force: bool,
-    /// Push even if the policy is an open relay.
-    #[arg(long)]
-    pub(crate) allow_open_relay: bool,
-}
-
-/// Filter for sessions.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct Trace {
-    /// Client address or network.
-    #[arg(long, value_name = "ADDRESS|NETWORK", value_parser = NonEmpty::new())]
-    pub(crate) client: Option<String>,
-    /// Envelope sender.
-    #[arg(long, value_name = "PATTERN", value_parser = Pattern::dialogue)]
-    pub(crate) sender: Option<Pattern>,
-    /// Envelope recipient.
-    #[arg(long, value_name = "PATTERN", value_parser = Pattern::dialogue)]
-    pub(crate) recipient: Option<Pattern>,
-    /// Name or address of the peer: a client's verified or HELO name, or a next hop.
-    #[arg(long, value_name = "PATTERN", value_parser = NonEmpty::new())]
-    pub(crate) host: Option<String>,
-    /// Trace only this node.
-    #[arg(long, value_name = "NODE", value_parser = NonEmpty::new())]
-    pub(crate) node: Option<String>,
-    /// Trace only sessions from clients.
-    #[arg(long = "in")]
-    pub(crate) incoming: bool,
-    /// Trace only sessions to next hops.
-    #[arg(long = "out")]
-    pub(crate) outgoing: bool,
-    /// Exit after this time, at most 4h.
-    #[arg(long = "for", value_name = "TIME", value_parser = age::duration, default_value = "10m")]
-    pub(crate) duration: Duration,
-    /// Exit after this number of lines.
-    #[arg(long, visible_alias = "limit", value_name = "LINES")]
-    pub(crate) count: Option<u64>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum TablesCommand {
-    /// Check a directory, store it as a new version, and activate it on all nodes. Sends only changed files.
-    Push(Push),
-    /// List stored versions and recent changes.
-    Versions,
-    /// Compare two versions, or a version with a directory. Without arguments, show where the live tables differ from the pushed files.
-    Diff {
-        /// A version number, or `pushed` for the files of the active version. A directory is compared with `pushed`.
-        #[arg(default_value = "pushed")]
-        a: String,
-        /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately.
-        #[arg(default_value = "active")]
-        b: String,
-        /// Same as a directory for B.
-        #[arg(long, value_name = "DIR", conflicts_with = "b")]
-        dir: Option<PathBuf>,
-        /// Compare only this table, or the tables of `domains/DOMAIN` or `lists/NAME`.
-        #[arg(long, value_parser = NonEmpty::new())]
-        table: Option<String>,
-        /// Maximum number of entries to show for each file.
-        #[arg(long, default_value_t = 20)]
-        limit: u32,
-    },
-    /// Activate an older version. At a terminal, it asks before it brings back passwords, rights or relay networks.
-    Rollback {
-        version: u64,
-        /// Reason; stored with the rollback.
-        #[arg(long)]
-        reason: String,
-        /// Author, if the credentials are shared.
-        #[arg(long, default_value = "")]
-        author: String,
-        /// Do not ask for confirmation.
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Look up a key in the running tables of a node. Exit code 1: not found.
-    Get {
-        /// Table name, such as `blocked`, `users/passwd`, `domains/DOMAIN/aliases` or `lists/NAME/members`.
-        table: String,
-        key: String,
-        /// Search in this order, as the policy would, and show each key that is tried. TABLE may then name several tables.
-        #[arg(long, value_name = "ORDER", value_parser = ppsw_policy::tables::Order::NAMES.map(|(name, _)| name))]
-        search: Option<String>,
-    },
-    /// Print a live table with all edits, as a file that can be pushed.
-    Export {
-        /// Table name, as for `get`.
-        #[arg(value_parser = NonEmpty::new())]
-        table: String,
-    },
-    /// Show the version that each node runs.
-    Status,
-    /// Replace a table without pushing a new version.
-    Set {
-        /// Table name, as in the policy, such as `blocked` or `users/passwd`.
-        #[arg(value_parser = NonEmpty::new())]
-        table: String,
-        file: PathBuf,
-        /// Reason; stored with the change.
-        #[arg(long)]
-        reason: Option<String>,
-        /// Accept a table that shrinks by more than a quarter and by more than four entries.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Use the table of the pushed version again.
-    Reset {
-        #[arg(value_parser = NonEmpty::new())]
-        table: String,
-        /// Reason; stored with the change.
-        #[arg(long)]
-        reason: Option<String>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ListsCommand {
-    /// List all mailing lists, with their numbers of members, moderators and managers.
-    List,
-    /// Replace tables of a list without pushing a new version.
-    Set {
-        #[arg(value_parser = NonEmpty::new())]
-        list: String,
-        /// Recipients of the list: one address per line, CSV, or an Excel workbook.
-        #[arg(long, value_name = "FILE")]
-        members: Option<PathBuf>,
-        /// Moderators of the list, one address per line.
-        #[arg(long, value_name = "FILE")]
-        moderators: Option<PathBuf>,
-        /// Managers of the list, one address per line.
-        #[arg(long, value_name = "FILE")]
-        managers: Option<PathBuf>,
-        /// Settings of the list, one `key: value` per line.
-        #[arg(long, value_name = "FILE")]
-        settings: Option<PathBuf>,
-        /// Reason; stored with the change.
-        #[arg(long)]
-        reason: Option<String>,
-        /// Accept a table that shrinks by more than a quarter and by more than four entries.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Use the tables of the pushed version again.
-    Reset {
-        #[arg(value_parser = NonEmpty::new())]
-        list: String,
-        /// Reason; stored with the change.
-        #[arg(long)]
-        reason: Option<String>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum NodeCommand {
-    /// List current and removed nodes.
-    List,
-    /// Remove a node permanently. Its replicas move to other nodes, which deliver its queue.
-    Remove {
-        #[arg(value_parser = NonEmpty::new())]
-        node: String,
-        /// Reason; shown by `node list`.
-        #[arg(long)]
-        reason: String,
-        /// Remove a node that does not answer and will never return. A partition that has lost its majority is rebuilt from the best
-        /// remaining replica.
-        #[arg(long)]
-        force: bool,
-        /// Remove the node even if it may have the last intact copy of a log entry. Mail may be lost or delivered twice.
-        #[arg(long, requires = "force")]
-        give_up_entries: bool,
-        /// Stop waiting after this time; the removal continues.
-        #[arg(long, value_name = "TIME", value_parser = age::duration, default_value = "30m")]
-        timeout: Duration,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum PlacementCommand {
-    /// Show the number of voters per partition, and when an unreachable node is replaced.
-    Show,
-    /// Set the number of replicas per partition, and when an unreachable node is replaced.
-    Set {
-        /// Voters per partition: 3 or 5.
-        #[arg(long)]
-        voters: Option<u32>,
-        /// Move the votes of a node to spare nodes after it has not answered for this time. It gets them back when it returns.
-        #[arg(long, value_name = "TIME", value_parser = age::duration)]
-        replace_after: Option<Duration>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum TokenCommand {
-    /// Create a token and print it.
-    Create {
-        /// Lifetime of the token, at most 7d.
-        #[arg(long, visible_alias = "for", value_name = "TIME", value_parser = age::duration, default_value = "1h")]
-        expires: Duration,
-    },
-    /// List tokens, without their secrets.
-    List,
-    /// Revoke a token.
-    Revoke { id: String },
-}
-
-/// Tables for a domain, or the URL to fetch its aliases from.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct SetDomain {
-    #[arg(value_parser = NonEmpty::new())]
-    pub(crate) domain: String,
-    /// Aliases: lines of the form `alias: address, address`, CSV, or an Excel workbook.
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    pub(crate) aliases: Option<PathBuf>,
-    /// Managers of the domain, one address per line.
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    pub(crate) managers: Option<PathBuf>,
-    /// Reason; stored with the change.
-    #[arg(long, conflicts_with = "url")]
-    pub(crate) reason: Option<String>,
-    /// Accept a table that shrinks by more than a quarter and by more than four entries.
-    #[arg(long, conflicts_with = "url")]
-    pub(crate) force: bool,
-    /// Fetch the aliases from this https:// URL every hour.
-    #[arg(long, requires_all = ["user", "password_file"])]
-    pub(crate) url: Option<String>,
-    /// User name for HTTP basic authentication.
-    #[arg(long, requires = "url")]
-    pub(crate) user: Option<String>,
-    /// File with the password for HTTP basic authentication.
-    #[arg(long, value_name = "FILE", requires = "url")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// CA certificates to trust for this server, instead of the public CAs.
-    #[arg(long, value_name = "PEM", requires = "url")]
-    pub(crate) ca_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum DomainsCommand {
-    /// List all managed domains.
-    List,
-    /// Show the details of a domain.
-    Show {
-        #[arg(value_parser = NonEmpty::new())]
-        domain: String,
-    },
-    /// Replace tables of a domain without pushing a new version, or fetch its aliases from a web server every hour.
-    Set(SetDomain),
-    /// Use the tables of the pushed version again.
-    Reset {
-        #[arg(value_parser = NonEmpty::new())]
-        domain: String,
-        /// Reason; stored with the change.
-        #[arg(long)]
-        reason: Option<String>,
-    },
-    /// Stop fetching the aliases of a domain. The last fetched aliases stay active.
-    Unset {
-        #[arg(value_parser = NonEmpty::new())]
-        domain: String,
-    },
-    /// Fetch the aliases of a domain now. Exit code 1: the file cannot be fetched or used.
-    Fetch {
-        #[arg(value_parser = NonEmpty::new())]
-        domain: String,
-        /// Accept a file that has shrunk by more than a quarter and by more than four entries.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Route every alias of a domain, and report loops, unroutable addresses and missing aliases.
-    Check {
-        #[arg(value_parser = NonEmpty::new())]
-        domain: String,
-        /// Mail the report to the domain's postmaster, unless it is empty.
-        #[arg(long)]
-        mail: bool,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum UserCommand {
-    /// End all sessions of a user, refuse new logins, and hold the mail that waits.
-    Lock {
-        /// Name of the user, as in AUTH.
-        #[arg(value_parser = NonEmpty::new())]
-        user: String,
-        /// Reason; shown to operators and logged.
-        #[arg(long)]
-        reason: String,
-        /// Unlock after this time [default: until `user unlock`].
-        #[arg(long = "for", value_name = "TIME", value_parser = age::duration)]
-        duration: Option<Duration>,
-    },
-    /// Allow logins again, and retry the user's mail now.
-    Unlock {
-        #[arg(value_parser = NonEmpty::new())]
-        user: String,
-    },
-    /// List locked users, and how many of their messages wait.
-    List,
-    /// Show everything that the cluster keeps about a person.
-    Show {
-        /// Any login name or address of the person.
-        #[arg(value_parser = NonEmpty::new())]
-        user: String,
-    },
-    /// Move a person's choices, passwords, tokens, rights and list memberships to a new name.
-    ///
-    /// Add the new name to your user tables first. To undo a rename, swap the two names.
-    Rename {
-        /// The name that the person has had so far.
-        #[arg(value_parser = NonEmpty::new())]
-        old: String,
-        /// Their new name.
-        #[arg(value_parser = NonEmpty::new())]
-        new: String,
-        /// Rename although the new name has had mail, or has rights, lists or a lock.
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        options: UserChange,
-    },
-    /// End a person's sessions, application passwords, tokens, forwarding, choices and rights.
-    ///
-    /// This cannot be undone. The command lists what you still have to change yourself.
-    Remove {
-        /// The login name or the main address of the person.
-        #[arg(value_parser = NonEmpty::new())]
-        user: String,
-        #[command(flatten)]
-        options: UserChange,
-    },
-    /// Give users their choices and rights back after they were missing from a table by mistake.
-    Restore {
-        /// A name that is back in the user tables, and belongs to the same person as before.
-        #[arg(value_parser = NonEmpty::new(), required_unless_present = "since")]
-        user: Option<String>,
-        /// Restore everybody who has vanished within this time, such as 2h, and is back.
-        #[arg(long, value_name = "TIME", value_parser = age::duration, conflicts_with = "user")]
-        since: Option<Duration>,
-        #[command(flatten)]
-        options: UserChange,
-    },
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct UserChange {
-    /// Reason; shown to operators and logged.
-    #[arg(long)]
-    pub(crate) reason: Option<String>,
-    /// Show what would change, and change nothing.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretsCommand {
     /// Use a new secret. Bounces to return paths with the old one are accepted for a month.
@@ -714,11 +359,17 @@ pub(crate) enum ShedCommand {
     },
 }
 
-/// `50%` or `50`.
-fn percentage(text: &str) -> Result<u32, String> {
-    let number = text.strip_suffix('%').unwrap_or(text).parse::<u32>();
-    let percent = number.ok().filter(|percent| (1..=100).contains(percent));
-    percent.ok_or_else(|| "expected a percentage from 1% to 100%".to_owned())
+#[derive(Debug, thiserror::Error)]
+#[error("expected a percentage from 1% to 100%")]
+struct InvalidPercentage;
+
+/// Parses `50%` or `50`.
+fn percentage(text: &str) -> Result<u32, InvalidPercentage> {
+    let digits = text.strip_suffix('%').unwrap_or(text);
+    match digits.parse() {
+        Ok(percent @ 1..=100) => Ok(percent),
+        _ => Err(InvalidPercentage),
+    }
 }
 
 #[cfg(test)]

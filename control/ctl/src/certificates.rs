@@ -1,4 +1,4 @@
-//! `certificates set|order|list|remove`.
+//! `certificates set|order|list|remove`: manages the TLS certificates that nodes show to clients.
 
 use std::{
     fmt,
@@ -22,15 +22,15 @@ use tokio::time::sleep;
 use crate::{
     Failure,
     address::{Admin, read, read_pem},
-    age::rfc3339,
+    age::{millis, rfc3339},
     args::{CertificateOrder, CertificatesCommand, Challenge},
     non_empty,
 };
 
-/// Pause between two questions whether the leader has looked at a new certificate.
+/// The interval for polling whether the leader has checked a new certificate.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 
-/// Number of these questions. Afterwards the certificate is shown as waiting.
+/// After this many polls, the certificate is shown as waiting.
 const POLLS: usize = 120;
 
 pub(crate) async fn run(
@@ -41,16 +41,18 @@ pub(crate) async fn run(
     let is_removal = matches!(command, CertificatesCommand::Remove { .. });
     let all = match command {
         CertificatesCommand::Set { names, cert_file, key_file, force } => {
-            let (chain, key) = (read_pem(&cert_file)?, read_pem(&key_file)?);
-            let set = admin.set_certificate(SetCertificateRequest { names, chain, key, force });
-            let stored = set.await?.into_inner().certificates;
-            checked(admin, stored).await?
+            let chain = read_pem(&cert_file)?;
+            let key = read_pem(&key_file)?;
+            let request = SetCertificateRequest { names, chain, key, force };
+            let stored = admin.set_certificate(request).await?.into_inner().certificates;
+            wait_until_checked(admin, stored).await?
         }
         CertificatesCommand::Order(order) => {
             let wants_dns = order.challenge == Challenge::Dns;
             let stored = admin.order_certificate(request(*order)?).await?.into_inner().certificates;
-            let mut settings = stored.iter().flat_map(|it| &it.acme).flat_map(|it| &it.settings);
-            if wants_dns && !settings.any(|it| it.dns_challenge) {
+            let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
+            let mut settings = renewals.flat_map(|acme| &acme.settings);
+            if wants_dns && !settings.any(|settings| settings.dns_challenge) {
                 let why = "this node does not know dns-01, and orders with http-01: update all nodes, and repeat the command";
                 return Err(Failure::Usage(why.to_owned()));
             }
@@ -73,16 +75,20 @@ async fn list(admin: &mut Admin) -> Result<Vec<ServerCertificate>, Failure> {
 }
 
 /// Waits until the leader has activated the stored certificate, or has said why it cannot.
-async fn checked(
+async fn wait_until_checked(
     admin: &mut Admin,
     mut stored: Vec<ServerCertificate>,
 ) -> Result<Vec<ServerCertificate>, Failure> {
     for _ in 0..POLLS {
-        let unchecked = stored.iter().find(|it| it.next.is_some() && it.waits_for.is_empty());
-        let Some(name) = unchecked.map(|it| it.name.clone()) else { break };
+        let unchecked = stored
+            .iter()
+            .find(|certificate| certificate.next.is_some() && certificate.waits_for.is_empty());
+        let Some(unchecked) = unchecked else { break };
+        let name = unchecked.name.clone();
+
         sleep(POLL_PERIOD).await;
         stored = list(admin).await?;
-        stored.retain(|it| it.name == name);
+        stored.retain(|certificate| certificate.name == name);
     }
     Ok(stored)
 }
@@ -91,31 +97,40 @@ fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> 
     if !order.agree_tos {
         return Err(Failure::Usage("read the CA's terms, and add --agree-tos".to_owned()));
     }
-    type Reader = fn(&Path) -> Result<String, Failure>;
-    let content = |file: Option<PathBuf>, reader: Reader| -> Result<String, Failure> {
-        let Some(file) = file else { return Ok(String::new()) };
-        let text = reader(&file)?;
-        if text.is_empty() {
-            return Err(Failure::Usage(format!("{} is empty", file.display())));
-        }
-        Ok(text)
-    };
-    let before = order.renew_before.unwrap_or_default();
+
     let settings = AcmeSettings {
         names: order.names,
         directory: order.directory,
         contact: order.contact.unwrap_or_default(),
-        ca_pem: content(order.ca_file, read_pem)?,
+        ca_pem: read_optional(order.ca_file, read_pem)?,
         binding_id: order.eab_id.unwrap_or_default(),
-        renew_before_ms: u64::try_from(before.as_millis()).unwrap_or(u64::MAX),
+        renew_before_ms: millis(order.renew_before.unwrap_or_default()),
         dns_challenge: order.challenge == Challenge::Dns,
     };
     Ok(OrderCertificateRequest {
         settings: Some(settings),
-        binding_key: content(order.eab_key_file, read)?,
-        key: content(order.key_file, read_pem)?,
+        binding_key: read_optional(order.eab_key_file, read)?,
+        key: read_optional(order.key_file, read_pem)?,
         new_key: order.new_key,
     })
+}
+
+/// Reads a file if one is given. A request uses the empty string for "no file", so an empty file is
+/// an error.
+fn read_optional(
+    file: Option<PathBuf>,
+    reader: fn(&Path) -> Result<String, Failure>,
+) -> Result<String, Failure> {
+    let Some(file) = file else { return Ok(String::new()) };
+    let text = reader(&file)?;
+    if text.is_empty() {
+        return Err(Failure::Usage(format!("{} is empty", file.display())));
+    }
+    Ok(text)
+}
+
+fn format_time(unix_ms: u64) -> String {
+    rfc3339(unix_ms).as_str().unwrap_or("now").to_owned()
 }
 
 fn state(certificate: &ServerCertificate) -> &'static str {
@@ -194,13 +209,15 @@ impl<'a> Certificate<'a> {
             name: &stored.name,
             names: all_names(stored),
             state: state(stored),
-            expires: active.map(|it| Time(it.expires_ms)),
+            expires: active.map(|active| Time(active.expires_ms)),
             tlsa: active.map(tlsa),
             next_tlsa: stored.next.as_ref().map(tlsa),
             waits_for: non_empty(&stored.waits_for),
-            directory: acme.and_then(|it| it.settings.as_ref()).map(|it| it.directory.as_str()),
+            directory: acme
+                .and_then(|acme| acme.settings.as_ref())
+                .map(|settings| settings.directory.as_str()),
             next_order: order_ms(stored).map(|ms| Time(ms.max(now_ms))),
-            error: acme.and_then(|it| non_empty(&it.error)),
+            error: acme.and_then(|acme| non_empty(&acme.error)),
             by: &stored.by,
             stored,
         }
@@ -209,14 +226,13 @@ impl<'a> Certificate<'a> {
 
 impl fmt::Display for Certificate<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("now").to_owned();
         writeln!(f, "{}: {}", self.names.join(", "), self.state)?;
         for (label, issued) in [("in use", &self.stored.active), ("next", &self.stored.next)] {
             if let Some(issued) = issued {
                 writeln!(
                     f,
                     "  {label}: expires {}, TLSA {}",
-                    time(issued.expires_ms),
+                    format_time(issued.expires_ms),
                     tlsa(issued)
                 )?;
             }
@@ -228,7 +244,7 @@ impl fmt::Display for Certificate<'_> {
             writeln!(
                 f,
                 "  next order: {}, from {}",
-                time(order),
+                format_time(order),
                 self.directory.unwrap_or_default()
             )?;
             if let Some(error) = self.error {

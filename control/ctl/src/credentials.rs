@@ -1,4 +1,5 @@
-//! `credentials create|list|revoke` and `ca rotate|retire`.
+//! `credentials create|list|revoke` and `ca rotate|retire`: manages the client certificates of
+//! operators, and the certificate authority that signs them.
 
 use std::{fmt, path::Path, time::Duration};
 
@@ -23,29 +24,36 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match command {
         CredentialsCommand::Create { name, role, lifetime, out } => {
-            create(admin, (name, role, lifetime), &out, as_json).await
+            create(admin, name, role, lifetime, &out, as_json).await
         }
         CredentialsCommand::List => list(admin, as_json).await,
         CredentialsCommand::Revoke { name, force } => revoke(admin, name, force, as_json).await,
     }
 }
 
+/// Has the cluster sign a new certificate, and stores it with its key in the directory `out`.
 async fn create(
     admin: &mut Admin,
-    (name, role, lifetime): (String, String, Option<Duration>),
+    name: String,
+    role: String,
+    lifetime: Option<Duration>,
     out: &Path,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let usage = |error: &dyn std::error::Error| Failure::Usage(error.to_string());
-    let new = NewCredential::new(out).map_err(|error| usage(&error))?;
-    let request = new.request(name, role, lifetime).map_err(|error| usage(&error))?;
+    let new = NewCredential::new(out).map_err(usage_error)?;
+    let request = new.request(name, role, lifetime).map_err(usage_error)?;
     let reply = admin.create_credential(request).await?.into_inner();
-    new.store(&reply.ca, reply.certificate).map_err(|error| usage(&error))?;
+    new.store(&reply.ca, reply.certificate).map_err(usage_error)?;
+
     let credential = reply.credential.unwrap_or_default();
     let report =
         Created { credential: Entry::new(&credential), directory: out.display().to_string() };
     crate::print(&report, as_json);
     Ok(())
+}
+
+fn usage_error(error: impl fmt::Display) -> Failure {
+    Failure::Usage(error.to_string())
 }
 
 async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
@@ -205,7 +213,7 @@ impl fmt::Display for CaRetired {
     }
 }
 
-/// A time with seconds for tables.
+/// Formats a time, rounded down to whole seconds.
 fn time(at: Time) -> String {
     Time(at.0 / 1000 * 1000).to_string()
 }

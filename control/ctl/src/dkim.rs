@@ -1,4 +1,5 @@
-//! `dkim add|list|rotate|remove` and `secrets rotate`.
+//! `dkim add|list|rotate|remove` and `secrets rotate`: manages the keys that sign messages, and the
+//! secret that signs return paths.
 
 use std::fmt;
 
@@ -39,6 +40,13 @@ pub(crate) async fn run(
         }
     };
     let keys = keys.into_inner().keys;
+    print_warnings(&keys);
+    crate::print(&Keys(keys.iter().map(Key::new).collect()), as_json);
+    Ok(())
+}
+
+/// Warns of mistaken selectors and of short RSA keys, unless the key is retired.
+fn print_warnings(keys: &[DkimKey]) {
     for key in keys.iter().filter(|key| key.retired_ms == 0) {
         if key.selector.contains("._domainkey") {
             note!(
@@ -54,8 +62,6 @@ pub(crate) async fn run(
             );
         }
     }
-    crate::print(&Keys(keys.iter().map(Key::new).collect()), as_json);
-    Ok(())
 }
 
 /// Replaces the secret that marks return paths.

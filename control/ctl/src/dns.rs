@@ -1,4 +1,5 @@
-//! `dns records|check|reports`.
+//! `dns records|check|reports`: prints the DNS records that a domain needs, checks the published
+//! ones, and shows what other sites have reported about the domain's mail.
 
 use std::fmt;
 
@@ -34,6 +35,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Prints the findings, and fails if any of them is an error.
 fn show(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
     crate::print(&Findings(findings.iter().map(Finding::new).collect()), as_json);
     match findings.iter().filter(|finding| finding.state() == State::Error).count() {
@@ -42,7 +44,7 @@ fn show(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
     }
 }
 
-fn word(finding: &DnsFinding) -> &'static str {
+fn state_name(finding: &DnsFinding) -> &'static str {
     match finding.state() {
         State::Ok => "ok",
         State::Warning => "warning",
@@ -66,7 +68,7 @@ struct Findings<'a>(Vec<Finding<'a>>);
 
 impl fmt::Display for Findings<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for of_domain in self.0.chunk_by(|one, next| one.domain == next.domain) {
+        for of_domain in self.0.chunk_by(|row, next| row.domain == next.domain) {
             writeln!(f, "{}", of_domain[0].domain)?;
             for finding in of_domain {
                 writeln!(f, "  {:<8} {:<8} {}", finding.state, finding.check, finding.summary)?;
@@ -92,7 +94,7 @@ struct Finding<'a> {
 
 impl<'a> Finding<'a> {
     fn new(finding: &'a DnsFinding) -> Self {
-        // A script that shows only the message still shows the repair.
+        // The message includes the fix, for scripts that show nothing but the message.
         let message = match finding.fix.as_str() {
             "" => finding.message.clone(),
             fix => format!("{} Publish: {fix}", finding.message),
@@ -100,7 +102,7 @@ impl<'a> Finding<'a> {
         Self {
             domain: &finding.domain,
             check: &finding.check,
-            state: word(finding),
+            state: state_name(finding),
             message,
             records: finding.fix.lines().collect(),
             summary: &finding.message,
@@ -119,14 +121,14 @@ impl fmt::Display for Sources<'_> {
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
         table.set_header(["report", "source", "passed", "failed", "problems", "reported by"]);
-        for one in &self.0 {
+        for row in &self.0 {
             table.add_row([
-                one.kind.to_owned(),
-                one.source.to_owned(),
-                one.passed.to_string(),
-                one.failed.to_string(),
-                one.problems.join(", "),
-                one.reporters.join(", "),
+                row.kind.to_owned(),
+                row.source.to_owned(),
+                row.passed.to_string(),
+                row.failed.to_string(),
+                row.problems.join(", "),
+                row.reporters.join(", "),
             ]);
         }
         writeln!(f, "{table}")

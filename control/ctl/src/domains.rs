@@ -1,4 +1,5 @@
-//! `domains list|show|set|reset|unset|fetch|check`.
+//! `domains list|show|set|unset|fetch|check`: manages the domains whose aliases are maintained by
+//! their own managers. The aliases are either uploaded, or fetched from a web server.
 
 use std::{fmt, process::ExitCode};
 
@@ -23,13 +24,13 @@ use crate::{
 };
 
 pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
-    let domains = ask(admin, "").await?;
+    let domains = query_domains(admin, "").await?;
     crate::print(&Domains(domains.iter().map(Domain::new).collect()), as_json);
     Ok(())
 }
 
 pub(crate) async fn show(admin: &mut Admin, domain: &str, as_json: bool) -> Result<(), Failure> {
-    let domains = ask(admin, domain).await?;
+    let domains = query_domains(admin, domain).await?;
     for info in &domains {
         crate::print(&Domain::new(info), as_json);
         // Scripts expect a single object.
@@ -40,6 +41,7 @@ pub(crate) async fn show(admin: &mut Admin, domain: &str, as_json: bool) -> Resu
     Ok(())
 }
 
+/// Sets the URL from which a domain's aliases are fetched or, without a URL, replaces its tables.
 pub(crate) async fn set(
     admin: &mut Admin,
     options: SetDomain,
@@ -52,6 +54,7 @@ pub(crate) async fn set(
         let place = format!("domains/{domain}");
         return tables::set(admin, &place, &files, options.reason, options.force, as_json).await;
     };
+
     let text = Zeroizing::new(read(&password_file)?);
     // Editors may add a byte order mark and a final line ending. Neither is part of the password.
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
@@ -59,6 +62,7 @@ pub(crate) async fn set(
         .strip_suffix('\n')
         .map_or(text, |text| text.strip_suffix('\r').unwrap_or(text))
         .to_owned();
+
     let ca_pem = ca_file.map(|path| read(&path)).transpose()?.unwrap_or_default();
     let request =
         SetHttpsRequest { domain: domain.clone(), url: url.clone(), user, password, ca_pem };
@@ -74,7 +78,7 @@ pub(crate) async fn unset(admin: &mut Admin, domain: &str, as_json: bool) -> Res
     Ok(())
 }
 
-/// Exit code 1 if the file cannot be fetched or used.
+/// Fetches a domain's aliases now. The exit code is 1 if the file cannot be fetched or used.
 pub(crate) async fn fetch(
     admin: &mut Admin,
     domain: &str,
@@ -83,20 +87,29 @@ pub(crate) async fn fetch(
 ) -> Result<ExitCode, Failure> {
     let request = FetchDomainRequest { domain: domain.to_owned(), force };
     let result = admin.fetch_domain(request).await?.into_inner().result;
-    let (word, live, problem) = match &result {
-        Some(Fetched::Live(live)) => {
-            (if live.changed { "changed" } else { "unchanged" }, Some(live), None)
+    let report = match &result {
+        Some(Fetched::Live(live)) => Fetch {
+            domain,
+            result: if live.changed { "changed" } else { "unchanged" },
+            live: Some(Live::new(live)),
+            problem: None,
+        },
+        Some(Fetched::NotModified(_)) => {
+            Fetch { domain, result: "not-modified", live: None, problem: None }
         }
-        Some(Fetched::NotModified(_)) => ("not-modified", None, None),
-        Some(Fetched::Problem(problem)) => ("problem", None, Some(problem)),
+        Some(Fetched::Problem(problem)) => Fetch {
+            domain,
+            result: "problem",
+            live: None,
+            problem: Some(FetchProblem::new(problem)),
+        },
         None => {
             return Err(Failure::Refused("the node sent an unknown reply: update ppswctl".into()));
         }
     };
-    let report =
-        Fetch { domain, result: word, live: live.map(Live::new), problem: problem.map(Fault::new) };
+
     crate::print(&report, as_json);
-    Ok(if problem.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if report.problem.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 pub(crate) async fn check(
@@ -111,7 +124,8 @@ pub(crate) async fn check(
     Ok(())
 }
 
-async fn ask(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo>, Failure> {
+/// Asks the node about one domain, or about all if `domain` is empty.
+async fn query_domains(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo>, Failure> {
     let request = ListDomainsRequest { domain: domain.to_owned() };
     Ok(admin.list_domains(request).await?.into_inner().domains)
 }
@@ -134,10 +148,10 @@ impl fmt::Display for Domains<'_> {
         table.set_header(["domain", "aliases", "managers", "last fetch", "status"]);
         for info in &self.0 {
             let aliases = if info.live { info.aliases.to_string() } else { "none".to_owned() };
-            let (fetched, state) = info.https.as_ref().map_or_else(
-                || ("-".to_owned(), String::new()),
-                |https| (time(https.last_fetch), state(https)),
-            );
+            let (fetched, state) = match &info.https {
+                Some(https) => (time(https.last_fetch), state(https)),
+                None => ("-".to_owned(), String::new()),
+            };
             table.add_row([
                 info.domain.to_owned(),
                 aliases,
@@ -190,6 +204,7 @@ impl fmt::Display for Domain<'_> {
     }
 }
 
+/// The web server from which a domain's aliases are fetched, and the state of the fetches.
 #[derive(Serialize)]
 struct Https<'a> {
     url: &'a str,
@@ -201,10 +216,11 @@ struct Https<'a> {
     last_success: Time,
     last_change: Time,
     next_fetch: Time,
+    /// When the last notification was sent.
     told: Option<Time>,
     last_report: Time,
     live: Option<Live<'a>>,
-    problem: Option<Fault<'a>>,
+    problem: Option<FetchProblem<'a>>,
 }
 
 impl<'a> Https<'a> {
@@ -219,10 +235,10 @@ impl<'a> Https<'a> {
             last_success: Time(https.succeeded_ms),
             last_change: Time(https.changed_ms),
             next_fetch: Time(https.next_due_ms),
-            told: (!https.told_fingerprint.is_empty()).then_some(Time(https.told_ms)),
+            told: if https.told_fingerprint.is_empty() { None } else { Some(Time(https.told_ms)) },
             last_report: Time(https.reported_ms),
             live: https.live.as_ref().map(Live::new),
-            problem: https.problem.as_ref().map(Fault::new),
+            problem: https.problem.as_ref().map(FetchProblem::new),
         }
     }
 }
@@ -254,6 +270,7 @@ impl fmt::Display for Https<'_> {
     }
 }
 
+/// The fetched alias file that is in use.
 #[derive(Serialize)]
 struct Live<'a> {
     aliases: u64,
@@ -278,13 +295,13 @@ impl<'a> Live<'a> {
 }
 
 #[derive(Serialize)]
-struct Fault<'a> {
+struct FetchProblem<'a> {
     kind: &'a str,
     text: &'a str,
     since: Time,
 }
 
-impl<'a> Fault<'a> {
+impl<'a> FetchProblem<'a> {
     fn new(problem: &'a Problem) -> Self {
         Self { kind: &problem.kind, text: &problem.text, since: Time(problem.since_ms) }
     }
@@ -328,7 +345,7 @@ struct Fetch<'a> {
     domain: &'a str,
     result: &'static str,
     live: Option<Live<'a>>,
-    problem: Option<Fault<'a>>,
+    problem: Option<FetchProblem<'a>>,
 }
 
 impl fmt::Display for Fetch<'_> {
@@ -364,7 +381,7 @@ struct Check<'a> {
     aliases: u64,
     warnings: &'a [String],
     incomplete: &'a [String],
-    problem: Option<Fault<'a>>,
+    problem: Option<FetchProblem<'a>>,
     letter: Option<&'a str>,
     #[serde(skip)]
     mail: bool,
@@ -377,7 +394,7 @@ impl<'a> Check<'a> {
             aliases: reply.aliases,
             warnings: &reply.warnings,
             incomplete: &reply.incomplete,
-            problem: reply.problem.as_ref().map(Fault::new),
+            problem: reply.problem.as_ref().map(FetchProblem::new),
             letter: non_empty(&reply.letter),
             mail,
         }
@@ -405,14 +422,13 @@ impl fmt::Display for Check<'_> {
                 writeln!(f, "  {line}")?;
             }
         }
-        match (self.mail, self.letter) {
-            (true, None) => writeln!(f, "The report is empty, so it was not sent.")?,
-            (true, Some(id)) => {
-                writeln!(f, "Report sent to postmaster@{} as message {id}.", self.domain)?
-            }
-            (false, _) => {}
+        if !self.mail {
+            return Ok(());
         }
-        Ok(())
+        match self.letter {
+            None => writeln!(f, "The report is empty, so it was not sent."),
+            Some(id) => writeln!(f, "Report sent to postmaster@{} as message {id}.", self.domain),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use ppsw_base::units::counted;
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
-    DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
+    DrainProgress, DrainRequest, StatusReply, UndrainRequest, drain_progress::Phase,
 };
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,9 +19,23 @@ use crate::{
 /// Interval between two status requests.
 pub(crate) const POLL: Duration = Duration::from_millis(200);
 
-/// A drain fails if the stop has been unsafe for this long. That is longer than an election, and short enough for the shutdown of a
-/// whole cluster.
+/// A drain fails once stopping the node has been unsafe for this long. That is longer than an
+/// election, and short enough not to hold up the shutdown of a whole cluster.
 const UNSAFE_MAX: Duration = Duration::from_secs(6);
+
+/// Prints the steps of a long command for one node, unless the output is JSON.
+pub(crate) struct StepPrinter<'a> {
+    pub(crate) node_name: &'a str,
+    pub(crate) as_json: bool,
+}
+
+impl StepPrinter<'_> {
+    pub(crate) fn print(&self, text: &str) {
+        if !self.as_json {
+            say!("{}: {text}", self.node_name);
+        }
+    }
+}
 
 pub(crate) async fn drain(
     cluster: &Cluster,
@@ -34,29 +48,29 @@ pub(crate) async fn drain(
     let status = status::ask(&mut admin).await?;
     let node = status::find_node(&status, given)?;
     let name = names::label_of(&status, node);
-    let mut report = |text: &str| {
-        if !as_json {
-            say!("{name}: {text}");
-        }
-    };
-    let danger = drain_and_wait(cluster, node, time_limit, force, &mut report).await?;
+
+    let printer = StepPrinter { node_name: &name, as_json };
+    let danger = drain_and_wait(cluster, node, time_limit, force, &printer).await?;
     let drained = Drained { node, state: "drained", safe_to_stop: danger.is_none(), name, danger };
     crate::print(&drained, as_json);
     Ok(())
 }
 
-/// Drains a node, waits until it is safe to stop, and reports each step. With `force`, it waits only until the node has handed
-/// over its work, and returns why the stop is unsafe if it is. It does the same without `force` if the only reason is that a
+/// Drains a node, prints each step, and returns `None` once the node is safe to stop.
+///
+/// With `force`, this waits only until the node has handed over its work, and returns any reason
+/// why stopping it is unsafe. It does the same without `force` if the only reason is that a
 /// destination needs the node's address.
 pub(crate) async fn drain_and_wait(
     cluster: &Cluster,
     node: u64,
     time_limit: Duration,
     force: bool,
-    report: &mut dyn FnMut(&str),
+    printer: &StepPrinter<'_>,
 ) -> Result<Option<UnsafeStop>, Failure> {
     let mut admin = address::connect(cluster).await?;
     admin.drain(DrainRequest { node, force }).await?;
+
     let mut shown = String::new();
     let follow = async {
         let mut last_safe = Instant::now();
@@ -67,15 +81,16 @@ pub(crate) async fn drain_and_wait(
             };
             let (is_idle, text) = progress(&status, node);
             if text != shown {
-                report(&text);
+                printer.print(&text);
             }
             shown = text;
+
             let is_late = last_safe.elapsed() > UNSAFE_MAX;
             match Survival::of(&status).may_stop(node) {
                 Ok(()) if is_idle => {
                     let survival = Survival::without_drained(&status);
                     if survival.any_site().is_some() {
-                        report(&format!("while it is stopped, the cluster {survival}"));
+                        printer.print(&format!("while it is stopped, the cluster {survival}"));
                     }
                     return Ok(None);
                 }
@@ -89,6 +104,7 @@ pub(crate) async fn drain_and_wait(
             sleep(POLL).await;
         }
     };
+
     match timeout(time_limit, follow).await {
         Ok(Ok(danger)) => Ok(danger),
         Ok(Err(why)) => Err(Failure::Refused(format!(
@@ -109,12 +125,10 @@ pub(crate) async fn undrain(
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
     let node = status::find_node(&status, given)?;
-    let is_down = |one: &NodeStatus| {
-        one.report.is_none() && one.member.as_ref().is_some_and(|member| member.id == node)
-    };
-    if status.nodes.iter().any(is_down) {
+    if names::node_status(&status, node).is_some_and(|node| node.report.is_none()) {
         note!("ppswctl: waiting for {}, which is down: start it", names::label_of(&status, node));
     }
+
     undrain_and_wait(cluster, node, time_limit).await?;
     let report = Undrained {
         node,
@@ -147,16 +161,17 @@ pub(crate) async fn undrain_and_wait(
     Ok(())
 }
 
-/// Asks any node for the cluster's status. Connects anew each time, because the node asked before may be restarting.
+/// Asks any node for the cluster's status. It connects anew each time, because the node that was
+/// asked before may be restarting.
 pub(crate) async fn poll_status(cluster: &Cluster) -> Option<StatusReply> {
     let mut admin = address::connect(cluster).await.ok()?;
     status::ask(&mut admin).await.ok()
 }
 
-/// Returns whether a node has handed over its work, and describes the progress of its drain. If it does not answer, others must
-/// lead all partitions.
+/// Returns whether a node has handed over its work, and a description of its progress. A node that
+/// does not answer counts as done once other nodes lead all partitions.
 fn progress(status: &StatusReply, node: u64) -> (bool, String) {
-    let found = status.nodes.iter().find(|n| n.member.as_ref().is_some_and(|m| m.id == node));
+    let found = names::node_status(status, node);
     let leads = status.partitions.iter().any(|partition| partition.leader == node);
     match found.and_then(|node| node.report.as_ref()) {
         Some(report) => {
@@ -165,10 +180,12 @@ fn progress(status: &StatusReply, node: u64) -> (bool, String) {
         }
         None => {
             let leaderless = status.partitions.iter().find(|partition| partition.leader == 0);
-            let text = leaderless.map_or_else(
-                || "does not answer; others lead all partitions".to_owned(),
-                |partition| format!("does not answer; partition {} has no leader", partition.id),
-            );
+            let text = match leaderless {
+                None => "does not answer; others lead all partitions".to_owned(),
+                Some(partition) => {
+                    format!("does not answer; partition {} has no leader", partition.id)
+                }
+            };
             (leaderless.is_none() && !leads, text)
         }
     }
@@ -180,10 +197,7 @@ fn is_witness(status: &StatusReply, node: u64) -> bool {
 
 async fn is_in_service(cluster: &Cluster, node: u64) -> bool {
     let Some(status) = poll_status(cluster).await else { return false };
-    let up = status
-        .nodes
-        .iter()
-        .any(|n| n.member.as_ref().is_some_and(|m| m.id == node) && n.state == "up");
+    let up = names::node_status(&status, node).is_some_and(|node| node.state == "up");
     let leads = status.partitions.iter().any(|p| u64::from(p.id) == node && p.leader == node);
     up && (leads || is_witness(&status, node))
 }
@@ -221,7 +235,10 @@ fn describe(progress: &DrainProgress) -> String {
         Phase::Safe => "leads no partition".to_owned(),
     };
     if progress.unanswered_count > 0 {
-        let named = progress.unanswered.iter().map(|it| format!("{} to {}", it.id, it.destination));
+        let named = progress
+            .unanswered
+            .iter()
+            .map(|delivery| format!("{} to {}", delivery.id, delivery.destination));
         let named = named.collect::<Vec<_>>().join(", ");
         let answers = counted(progress.unanswered_count, "answer");
         text.push_str(&format!(

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     address::{self, Admin, Cluster},
-    age::{clock, moment, rfc3339},
+    age::{clock, millis, moment, rfc3339},
     non_empty, status,
 };
 
@@ -30,6 +30,7 @@ pub(crate) struct Options {
     pub(crate) duration: Duration,
 }
 
+/// Prints events until `options.duration` has passed, and reconnects when the connection is lost.
 pub(crate) async fn events(
     cluster: &Cluster,
     options: Options,
@@ -42,9 +43,9 @@ pub(crate) async fn events(
     };
     let now = SystemClock.now().0;
     let mut request = EventsRequest {
-        since_ms: options.since.map_or(0, |since| now.saturating_sub(ms(since)).max(1)),
+        since_ms: options.since.map_or(0, |since| now.saturating_sub(millis(since)).max(1)),
         node,
-        for_ms: ms(options.duration),
+        for_ms: millis(options.duration),
         last: PAST_EVENTS,
     };
     let watch = async {
@@ -63,7 +64,8 @@ pub(crate) async fn events(
     timeout(options.duration, watch).await.unwrap_or(Ok(()))
 }
 
-/// Prints events until the connection ends, and updates `request` so that the next connection continues after the last event.
+/// Prints events until the connection ends. Updates `request`, so that the next connection
+/// continues after the last event.
 async fn watch(
     admin: &mut Admin,
     request: &mut EventsRequest,
@@ -107,28 +109,31 @@ fn show(page: &EventsPage, as_json: bool) {
 
 /// The fields of an event besides time, node and event, without empty ones.
 fn fields(event: &Event) -> Vec<(&'static str, Value)> {
-    let text = |text: &String| (!text.is_empty()).then(|| Value::from(text.as_str()));
-    let number = |number: Option<u64>| number.map(Value::from);
-    let reasons = (!event.reasons.is_empty()).then(|| Value::from(event.reasons.clone()));
+    let reasons =
+        if event.reasons.is_empty() { None } else { Some(Value::from(event.reasons.clone())) };
     let all = [
         ("name", text(&event.name)),
-        ("partition", number(event.partition.map(u64::from))),
-        ("term", number(event.term)),
+        ("partition", event.partition.map(Value::from)),
+        ("term", event.term.map(Value::from)),
         ("phase", text(&event.phase)),
         ("reasons", reasons),
-        ("rule", number(event.rule)),
+        ("rule", event.rule.map(Value::from)),
         ("personality", text(&event.personality)),
-        ("percent", number(event.percent.map(u64::from))),
+        ("percent", event.percent.map(Value::from)),
         ("destination", text(&event.destination)),
         ("verb", text(&event.verb)),
-        ("version", number(event.version)),
-        ("generation", number(event.generation)),
+        ("version", event.version.map(Value::from)),
+        ("generation", event.generation.map(Value::from)),
         ("by", text(&event.by)),
         ("reason", text(&event.reason)),
         ("until", event.until_ms.map(rfc3339)),
         ("text", text(&event.text)),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+fn text(field: &str) -> Option<Value> {
+    non_empty(field).map(Value::from)
 }
 
 #[derive(Serialize)]
@@ -171,12 +176,12 @@ impl<'a> Line<'a> {
 
 impl fmt::Display for Line<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", words(self.source))
+        writeln!(f, "{}", format_event(self.source))
     }
 }
 
 /// `14:02:31.123 node-2 (ppsw-2.example.edu) drain_begun by=anna`
-fn words(event: &Event) -> String {
+fn format_event(event: &Event) -> String {
     let node = format!("node-{}", event.node);
     let name = match event.host_name.as_str() {
         name if name.is_empty() || name == node => String::new(),
@@ -192,10 +197,6 @@ fn words(event: &Event) -> String {
         line.push_str(&format!(" {name}={value}"));
     }
     line
-}
-
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -215,7 +216,7 @@ mod tests {
             ..Event::default()
         };
         assert_eq!(
-            words(&event),
+            format_event(&event),
             "14:02:31.123 node-2 shed_set rule=4 personality=mx percent=50 reason=\"too much\""
         );
         let shown = serde_json::json!(Line::new(&event));
@@ -228,7 +229,7 @@ mod tests {
     fn configured_name_is_shown_if_it_says_more() {
         let line = |host_name: &str| {
             let event = Event { node: 2, event: "ready".into(), ..Event::default() };
-            words(&Event { host_name: host_name.to_owned(), ..event })
+            format_event(&Event { host_name: host_name.to_owned(), ..event })
         };
         assert!(line("ppsw-2.example.edu").ends_with(" node-2 (ppsw-2.example.edu) ready"));
         assert!(line("").ends_with(" node-2 ready") && line("node-2").ends_with(" node-2 ready"));

@@ -52,16 +52,16 @@ pub(crate) async fn session(
         }
     };
     let mut all = Vec::new();
-    let mut waits = false;
+    let mut awaits_content = false;
     while let Some(step) = steps.try_next().await? {
-        waits = step.reply.last().is_some_and(|line| line.starts_with("354"));
+        awaits_content = step.reply.last().is_some_and(|line| line.starts_with("354"));
         if as_json {
             all.push(step);
         } else {
             crate::print(&Step::new(&step), false);
         }
     }
-    if has_message && waits {
+    if has_message && awaits_content {
         return Err(Failure::Refused(
             "this node cannot check a file: update ppswd there".to_owned(),
         ));
@@ -92,7 +92,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 /// Lines of standard input, and the message after DATA.
 fn inputs(message: Option<File>) -> ReceiverStream<Input> {
     let (sender, receiver) = mpsc::channel(INPUTS_AHEAD);
-    // On a separate thread, because reading from a terminal may block after everything else has ended.
+    // This needs its own thread, because a read from a terminal may outlast the session.
     std::thread::spawn(move || {
         // Errors mean that the session has ended, or that nothing more can be read.
         let _ = read_inputs(message, |input| sender.blocking_send(input).map_err(io::Error::other));

@@ -1,4 +1,7 @@
-//! Finds out which messages are missing from an answer about the queue. Only the leader of a partition reports its messages.
+//! Finds out which partitions are missing from an answer about the queue.
+//!
+//! Only the leader of a partition reports its messages, so an answer has a gap wherever the leader
+//! was absent, did not answer, or changed during the request.
 
 use ppsw_control::unknown_partitions;
 use ppsw_proto::control::{GroupStatus, StatusReply};
@@ -18,7 +21,7 @@ pub(crate) struct Gaps {
     /// The reasons, one for each partition.
     reasons: Vec<String>,
     /// Whether all these partitions have a leader by now, so that the next answer may be complete.
-    pub(crate) passing: bool,
+    pub(crate) is_transient: bool,
 }
 
 impl LeadersBefore {
@@ -26,7 +29,8 @@ impl LeadersBefore {
         Self(status)
     }
 
-    /// Returns what is missing. `node` is the only node that was asked, or 0 if all were.
+    /// Returns what is missing. `node` is the only node that was asked, or 0 if all were. `silent`
+    /// lists the nodes that did not answer.
     pub(crate) async fn gaps(&self, admin: &mut Admin, node: u64, silent: &[u64]) -> Gaps {
         match status::ask(admin).await {
             Ok(after) => missing(&self.0, &after, node, silent),
@@ -39,22 +43,31 @@ impl LeadersBefore {
     }
 }
 
-/// Messages of a partition may be missing unless one node led it during the whole request and answered it. A leader elected
-/// meanwhile may have answered before its election.
+/// Messages of a partition may be missing unless one node led it during the whole request, and
+/// answered. A leader that was elected meanwhile may have answered before its election.
+fn may_be_incomplete(group: &GroupStatus, before: &StatusReply, node: u64, silent: &[u64]) -> bool {
+    if group.leader == 0 {
+        return true;
+    }
+
+    let earlier = before.partitions.iter().find(|earlier| earlier.id == group.id);
+    let earlier_leader = earlier.map_or(0, |earlier| earlier.leader);
+    let was_asked = node == 0 || node == group.leader || node == earlier_leader;
+    let has_same_leader =
+        earlier.is_some_and(|earlier| earlier.leader == group.leader && earlier.term == group.term);
+    was_asked && (silent.contains(&group.leader) || !has_same_leader)
+}
+
+/// Finds the gaps by comparing the cluster's status before and after a request.
 fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64]) -> Gaps {
-    let led_before = |id: u32| {
-        let group = before.partitions.iter().find(|group| group.id == id);
-        group.map(|group| (group.leader, group.term))
-    };
-    let is_missing = |group: &&GroupStatus| {
-        let (now, then) = ((group.leader, group.term), led_before(group.id));
-        let is_asked = [0, now.0, then.map_or(0, |then| then.0)].contains(&node);
-        let is_complete = !silent.contains(&now.0) && then == Some(now);
-        group.leader == 0 || is_asked && !is_complete
-    };
-    let missing: Vec<&GroupStatus> = after.partitions.iter().filter(is_missing).collect();
+    let missing: Vec<&GroupStatus> = after
+        .partitions
+        .iter()
+        .filter(|group| may_be_incomplete(group, before, node, silent))
+        .collect();
+
     let mut reasons = unknown_partitions(after);
-    let passing = reasons.is_empty() && !missing.is_empty();
+    let is_transient = reasons.is_empty() && !missing.is_empty();
     reasons.extend(missing.iter().filter(|group| group.leader != 0).map(|group| {
         let GroupStatus { id, leader, .. } = group;
         if silent.contains(leader) {
@@ -63,8 +76,14 @@ fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64])
             format!("partition {id} may lack messages: node {leader} has just become its leader")
         }
     }));
+
     let nodes = if node == 0 { Vec::new() } else { silent.to_vec() };
-    Gaps { nodes, partitions: missing.iter().map(|group| group.id).collect(), reasons, passing }
+    Gaps {
+        nodes,
+        partitions: missing.iter().map(|group| group.id).collect(),
+        reasons,
+        is_transient,
+    }
 }
 
 impl Gaps {
@@ -125,7 +144,7 @@ mod tests {
             let gaps = missing(&status(before), &status(after), 0, silent);
             assert_eq!(gaps.is_empty(), gaps.partitions.is_empty());
             assert_eq!(gaps.reasons.len(), gaps.partitions.len(), "{:?}", gaps.reasons);
-            (gaps.partitions, gaps.passing)
+            (gaps.partitions, gaps.is_transient)
         };
         let well = [(1, 1, 5), (2, 3, 5)];
         assert_eq!(gaps(&well, &well, &[2]), (vec![], false), "others lead everything");

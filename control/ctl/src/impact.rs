@@ -6,6 +6,7 @@ use ppsw_control::report::Time;
 use ppsw_proto::control::{ImpactCounts, PushImpact, RevivedAccess, StandingRule};
 use serde::Serialize;
 
+/// How a new version treats the queued and the recently accepted recipients.
 #[derive(Serialize)]
 pub(crate) struct Impact<'a> {
     queued: Counts,
@@ -26,25 +27,31 @@ impl<'a> Impact<'a> {
             has_grace,
         }
     }
+
+    /// Formats two numbers as shares of the recipients that were checked.
+    fn share(&self, queued: u64, recent: u64) -> String {
+        format!(
+            "{queued} of {} queued and {recent} of {} recently accepted recipients",
+            self.queued.checked, self.recent.checked
+        )
+    }
 }
 
 impl fmt::Display for Impact<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { queued, recent, .. } = self;
-        let share = |of_queued: u64, of_recent: u64| {
-            format!(
-                "{of_queued} of {} queued and {of_recent} of {} recently accepted recipients",
-                queued.checked, recent.checked
-            )
-        };
         if queued.checked + recent.checked > 0 {
-            writeln!(f, "it newly refuses {}", share(queued.refused, recent.refused))?;
+            writeln!(f, "it newly refuses {}", self.share(queued.refused, recent.refused))?;
         }
         for example in self.examples {
             writeln!(f, "  {example}")?;
         }
         if queued.rerouted + recent.rerouted > 0 {
-            writeln!(f, "it changes the route of {}", share(queued.rerouted, recent.rerouted))?;
+            writeln!(
+                f,
+                "it changes the route of {}",
+                self.share(queued.rerouted, recent.rerouted)
+            )?;
         }
         if queued.withheld > 0 {
             writeln!(
@@ -121,6 +128,7 @@ impl fmt::Display for Revived<'_> {
     }
 }
 
+/// The period after a push in which the failures that the new version causes are only deferred.
 #[derive(Serialize)]
 pub(crate) struct Grace {
     rule: u64,

@@ -10,7 +10,7 @@ use ppsw_policy::{
 
 use crate::Failure;
 
-/// Converts files, and collects what there is to say about their rows.
+/// Converts files, and collects the errors and warnings about their rows.
 #[derive(Default)]
 pub(crate) struct Import {
     /// Rows that were meant as entries, but cannot be used.
@@ -20,7 +20,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    /// Returns the content of the table at `path`. Files for other kinds of tables stay as they are.
+    /// Returns the content for the table at `path`. Only aliases and lists of people are converted.
     pub(crate) fn convert(&mut self, path: &str, file: Vec<u8>) -> Vec<u8> {
         let read = match *path.split('/').collect::<Vec<_>>().as_slice() {
             ["domains", domain, "aliases"] => ppsw_import::aliases(&file, domain, Author::Operator),
@@ -29,33 +29,35 @@ impl Import {
             }
             _ => return file,
         };
-        let at = |row: Option<usize>, what: String| TableError {
-            file: path.to_owned(),
-            line: row.unwrap_or(0),
-            what,
-        };
         let table = read.unwrap_or_else(|error| {
-            self.errors.push(at(None, error.to_string()));
+            self.errors.push(row_error(path, None, error.to_string()));
             ppsw_import::Table::default()
         });
-        let remarks = table.report.remarks();
-        for remark in &remarks {
-            match remark.outcome {
-                Outcome::Invalid => self.errors.push(at(remark.row, remark.text.clone())),
-                Outcome::Skipped => {
-                    self.warnings.push(at(remark.row, format!("skipped: {}", remark.text)))
-                }
-                Outcome::Used => self.warnings.push(at(remark.row, remark.text.clone())),
-            }
-        }
-        if table.report.total() > remarks.len() {
-            self.warnings
-                .push(at(None, format!("and {} more", table.report.total() - remarks.len())));
-        }
+        self.collect_remarks(path, &table);
+
         let text = table.text();
-        // A table that differs only in its line ends keeps its hash, and with it its place in the caches of the nodes.
+        // If only the line ends differ, keep the original, which the nodes have cached by its hash.
         let is_same = std::str::from_utf8(&file).is_ok_and(|file| file.lines().eq(text.lines()));
         if is_same { file } else { text.into_bytes() }
+    }
+
+    fn collect_remarks(&mut self, path: &str, table: &ppsw_import::Table) {
+        let remarks = table.report.remarks();
+        for remark in &remarks {
+            let text = remark.text.clone();
+            match remark.outcome {
+                Outcome::Invalid => self.errors.push(row_error(path, remark.row, text)),
+                Outcome::Skipped => {
+                    self.warnings.push(row_error(path, remark.row, format!("skipped: {text}")))
+                }
+                Outcome::Used => self.warnings.push(row_error(path, remark.row, text)),
+            }
+        }
+
+        let omitted = table.report.total().saturating_sub(remarks.len());
+        if omitted > 0 {
+            self.warnings.push(row_error(path, None, format!("and {omitted} more")));
+        }
     }
 
     /// Reads the policy and the tables of a directory.
@@ -81,12 +83,17 @@ impl Import {
         self.warnings.iter().for_each(|warning| note!("ppswctl: warning: {warning}"));
     }
 
-    /// Prints the warnings. There is no preview, so a row with a mistake refuses all files.
+    /// Prints the warnings, and fails if any row is invalid. The operator gets no preview, so one
+    /// invalid row is enough to refuse all files.
     pub(crate) fn finish(self) -> Result<(), Failure> {
         self.print_warnings();
         let errors: Vec<String> = self.errors.iter().map(ToString::to_string).collect();
         if errors.is_empty() { Ok(()) } else { Err(Failure::Refused(errors.join("\n"))) }
     }
+}
+
+fn row_error(path: &str, row: Option<usize>, what: String) -> TableError {
+    TableError { file: path.to_owned(), line: row.unwrap_or(0), what }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `lists list`.
+//! `lists list`: prints the mailing lists with their numbers of members, moderators and managers.
 
 use std::fmt;
 

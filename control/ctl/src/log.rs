@@ -108,7 +108,7 @@ struct Node<'a> {
     live_bytes: u64,
     bound_bytes: u64,
     free_bytes: u64,
-    kept: Vec<Kept<'a>>,
+    kept: Vec<RetainedSegments<'a>>,
 }
 
 impl<'a> Node<'a> {
@@ -120,13 +120,13 @@ impl<'a> Node<'a> {
             live_bytes: node.live_bytes,
             bound_bytes: node.bound_bytes,
             free_bytes: node.free_bytes,
-            kept: node.kept.iter().map(Kept::new).collect(),
+            kept: node.kept.iter().map(RetainedSegments::new).collect(),
         }
     }
 }
 
 #[derive(Serialize)]
-struct Kept<'a> {
+struct RetainedSegments<'a> {
     group: u32,
     first_index: u64,
     segments: u64,
@@ -136,7 +136,7 @@ struct Kept<'a> {
     needed_for: String,
 }
 
-impl<'a> Kept<'a> {
+impl<'a> RetainedSegments<'a> {
     fn new(kept: &'a KeptLog) -> Self {
         let reason = match &kept.reason {
             Some(Reason::Message(message)) => Need::Message {
@@ -192,6 +192,9 @@ mod tests {
         let kept =
             KeptLog { group: 2, reason: Some(Reason::Message(message)), ..KeptLog::default() };
         assert_eq!(needed_for(&kept), "message 1abcDE-000001-02, 1d01h old");
-        assert_eq!(serde_json::json!(Kept::new(&kept))["reason"]["age_seconds"], 90_061);
+        assert_eq!(
+            serde_json::json!(RetainedSegments::new(&kept))["reason"]["age_seconds"],
+            90_061
+        );
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{Failure, address::Admin};
 
-/// Exit code 1 if there is no such entry.
+/// Prints the entries that match `key`. The exit code is 1 if there are none.
 pub(crate) async fn get(
     admin: &mut Admin,
     table: &str,
@@ -51,7 +51,7 @@ impl<'a> Lookup<'a> {
             generation: reply.generation,
             entries: reply.entries,
             found: reply.found.iter().map(Match::new).collect(),
-            tried: is_search.then_some(reply.tried.as_slice()),
+            tried: if is_search { Some(&reply.tried) } else { None },
         }
     }
 }

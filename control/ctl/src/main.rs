@@ -120,7 +120,7 @@ impl Failure {
         }
     }
 
-    /// Returns an error if partitions are unknown, for these reasons. Called when the result was printed.
+    /// Fails if there are reasons why partitions are unknown. Call this after printing the result.
     fn if_unknown(reasons: &[String]) -> Result<(), Self> {
         if reasons.is_empty() {
             return Ok(());
@@ -164,8 +164,9 @@ fn main() -> ExitCode {
     let json = args.json;
     // Fails only if a provider is already installed, and nothing else installs one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    // The connection has a thread of its own. A node closes it if a ping is not answered within a second, and a command
-    // can be busy for longer: with a large table, or with output that nobody reads yet.
+
+    // The connection runs on its own thread. A node closes it if a ping is not answered within a
+    // second, and a command can block for longer on a large table or on output that nobody reads.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = match runtime {
@@ -210,7 +211,12 @@ fn print(report: &impl Report, as_json: bool) {
 
 /// Nodes send an empty text where a report has `null`.
 fn non_empty(text: &str) -> Option<&str> {
-    (!text.is_empty()).then_some(text)
+    if text.is_empty() { None } else { Some(text) }
+}
+
+/// Nodes send 0 where a report has `null`.
+fn non_zero<T: PartialEq + From<u8>>(number: T) -> Option<T> {
+    if number == T::from(0) { None } else { Some(number) }
 }
 
 fn write_bytes(bytes: &[u8]) {
@@ -218,7 +224,8 @@ fn write_bytes(bytes: &[u8]) {
     exit_unless_written(out.write_all(bytes).and_then(|()| out.flush()));
 }
 
-/// A reader that has seen enough is no failure, but a file that was cut short by a full disk is.
+/// Exits if the output could not be written. A closed pipe (`| head`) counts as success, and any
+/// other error, such as a full disk, as failure.
 fn exit_unless_written(result: io::Result<()>) {
     let Err(error) = result else { return };
     if error.kind() == io::ErrorKind::BrokenPipe {
@@ -251,26 +258,8 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
             let mut admin = target.connect().await?;
             status::traffic(&mut admin, period, json).await?;
         }
-        Command::Node { command } => match command {
-            NodeCommand::List => {
-                let mut admin = target.connect().await?;
-                status::nodes(&mut admin, json).await?;
-            }
-            NodeCommand::Remove { node, reason, force, give_up_entries, timeout } => {
-                let removal = node::Removal { node, reason, force, give_up_entries };
-                node::remove(&address::find(&target)?, &removal, timeout, json).await?;
-            }
-        },
-        Command::Placement { command } => match command {
-            PlacementCommand::Show => {
-                let mut admin = target.connect().await?;
-                node::show_placement(&mut admin, json).await?;
-            }
-            PlacementCommand::Set { voters, replace_after } => {
-                let mut admin = target.connect().await?;
-                node::set_placement(&mut admin, voters, replace_after, json).await?;
-            }
-        },
+        Command::Node { command } => run_node(&target, command, json).await?,
+        Command::Placement { command } => run_placement(&target, command, json).await?,
         Command::Drain { node, timeout, force } => {
             drain::drain(&address::find(&target)?, &node, timeout, force, json).await?;
         }
@@ -281,20 +270,7 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
             let options = rolling::Options { exec, nodes, step_timeout: timeout };
             rolling::restart(&address::find(&target)?, &options, json).await?;
         }
-        Command::Token { command } => match command {
-            TokenCommand::Create { expires } => {
-                let mut admin = target.connect().await?;
-                token::create(&mut admin, expires, json).await?;
-            }
-            TokenCommand::List => {
-                let mut admin = target.connect().await?;
-                token::list(&mut admin, json).await?;
-            }
-            TokenCommand::Revoke { id } => {
-                let mut admin = target.connect().await?;
-                token::revoke(&mut admin, &id, json).await?;
-            }
-        },
+        Command::Token { command } => run_token(&target, command, json).await?,
         Command::Credentials { command } => {
             let mut admin = target.connect().await?;
             credentials::run(&mut admin, command, json).await?;
@@ -315,47 +291,12 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
             let mut admin = target.connect().await?;
             return run_domains(&mut admin, command, json).await;
         }
-        Command::Lists { command } => match command {
-            ListsCommand::List => {
-                let mut admin = target.connect().await?;
-                lists::list(&mut admin, json).await?;
-            }
-            ListsCommand::Set { list, members, moderators, managers, settings, reason, force } => {
-                let files = [
-                    ("members", members),
-                    ("moderators", moderators),
-                    ("managers", managers),
-                    ("settings", settings),
-                ];
-                let mut admin = target.connect().await?;
-                tables::set(&mut admin, &format!("lists/{list}"), &files, reason, force, json)
-                    .await?;
-            }
-            ListsCommand::Reset { list, reason } => {
-                let names = ["members", "moderators", "managers"];
-                let mut admin = target.connect().await?;
-                tables::reset(&mut admin, &format!("lists/{list}"), &names, reason, json).await?;
-            }
-        },
+        Command::Lists { command } => run_lists(&target, command, json).await?,
         Command::Suspend { destination, duration, reason } => {
             let mut admin = target.connect().await?;
             standing::suspend(&mut admin, &destination, duration, reason, json).await?;
         }
-        Command::Shed { command } => match command {
-            ShedCommand::Set { personality, percent, duration, reason } => {
-                let mut admin = target.connect().await?;
-                standing::shed(&mut admin, personality, percent, (duration, reason), json).await?;
-            }
-            ShedCommand::List => {
-                let mut admin = target.connect().await?;
-                standing::list_shed(&mut admin, json).await?;
-            }
-            ShedCommand::Clear { personality } => {
-                let personality = personality.unwrap_or_else(|| "*".to_owned());
-                let mut admin = target.connect().await?;
-                standing::stop_shedding(&mut admin, personality, json).await?;
-            }
-        },
+        Command::Shed { command } => run_shed(&target, command, json).await?,
         Command::User { command } => {
             let mut admin = target.connect().await?;
             user::run(&mut admin, command, json).await?;
@@ -364,16 +305,9 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
             let mut admin = target.connect().await?;
             destination::run(&mut admin, command, json).await?;
         }
-        Command::Clients { command } => match command.unwrap_or_default() {
-            ClientsCommand::List(filter) => {
-                let mut admin = target.connect().await?;
-                clients::list(&mut admin, filter, json).await?;
-            }
-            ClientsCommand::Forget { client } => {
-                let mut admin = target.connect().await?;
-                clients::forget(&mut admin, client, json).await?;
-            }
-        },
+        Command::Clients { command } => {
+            run_clients(&target, command.unwrap_or_default(), json).await?
+        }
         Command::Backup(file) => {
             let mut admin = target.connect().await?;
             backup::backup(&mut admin, &file, json).await?;
@@ -416,11 +350,11 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         Command::Top { count } => top::top(&address::find(&target)?, count, json).await?,
         Command::Route(query) => {
-            let mut explainer = unpushed::Explainer::of(&target, &query.unpushed).await?;
+            let mut explainer = unpushed::Explainer::new(&target, &query.unpushed).await?;
             return route::route(&mut explainer, &query, json).await;
         }
         Command::Session(session) => {
-            let explainer = unpushed::Explainer::of(&target, &session.unpushed).await?;
+            let explainer = unpushed::Explainer::new(&target, &session.unpushed).await?;
             explain::session(explainer, &session, json).await?;
         }
         Command::Restore(restore) => backup::restore(&target, &restore, json).await?,
@@ -430,6 +364,84 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         Command::Man { dir } => pages::man(&dir, json)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn run_node(target: &Target, command: NodeCommand, json: bool) -> Result<(), Failure> {
+    match command {
+        NodeCommand::List => {
+            let mut admin = target.connect().await?;
+            status::nodes(&mut admin, json).await
+        }
+        NodeCommand::Remove { node, reason, force, give_up_entries, timeout } => {
+            let removal = node::Removal { node, reason, force, give_up_entries };
+            node::remove(&address::find(target)?, &removal, timeout, json).await
+        }
+    }
+}
+
+async fn run_placement(
+    target: &Target,
+    command: PlacementCommand,
+    json: bool,
+) -> Result<(), Failure> {
+    let mut admin = target.connect().await?;
+    match command {
+        PlacementCommand::Show => node::show_placement(&mut admin, json).await,
+        PlacementCommand::Set { voters, replace_after } => {
+            node::set_placement(&mut admin, voters, replace_after, json).await
+        }
+    }
+}
+
+async fn run_token(target: &Target, command: TokenCommand, json: bool) -> Result<(), Failure> {
+    let mut admin = target.connect().await?;
+    match command {
+        TokenCommand::Create { expires } => token::create(&mut admin, expires, json).await,
+        TokenCommand::List => token::list(&mut admin, json).await,
+        TokenCommand::Revoke { id } => token::revoke(&mut admin, &id, json).await,
+    }
+}
+
+async fn run_lists(target: &Target, command: ListsCommand, json: bool) -> Result<(), Failure> {
+    let mut admin = target.connect().await?;
+    match command {
+        ListsCommand::List => lists::list(&mut admin, json).await,
+        ListsCommand::Set { list, members, moderators, managers, settings, reason, force } => {
+            let files = [
+                ("members", members),
+                ("moderators", moderators),
+                ("managers", managers),
+                ("settings", settings),
+            ];
+            tables::set(&mut admin, &format!("lists/{list}"), &files, reason, force, json).await
+        }
+        ListsCommand::Reset { list, reason } => {
+            let names = ["members", "moderators", "managers"];
+            tables::reset(&mut admin, &format!("lists/{list}"), &names, reason, json).await
+        }
+    }
+}
+
+async fn run_shed(target: &Target, command: ShedCommand, json: bool) -> Result<(), Failure> {
+    let mut admin = target.connect().await?;
+    match command {
+        ShedCommand::Set { personality, percent, duration, reason } => {
+            standing::shed(&mut admin, personality, percent, duration, reason, json).await
+        }
+        ShedCommand::List => standing::list_shed(&mut admin, json).await,
+        ShedCommand::Clear { personality } => {
+            let personality = personality.unwrap_or_else(|| "*".to_owned());
+            standing::stop_shedding(&mut admin, personality, json).await
+        }
+    }
+}
+
+async fn run_clients(target: &Target, command: ClientsCommand, json: bool) -> Result<(), Failure> {
+    let mut admin = target.connect().await?;
+    match command {
+        ClientsCommand::List(filter) => clients::list(&mut admin, filter, json).await,
+        ClientsCommand::Forget { client } => clients::forget(&mut admin, client, json).await,
+    }
 }
 
 async fn run_policy(

@@ -1,4 +1,4 @@
-//! Names of nodes: which node an operator means, and how output calls it. Pure.
+//! Resolves the names by which operators refer to nodes, and labels nodes in the output.
 
 use ppsw_proto::control::{Member, NodeStatus, StatusReply};
 
@@ -10,44 +10,80 @@ pub(crate) struct Named {
     pub(crate) note: Option<String>,
 }
 
-/// Finds a node by its number, `node-N`, or its configured name. The first label of that is enough if it is unique.
-///
-/// # Errors
-/// No node has the name, or several do. The text is for the operator.
-pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, String> {
-    let members = || nodes.iter().filter_map(|node| Some((node, node.member.as_ref()?)));
-    let same = |name: &str| name.eq_ignore_ascii_case(given);
-    let is_exact = |member: &Member| given.parse() == Ok(member.id) || same(&member.name);
-    if let Some((_, member)) = members().find(|(_, member)| is_exact(member)) {
-        return Ok(Named { node: member.id, note: None });
+/// Why a name does not identify a node.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NameError {
+    #[error("no node {given:?} in this cluster; there are {known}")]
+    Unknown { given: String, known: String },
+    #[error("{given:?} may be {candidates}: use the number")]
+    Ambiguous { given: String, candidates: String },
+}
+
+/// Finds a node by its number, `node-N`, or its host name. The first label of the host name is
+/// enough if it is unique.
+pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, NameError> {
+    let members: Vec<&Member> = nodes.iter().filter_map(|node| node.member.as_ref()).collect();
+    for member in &members {
+        if given.parse() == Ok(member.id) || member.name.eq_ignore_ascii_case(given) {
+            return Ok(Named { node: member.id, note: None });
+        }
     }
-    let having = |fits: &dyn Fn(&str) -> bool| -> Vec<(&NodeStatus, &Member)> {
-        members().filter(|(_, m)| !m.host_name.is_empty() && fits(&m.host_name)).collect()
+
+    let candidates = with_host_name(&members, given);
+    let Some(newest) = candidates.last() else {
+        return Err(NameError::Unknown { given: given.to_owned(), known: labels(&members) });
     };
-    let mut found = having(&same);
-    if found.is_empty() {
-        found = having(&|name| same(name.split('.').next().unwrap_or_default()));
+    let running: Vec<_> = candidates.iter().filter(|member| is_running(nodes, member)).collect();
+    let names_differ =
+        candidates.iter().any(|member| !member.host_name.eq_ignore_ascii_case(&newest.host_name));
+    if names_differ || running.len() > 1 {
+        return Err(NameError::Ambiguous {
+            given: given.to_owned(),
+            candidates: labels(&candidates),
+        });
     }
-    let list = |found: &[(&NodeStatus, &Member)]| {
-        found.iter().map(|(_, member)| label(member)).collect::<Vec<_>>().join(", ")
-    };
-    let Some((_, newest)) = found.last() else {
-        let all: Vec<_> = members().collect();
-        return Err(format!("no node {given:?} in this cluster; there are {}", list(&all)));
-    };
-    let up: Vec<_> = found.iter().copied().filter(|(node, _)| node.report.is_some()).collect();
-    let differ = found.iter().any(|(_, m)| !m.host_name.eq_ignore_ascii_case(&newest.host_name));
-    if differ || up.len() > 1 {
-        return Err(format!("{given:?} may be {}: use the number", list(&found)));
-    }
+
     // A dead machine and its replacement may have the same name.
-    let meant = up.first().map_or(newest, |(_, member)| member);
-    let others: Vec<String> =
-        found.iter().filter(|(_, m)| m.id != meant.id).map(|(_, m)| m.id.to_string()).collect();
-    let note = (!others.is_empty()).then(|| {
-        format!("{given} is node {} here, not node {}, which is down", meant.id, others.join(", "))
-    });
-    Ok(Named { node: meant.id, note })
+    let node = running.first().map_or(newest.id, |member| member.id);
+    let others: Vec<String> = candidates
+        .iter()
+        .filter(|member| member.id != node)
+        .map(|member| member.id.to_string())
+        .collect();
+    if others.is_empty() {
+        return Ok(Named { node, note: None });
+    }
+    let note =
+        format!("{given} is node {node} here, not node {}, which is down", others.join(", "));
+    Ok(Named { node, note: Some(note) })
+}
+
+/// Returns the members with this host name or, if there are none, those with this first label.
+fn with_host_name<'a>(members: &[&'a Member], name: &str) -> Vec<&'a Member> {
+    let mut exact = Vec::new();
+    let mut by_first_label = Vec::new();
+    for &member in members.iter().filter(|member| !member.host_name.is_empty()) {
+        let first_label = member.host_name.split('.').next().unwrap_or_default();
+        if member.host_name.eq_ignore_ascii_case(name) {
+            exact.push(member);
+        } else if first_label.eq_ignore_ascii_case(name) {
+            by_first_label.push(member);
+        }
+    }
+    if exact.is_empty() { by_first_label } else { exact }
+}
+
+fn is_running(nodes: &[NodeStatus], member: &Member) -> bool {
+    nodes.iter().any(|node| node.member.as_ref() == Some(member) && node.report.is_some())
+}
+
+/// Returns the status of the node with this number, if it is a member of the cluster.
+pub(crate) fn node_status(status: &StatusReply, id: u64) -> Option<&NodeStatus> {
+    status.nodes.iter().find(|node| node.member.as_ref().is_some_and(|member| member.id == id))
+}
+
+fn labels(members: &[&Member]) -> String {
+    members.iter().copied().map(label).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns `node 2 (ppsw-2.example.edu)`, or `node 2` if its name says no more.
@@ -60,9 +96,8 @@ pub(crate) fn label(member: &Member) -> String {
 
 /// Like [`label`], for a node that may have left.
 pub(crate) fn label_of(status: &StatusReply, node: u64) -> String {
-    let members = status.nodes.iter().filter_map(|node| node.member.as_ref());
-    let found = members.into_iter().find(|member| member.id == node);
-    found.map_or_else(|| format!("node {node}"), label)
+    let member = node_status(status, node).and_then(|node| node.member.as_ref());
+    member.map_or_else(|| format!("node {node}"), label)
 }
 
 #[cfg(test)]
@@ -100,10 +135,10 @@ mod tests {
             assert_eq!(found(given), Ok(node), "{given}");
         }
         for wrong in ["7", "", "example.edu", "ppsw-1.example", "ppsw"] {
-            let why = found(wrong).unwrap_err();
+            let why = found(wrong).unwrap_err().to_string();
             assert!(why.contains("node 1 (ppsw-1.example.edu), node 2 (PPSW-2"), "{why}");
         }
-        let why = found("ppsw-5").unwrap_err();
+        let why = found("ppsw-5").unwrap_err().to_string();
         assert!(why.contains("5 (ppsw-5.example.edu), node 6 (ppsw-5.example.org)"), "{why}");
     }
 
@@ -119,7 +154,7 @@ mod tests {
             let note = named.note.unwrap();
             assert!(note.contains(&format!("is node {meant} here, not {other}")), "{note}");
         }
-        assert!(both(true, true).unwrap_err().contains("use the number"));
+        assert!(both(true, true).unwrap_err().to_string().contains("use the number"));
     }
 
     #[test]

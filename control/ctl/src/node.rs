@@ -1,4 +1,4 @@
-//! `node remove` and `placement`.
+//! `node remove` and `placement`: changes which nodes hold the replicas of the partitions.
 
 use std::{fmt, time::Duration};
 
@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     address::{self, Admin, Cluster},
+    age::millis,
     drain::{POLL, poll_status},
     names, status,
 };
@@ -26,6 +27,7 @@ pub(crate) struct Removal {
     pub(crate) give_up_entries: bool,
 }
 
+/// Starts the removal of a node, and prints its progress until the node has left the cluster.
 pub(crate) async fn remove(
     cluster: &Cluster,
     removal: &Removal,
@@ -36,6 +38,7 @@ pub(crate) async fn remove(
     let status = status::ask(&mut admin).await?;
     let node = status::find_node(&status, &removal.node)?;
     let name = names::label_of(&status, node);
+
     let request = RemoveNodeRequest {
         node,
         reason: removal.reason.clone(),
@@ -50,6 +53,7 @@ pub(crate) async fn remove(
     for text in rebuilt.iter().map(describe_rebuild) {
         if as_json { note!("ppswctl: {text}") } else { say!("{text}") }
     }
+
     let mut shown = String::new();
     let waited = timeout(time_limit, async {
         loop {
@@ -68,6 +72,7 @@ pub(crate) async fn remove(
             "node {node} is not removed after {time_limit:?} ({shown}). The removal continues: repeat this command to follow it"
         )));
     };
+
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
     let messages = partition.map_or(0, |partition| partition.messages);
     let report = Removed {
@@ -82,7 +87,7 @@ pub(crate) async fn remove(
     Ok(())
 }
 
-/// Says what a partition goes on with, and what may be missing.
+/// Says from which replica a partition was rebuilt, and which messages may be missing.
 fn describe_rebuild(rebuilt: &RebuiltPartition) -> String {
     let RebuiltPartition { partition, node, empty, silent } = rebuilt;
     let silent = node_names(silent);
@@ -161,8 +166,7 @@ pub(crate) async fn set_placement(
     if voters.is_none() && replace_after.is_none() {
         return Err(Failure::Usage("expected --voters or --replace-after".to_owned()));
     }
-    let replace_after_ms =
-        replace_after.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1));
+    let replace_after_ms = replace_after.map_or(0, |time| millis(time).max(1));
     let request = SetPlacementRequest { voters: voters.unwrap_or(0), replace_after_ms };
     admin.set_placement(request).await?;
     show_placement(admin, as_json).await
@@ -170,7 +174,7 @@ pub(crate) async fn set_placement(
 
 /// Describes what is left to do; `None` if the node is no longer a member.
 fn remaining(status: &StatusReply, node: u64) -> Option<String> {
-    let found = status.nodes.iter().find(|n| n.member.as_ref().is_some_and(|m| m.id == node))?;
+    let found = names::node_status(status, node)?;
     let mut text = status::remaining_replicas(&found.groups);
     if let Some(progress) = found.report.as_ref().and_then(|report| report.drain.as_ref())
         && !progress.trouble.is_empty()

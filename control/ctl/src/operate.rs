@@ -1,4 +1,4 @@
-//! `queue retry|hold|release|bounce|drop|redirect`.
+//! `queue retry|hold|release|bounce|drop|redirect`: changes the messages that match a filter.
 
 use std::{fmt, process::ExitCode};
 
@@ -11,14 +11,13 @@ use crate::{
     Failure,
     address::Admin,
     args::Selection,
-    gaps::Gaps,
+    gaps::{Gaps, LeadersBefore},
     non_empty,
     preview::{self, Plan, Preview},
     queue, standing,
 };
 
-/// Runs the operation, and prints the result for each message. Exit code 1 if a message was refused, an id is not in the queue, or
-/// the leader of a partition did not answer.
+/// Previews an operation, stores it as a standing rule, or applies it, as `selection` asks.
 pub(crate) async fn operate(
     admin: &mut Admin,
     verb: Verb,
@@ -26,8 +25,6 @@ pub(crate) async fn operate(
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
     let (before, filter) = queue::prepare(admin, selection.filter.clone()).await?;
-    let node = filter.node;
-    let mut missing = filter.ids.clone();
     let (wire_verb, to) = verb.to_proto();
     let mut request = OperateRequest {
         filter: Some(filter),
@@ -39,7 +36,8 @@ pub(crate) async fn operate(
         rejection: None,
         only_quarantined: false,
     };
-    // These commands cannot be undone.
+
+    // Operations on recipients cannot be undone.
     let needs_confirmation =
         verb.is_about_recipients() && !selection.yes && preview::is_interactive();
     if selection.dry_run || needs_confirmation {
@@ -58,14 +56,32 @@ pub(crate) async fn operate(
             preview.exclude_newer(filter);
         }
     }
+
     if let Some(duration) = selection.standing {
         standing::add(admin, request, duration, as_json).await?;
         return Ok(ExitCode::SUCCESS);
     }
+    apply(admin, &verb, request, &before, as_json).await
+}
+
+/// Runs the operation, and prints the result for each message. The exit code is 1 if a message was
+/// refused, an id is not in the queue, or the leader of a partition did not answer.
+async fn apply(
+    admin: &mut Admin,
+    verb: &Verb,
+    request: OperateRequest,
+    before: &LeadersBefore,
+    as_json: bool,
+) -> Result<ExitCode, Failure> {
+    let filter = request.filter.clone().unwrap_or_default();
+    let mut missing = filter.ids;
     let past = verb.past();
+
     let mut pages = admin.operate(request).await?.into_inner();
-    let (mut items, mut silent): (Vec<Operated>, Vec<u64>) = Default::default();
-    let (mut done, mut refused) = (0_u64, 0_u64);
+    let mut items = Vec::new();
+    let mut silent = Vec::new();
+    let mut changed = 0;
+    let mut refused = 0;
     let mut under_way = 0;
     while let Some(page) = pages.message().await? {
         silent.extend(page.silent);
@@ -73,11 +89,9 @@ pub(crate) async fn operate(
             missing.retain(|id| *id != item.id);
             if item.refused.is_empty() {
                 under_way += u64::from(item.under_way);
-            }
-            if item.refused.is_empty() {
-                done += 1
+                changed += 1;
             } else {
-                refused += 1
+                refused += 1;
             }
             if as_json {
                 items.push(item);
@@ -86,9 +100,10 @@ pub(crate) async fn operate(
             }
         }
     }
-    let gaps = before.gaps(admin, node, &silent).await;
+
+    let gaps = before.gaps(admin, filter.node, &silent).await;
     gaps.warn();
-    let report = Outcome {
+    let report = OperationReport {
         done: past,
         messages: items.iter().map(|item| Item::new(item, past)).collect(),
         missing: &missing,
@@ -96,7 +111,7 @@ pub(crate) async fn operate(
         missing_partitions: &gaps.partitions,
         gaps: &gaps,
         under_way,
-        changed: done,
+        changed,
         refused,
     };
     crate::print(&report, as_json);
@@ -104,7 +119,8 @@ pub(crate) async fn operate(
     Ok(if all_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Finds errors that the cluster would report, before the user is asked to confirm. A dry run needs no reason.
+/// Finds the errors that the cluster would report, before the user is asked to confirm. A dry run
+/// needs no `--reason`.
 fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
     let mut request = request.clone();
     if dry_run && request.reason.is_empty() {
@@ -116,7 +132,7 @@ fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
 
 /// The text leaves out the messages, because each was printed when it arrived.
 #[derive(Serialize)]
-struct Outcome<'a> {
+struct OperationReport<'a> {
     done: &'static str,
     messages: Vec<Item<'a>>,
     missing: &'a [String],
@@ -131,7 +147,7 @@ struct Outcome<'a> {
     refused: u64,
 }
 
-impl fmt::Display for Outcome<'_> {
+impl fmt::Display for OperationReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for id in self.missing {
             writeln!(f, "{}", self.gaps.not_found(id))?;

@@ -1,4 +1,4 @@
-//! `completions` and `man`.
+//! `completions` and `man`: generates shell completions and man pages from the argument parser.
 
 use std::{fmt, io, path::Path};
 
@@ -17,7 +17,7 @@ pub(crate) fn completions(shell: Shell) {
     crate::write_bytes(&script);
 }
 
-/// `DIR/ppswctl.1`, `ppswctl-queue.1`, `ppswctl-queue-hold.1`, ...
+/// Writes one page per command: `ppswctl.1`, `ppswctl-queue.1`, `ppswctl-queue-hold.1` and so on.
 pub(crate) fn man(dir: &Path, as_json: bool) -> Result<(), Failure> {
     let mut command = Args::command().name(NAME);
     command.build();
@@ -28,11 +28,15 @@ pub(crate) fn man(dir: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Writes the pages of a command and its subcommands, and adds their file names to `written`.
 fn page(command: &Command, name: &str, dir: &Path, written: &mut Vec<String>) -> io::Result<()> {
-    let shown = |command: &&Command| command.get_name() != "help" && !command.is_hide_set();
-    for subcommand in command.get_subcommands().filter(shown) {
+    for subcommand in command.get_subcommands() {
+        if subcommand.get_name() == "help" || subcommand.is_hide_set() {
+            continue;
+        }
         page(subcommand, &format!("{name}-{}", subcommand.get_name()), dir, written)?;
     }
+
     // The name on the page includes the parent commands.
     let titled = command.clone().name(name.to_owned());
     let mut page = Vec::new();

@@ -1,4 +1,4 @@
-//! `user show|rename|remove|restore`.
+//! `user show|rename|remove|restore`: shows and changes what the cluster stores about a person.
 
 use std::fmt;
 
@@ -68,9 +68,12 @@ impl fmt::Display for Changes {
     }
 }
 
+fn indented(line: String) -> String {
+    format!("  {line}")
+}
+
 /// Formats a value as indented lines, without its empty parts.
 fn outline(value: &Value) -> Vec<String> {
-    let indented = |line: String| format!("  {line}");
     let mut lines = Vec::new();
     match value {
         Value::Null => {}

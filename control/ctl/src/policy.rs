@@ -13,7 +13,8 @@ use serde::Serialize;
 
 use crate::{Failure, import::Import};
 
-/// Reports all errors of a policy and its tables, including those for which only a push is refused. Exit code 1 if there are any.
+/// Reports all errors of a policy and its tables, including those that do not prevent loading but
+/// would make a push fail. The exit code is 1 if there are any.
 pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     let mut import = Import::default();
     let files = import.read_tree(dir);
@@ -22,6 +23,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         Err(errors) => Err(Configuration::file_errors(errors)),
     };
     let problems = Configuration::problems_of(&loaded).await;
+
     import.print_warnings();
     if let Ok(files) = &files {
         warn_of_hashes(files);
@@ -29,6 +31,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     if let Ok(configuration) = &loaded {
         print_warnings(configuration).await;
     }
+
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
     if as_json {
@@ -60,18 +63,20 @@ pub(crate) fn write_directory(
     dir: &Path,
     contents: &BTreeMap<String, Vec<u8>>,
 ) -> Result<(), Failure> {
-    let is_there = |(name, content): (&String, &Vec<u8>)| {
-        files::read(&dir.join(name), TABLE_BYTES_MAX).is_ok_and(|old| old == *content)
-    };
-    if contents.iter().all(is_there) {
+    if contents.iter().all(|(name, content)| has_content(&dir.join(name), content)) {
         return Ok(());
     }
+
     check_empty(dir)?;
     for (name, content) in contents {
         let path = dir.join(name);
         files::write(&path, content).map_err(|error| unwritable(&path, &error))?;
     }
     Ok(())
+}
+
+fn has_content(path: &Path, content: &[u8]) -> bool {
+    files::read(path, TABLE_BYTES_MAX).is_ok_and(|existing| existing == content)
 }
 
 /// Accepts a directory that is missing, or has only hidden files such as `.git`.
@@ -118,7 +123,8 @@ pub(crate) async fn warn_before_push(files: &BTreeMap<String, Bytes>) {
     print_warnings(&configuration).await;
 }
 
-/// Says that `--force`, which may have been meant for a shorter table, has let an open relay through.
+/// Warns that `--force` has let an open relay through. The operator may have meant it only to allow
+/// a table to shrink.
 pub(crate) fn warn_of_open_relays(findings: &[String]) {
     for finding in findings {
         note!("warning: {finding}");
@@ -139,7 +145,7 @@ async fn print_signing(configuration: &Configuration) {
     }
 }
 
-/// An error for scripts. It has no text, because people get theirs on standard error.
+/// An error in the JSON output. Without `--json`, errors are printed on standard error instead.
 #[derive(Serialize)]
 struct Mistake<'a> {
     file: Option<&'a str>,

@@ -1,4 +1,6 @@
-//! `import postfix`.
+//! `import postfix`: translates a Postfix configuration, and writes it as a policy directory.
+//!
+//! The files that must be installed on each node go to a second directory, `OUT.node-files`.
 
 use std::{
     fmt,
@@ -17,9 +19,11 @@ use serde::Serialize;
 use crate::{
     Failure,
     args::ImportCommand,
+    non_zero,
     policy::{unwritable, write_directory},
 };
 
+/// The directory that contains `main.cf`.
 struct Folder {
     path: PathBuf,
     text: String,
@@ -43,39 +47,50 @@ impl Directory for Folder {
 /// Translates a configuration. Exit code 1 if something needs attention.
 pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<ExitCode, Failure> {
     let ImportCommand::Postfix { dir, out, no_local_mailboxes, node_files } = command;
-    let unusable = |error: &dyn fmt::Display| {
-        Failure::Usage(format!(
-            "{}: {error}; name the directory that contains main.cf",
-            dir.display()
-        ))
-    };
-    let path = dir.canonicalize().map_err(|error| unusable(&error))?;
-    let mut inner = ["etc/postfix", "usr/local/etc/postfix"].into_iter().map(|it| path.join(it));
-    let inner = inner.find(|it| it.join("main.cf").exists() && !path.join("main.cf").exists());
-    let path = inner.unwrap_or(path);
-    let whole = std::path::absolute(out).map_err(|error| unwritable(out, &error))?;
-    let beside = PathBuf::from(format!("{}.node-files", whole.components().as_path().display()));
-    let node_directory = node_files.as_ref().unwrap_or(&beside).to_string_lossy();
+    let path = dir.canonicalize().map_err(|error| unusable(dir, error))?;
+    let path = find_configuration(path);
+
+    let absolute_out = std::path::absolute(out).map_err(|error| unwritable(out, &error))?;
+    let node_files_dir =
+        PathBuf::from(format!("{}.node-files", absolute_out.components().as_path().display()));
+    let node_directory = node_files.as_ref().unwrap_or(&node_files_dir).to_string_lossy();
     if !node_directory.starts_with('/') {
         return Err(Failure::Usage(format!(
             "--node-files: expected an absolute path, found {node_directory}"
         )));
     }
+
     let choices =
         Choices { no_local_mailboxes: *no_local_mailboxes, node_directory: &node_directory };
     let folder = Folder { text: path.display().to_string(), path };
     let imported =
-        ppsw_postfix::import(&folder, choices).await.map_err(|error| unusable(&error))?;
+        ppsw_postfix::import(&folder, choices).await.map_err(|error| unusable(dir, error))?;
+
     write_directory(out, &imported.files)?;
     for (name, content) in &imported.node_files {
-        write_private(&beside, name, content)
-            .map_err(|error| unwritable(&beside.join(name), &error))?;
+        write_private(&node_files_dir, name, content)
+            .map_err(|error| unwritable(&node_files_dir.join(name), &error))?;
     }
-    crate::print(&Translation::new(&imported, out, &beside), as_json);
+    crate::print(&Translation::new(&imported, out, &node_files_dir), as_json);
     Ok(if imported.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Writes a file that only its owner can read. It never replaces one either.
+/// Returns the directory with `main.cf`. The operator may also name the root of a file system.
+fn find_configuration(path: PathBuf) -> PathBuf {
+    for usual_place in ["etc/postfix", "usr/local/etc/postfix"] {
+        let candidate = path.join(usual_place);
+        if candidate.join("main.cf").exists() && !path.join("main.cf").exists() {
+            return candidate;
+        }
+    }
+    path
+}
+
+fn unusable(dir: &Path, error: impl fmt::Display) -> Failure {
+    Failure::Usage(format!("{}: {error}; name the directory that contains main.cf", dir.display()))
+}
+
+/// Writes a file that only its owner can read. An existing file is never replaced.
 #[allow(clippy::disallowed_methods, reason = "the files of a policy have no private mode")]
 fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let path = dir.join(name);
@@ -107,11 +122,11 @@ struct Translation<'a> {
     #[serde(skip)]
     out: &'a Path,
     #[serde(skip)]
-    beside: &'a Path,
+    node_files_dir: &'a Path,
 }
 
 impl<'a> Translation<'a> {
-    fn new(imported: &'a Imported, out: &'a Path, beside: &'a Path) -> Self {
+    fn new(imported: &'a Imported, out: &'a Path, node_files_dir: &'a Path) -> Self {
         Self {
             complete: imported.is_complete(),
             files: imported.files.keys().collect(),
@@ -119,14 +134,14 @@ impl<'a> Translation<'a> {
             needs: &imported.needs,
             imported,
             out,
-            beside,
+            node_files_dir,
         }
     }
 }
 
 impl fmt::Display for Translation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { imported, out, beside, .. } = self;
+        let Self { imported, out, node_files_dir, .. } = self;
         for finding in &imported.findings {
             writeln!(f, "{finding}")?;
         }
@@ -139,7 +154,7 @@ impl fmt::Display for Translation<'_> {
                 f,
                 "Wrote {} for the nodes to {}. Keep that directory out of version control.",
                 counted(imported.node_files.len(), "file"),
-                beside.display()
+                node_files_dir.display()
             )?;
         }
         let open = imported.findings.iter().filter(|one| one.severity == Severity::Attention);
@@ -169,7 +184,7 @@ impl<'a> Remark<'a> {
                 Severity::Note => "note",
             },
             file: &finding.origin.file,
-            line: (finding.origin.line > 0).then_some(finding.origin.line),
+            line: non_zero(finding.origin.line),
             what: &finding.what,
             advice: &finding.advice,
         }

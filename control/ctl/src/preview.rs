@@ -48,11 +48,13 @@ pub(crate) async fn ask(text: &str) -> Result<(), Failure> {
     Err(Failure::Refused("nothing was changed: you did not answer `y`".to_owned()))
 }
 
-/// Has the leaders remember the recipients that match now, so that a confirmed command reaches no others.
+/// Asks the leaders to remember the recipients that match now, so that the command affects no
+/// others once it is confirmed.
 pub(crate) async fn limit_to_present_matches(admin: &mut Admin, filter: &mut QueueFilter) {
     let remember_as = Some(RandomState::new().hash_one(std::process::id()));
     let request = BrowseRequest { filter: Some(filter.clone()), remember_as, ..<_>::default() };
-    // A cluster before 0.5.0 lacks this call, and a very long queue may take too long. The command then excludes only newer mail.
+    // A cluster before 0.5.0 lacks this call, and with a very long queue it may time out. The
+    // command then excludes only newer mail.
     if admin.browse(request).await.is_ok_and(|reply| reply.get_ref().missing.is_empty()) {
         filter.remembered = remember_as;
     }
@@ -74,6 +76,7 @@ pub(crate) struct Preview {
     senders: HashSet<String>,
     /// Ids that are not in the queue.
     missing: Vec<String>,
+    /// The nodes that did not answer.
     silent: Vec<u64>,
     gaps: Gaps,
 }
@@ -131,12 +134,14 @@ impl Preview {
         )
     }
 
+    /// Describes the planned change. `will` is the auxiliary verb: "will", or "would" in a dry run.
     fn sentence(&self, plan: Plan<'_>, will: &str) -> String {
         let to = match plan.verb {
             Verb::Redirect { to } => format!(" to {to}"),
             _ => String::new(),
         };
-        let (past, totals) = (plan.verb.past(), self.totals());
+        let past = plan.verb.past();
+        let totals = self.totals();
         match plan.standing {
             None => format!("{totals} {will} be {past}{to}."),
             Some(duration) => format!(
@@ -147,7 +152,7 @@ impl Preview {
         }
     }
 
-    /// Prints what would be changed. Returns the exit code that the change would have, as far as it is known.
+    /// Prints what would be changed, and returns the exit code that the change would probably have.
     pub(crate) fn print(&self, plan: Plan<'_>, as_json: bool) -> ExitCode {
         crate::print(&DryRun::new(self, plan), as_json);
         let is_whole = self.gaps.is_empty() && self.missing.is_empty();
@@ -183,10 +188,9 @@ struct RecipientFilter {
 
 impl RecipientFilter {
     fn new(filter: &QueueFilter) -> Self {
-        let pattern = |text: &Option<String>| text.as_deref().map(Pattern::new);
         Self {
-            recipient: pattern(&filter.recipient),
-            domain: pattern(&filter.domain),
+            recipient: filter.recipient.as_deref().map(Pattern::new),
+            domain: filter.domain.as_deref().map(Pattern::new),
             // `held` is a state of messages, not of recipients.
             state: filter.state.clone().filter(|state| PENDING.contains(&state.as_str())),
         }

@@ -53,7 +53,7 @@ pub(crate) async fn pull(
     let report = Pulled {
         version: version.number,
         files: contents.into_keys().collect(),
-        set_separately: version.separate.into_iter().filter(|it| !is_bookkeeping(it)).collect(),
+        set_separately: version.separate.into_iter().filter(|path| !is_bookkeeping(path)).collect(),
         dir,
     };
     crate::print(&report, as_json);

@@ -1,4 +1,4 @@
-//! `queue summary|list|show|cat`.
+//! `queue summary|groups|list|show|cat`: the commands that read the queue without changing it.
 
 use std::fmt;
 
@@ -20,13 +20,13 @@ use serde::{Serialize, Serializer};
 use crate::{
     Failure,
     address::Admin,
-    age::{Age, now_ms, span},
+    age::{Age, millis, now_ms, span},
     args::{Filter, Grouping},
     gaps::{Gaps, LeadersBefore},
-    mail_log, non_empty, status,
+    mail_log, non_empty, non_zero, status,
 };
 
-/// A list is requested again when a partition has changed its leader meanwhile, up to this many times.
+/// How often a request is made in all if partitions change their leaders while it runs.
 const TRIES: u32 = 3;
 
 pub(crate) async fn summary(
@@ -41,7 +41,7 @@ pub(crate) async fn summary(
         let node = filter.node;
         let summary = admin.summarise(request(filter)).await?.into_inner();
         let gaps = before.gaps(admin, node, &summary.silent).await;
-        if !gaps.passing || tries == TRIES {
+        if !gaps.is_transient || tries == TRIES {
             break (summary, gaps);
         }
     };
@@ -64,7 +64,9 @@ fn slowed_lines(slowed: &Slowed) -> String {
             span(time.as_secs().max(1).saturating_mul(1_000))
         ),
     };
-    let (name, limits, reason) = (&slowed.0.name, slowed.limits(), slowed.reason());
+    let name = &slowed.0.name;
+    let limits = slowed.limits();
+    let reason = slowed.reason();
     format!("\n{name} is slowed to {limits}. {queue}.\n    Reason: {reason}")
 }
 
@@ -103,6 +105,7 @@ impl fmt::Display for Summary<'_> {
             ]);
         }
         writeln!(f, "{table}")?;
+
         let unconfirmed = match self.totals.unconfirmed {
             0 => String::new(),
             1 => "; 1 message is unconfirmed".to_owned(),
@@ -115,8 +118,8 @@ impl fmt::Display for Summary<'_> {
             counted(self.totals.recipients, "recipient"),
             self.totals.bytes
         )?;
-        for one in &self.slowed {
-            writeln!(f, "{}", one.text)?;
+        for slowdown in &self.slowed {
+            writeln!(f, "{}", slowdown.text)?;
         }
         Ok(())
     }
@@ -136,13 +139,13 @@ struct Slowdown<'a> {
 
 impl<'a> Slowdown<'a> {
     fn new(slowed: &'a Slowed) -> Self {
-        let Slowed(one) = slowed;
+        let Slowed(destination) = slowed;
         Self {
-            destination: &one.name,
-            reply: non_empty(&one.reply),
-            connections: (one.connections > 0).then_some(one.connections),
-            messages_per_hour: (one.allowed_per_hour > 0).then_some(one.allowed_per_hour),
-            waiting: one.waiting,
+            destination: &destination.name,
+            reply: non_empty(&destination.reply),
+            connections: non_zero(destination.connections),
+            messages_per_hour: non_zero(destination.allowed_per_hour),
+            waiting: destination.waiting,
             empty_in_seconds: slowed.empty_in().map(|time| time.as_secs()),
             text: slowed_lines(slowed),
         }
@@ -165,7 +168,7 @@ pub(crate) async fn groups(
     let report = QueueGroups::from(admin.browse(request).await?.into_inner());
     crate::print(&report, as_json);
     if !report.missing_partitions.is_empty() {
-        // This knows why they are missing, unless that is over already.
+        // Prefer an error that says why they are missing. There is none if they are back already.
         before.gaps(admin, 0, &[]).await.check()?;
     }
     let missing =
@@ -181,6 +184,7 @@ pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Re
     gaps.check()
 }
 
+/// Prints one message. If it has left the queue, prints from the mail log how it ended.
 pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(), Failure> {
     let filter = Filter { ids: vec![id.to_owned()], ..Filter::default() };
     let (items, gaps) = fetch(admin, filter).await?;
@@ -314,16 +318,19 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
         let (before, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
         let mut pages = admin.queue(request(filter)).await?.into_inner();
-        let (mut items, mut silent) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut silent = Vec::new();
         while let Some(page) = pages.message().await? {
             silent.extend(page.silent);
             items.extend(page.items);
         }
         let gaps = before.gaps(admin, node, &silent).await;
-        if gaps.passing && tries < TRIES {
+        if gaps.is_transient && tries < TRIES {
             continue;
         }
-        // Oldest first: ids sort by time. If a partition loses its leader meanwhile, its messages are listed twice.
+
+        // Ids sort by time, so the oldest come first. A partition that has lost its leader during
+        // the request is listed twice, and the confirmed entries are the ones to keep.
         items.sort_by(|a, b| a.id.cmp(&b.id).then(a.unconfirmed.cmp(&b.unconfirmed)));
         items.dedup_by(|a, b| a.id == b.id);
         return Ok((items, gaps));
@@ -332,6 +339,11 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
 
 pub(crate) fn request(filter: QueueFilter) -> QueueRequest {
     QueueRequest { filter: Some(filter), unconfirmed: true, ..QueueRequest::default() }
+}
+
+/// Returns a pattern in the form in which it is sent to nodes.
+fn pattern_text(pattern: Option<Pattern>) -> Option<String> {
+    pattern.map(|pattern| pattern.text().to_owned())
 }
 
 /// Converts a filter for the nodes, and notes the current leaders.
@@ -344,20 +356,19 @@ pub(crate) async fn prepare(
         Some(given) => status::find_node(&status, given)?,
         None => 0,
     };
-    let ms = |d: std::time::Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let (older_than_ms, younger_than_ms) = match filter.age {
-        Some(Age::Older(age)) => (Some(ms(age)).filter(|age| *age > 0), None),
-        Some(Age::Younger(age)) => (None, Some(ms(age))),
+        Some(Age::Older(age)) => (non_zero(millis(age)), None),
+        Some(Age::Younger(age)) => (None, Some(millis(age))),
         None => (None, None),
     };
-    let text = |pattern: Option<Pattern>| pattern.map(|pattern| pattern.text().to_owned());
+
     let filter = QueueFilter {
         remembered: None,
-        sender: text(filter.sender),
-        recipient: text(filter.recipient),
-        domain: text(filter.domain),
-        user: text(filter.user),
-        client: text(filter.client),
+        sender: pattern_text(filter.sender),
+        recipient: pattern_text(filter.recipient),
+        domain: pattern_text(filter.domain),
+        user: pattern_text(filter.user),
+        client: pattern_text(filter.client),
         state: filter.state,
         cause: filter.cause.map(|cause| cause.to_string()),
         received_until_ms: None,
@@ -366,7 +377,8 @@ pub(crate) async fn prepare(
         node,
         ids: filter.ids,
     };
-    // An older node would ignore the condition, and not refuse it.
+
+    // An older node would silently ignore a condition that it does not know.
     let settings = status.settings.unwrap_or_default();
     state::understood(&filter, &settings).map_err(Failure::Refused)?;
     Ok((LeadersBefore::new(status), filter))

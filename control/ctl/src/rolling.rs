@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     Failure,
     address::{self, Cluster},
-    drain::{self, POLL, poll_status},
+    drain::{self, POLL, StepPrinter, poll_status},
     names, status,
 };
 use health::{first_problem, unconfigured};
@@ -44,13 +44,14 @@ pub(crate) async fn restart(
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
     let nodes: Vec<u64> = match options.nodes.as_slice() {
-        // If the restart breaks nodes in a way that shows only later, it has then reached as few sites as possible.
+        // Go site by site, so that a fault which shows only later reaches as few sites as possible.
         [] => Layout::of_status(&status).sites().flat_map(|(_, nodes)| nodes).copied().collect(),
         given => given
             .iter()
             .map(|given| status::find_node(&status, given))
             .collect::<Result<_, Failure>>()?,
     };
+
     if options.exec.contains(HOST_NAME) {
         for node in &nodes {
             let member = find(&status, *node)?.member.as_ref();
@@ -61,6 +62,7 @@ pub(crate) async fn restart(
             }
         }
     }
+
     let excused = unconfigured(&status);
     for (done, node) in nodes.iter().enumerate() {
         if let Err(failure) = restart_node(cluster, *node, options, &excused, as_json).await {
@@ -81,7 +83,7 @@ pub(crate) async fn restart(
     Ok(())
 }
 
-/// Lists what an operator has to do to continue with the nodes that are left. The first of them has failed.
+/// Lists what an operator has to do to continue. The first node in `left` is the one that failed.
 fn steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
     let mut steps = vec!["fix the problem".to_owned()];
     let nodes = status.iter().flat_map(|status| &status.nodes);
@@ -89,7 +91,9 @@ fn steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
     steps.extend(drained.map(|member| {
         format!("ppswctl undrain {}    # {} is still drained", member.id, names::label(member))
     }));
-    if let (None, Some(node)) = (status, left.first()) {
+    if status.is_none()
+        && let Some(node) = left.first()
+    {
         steps.push(format!("ppswctl undrain {node}    # it may still be drained"));
     }
     let left: Vec<String> = left.iter().map(u64::to_string).collect();
@@ -111,52 +115,56 @@ async fn restart_node(
     let status = poll_status(cluster).await;
     let status = status.ok_or_else(|| Failure::Unreachable("no node answered".to_owned()))?;
     let name = names::label_of(&status, node);
-    let report = |text: &str| {
-        if !as_json {
-            say!("{name}: {text}");
-        }
-    };
-    let (started, command) = {
-        let found = find(&status, node)?;
-        (started(found), command(&options.exec, found))
-    };
+    let printer = StepPrinter { node_name: &name, as_json };
+    let node_status = find(&status, node)?;
+    let old_start_ms = started(node_status);
+    let command = command(&options.exec, node_status);
+
     // Waiting would not help a cluster of two nodes, which must be upgraded all the same.
     let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
-    let mut show = |text: &str| report(text);
-    let drained = drain::drain_and_wait(cluster, node, options.step_timeout, force, &mut show);
-    match drained.await? {
+    match drain::drain_and_wait(cluster, node, options.step_timeout, force, &printer).await? {
         Some(UnsafeStop::OnlyWay(why)) => note!("ppswctl: {why}"),
         Some(why) => note!("ppswctl: mail stops while {name} restarts: {why}"),
         None => {}
     }
-    report(&command);
-    let ended = Command::new("/bin/sh").args(["-c", &command]).stdin(Stdio::null()).status();
-    let ended = timeout(options.step_timeout, ended).await.map_err(|_| {
-        Failure::TimedOut(format!("the command is still running after {:?}", options.step_timeout))
-    })?;
-    match ended {
-        Ok(code) if code.success() => {}
-        Ok(code) => return Err(Failure::Refused(format!("the command failed: {code}"))),
-        Err(error) => return Err(Failure::Refused(format!("cannot run the command: {error}"))),
-    }
-    let back = async {
-        loop {
-            let status = poll_status(cluster).await;
-            let found = status.as_ref().and_then(|status| find(status, node).ok());
-            if found.is_some_and(|found| self::started(found) > started) {
-                return;
-            }
-            sleep(POLL).await;
-        }
-    };
-    timeout(options.step_timeout, back).await.map_err(|_| {
+
+    printer.print(&command);
+    run_shell(&command, options.step_timeout).await?;
+    let restarted = wait_for_restart(cluster, node, old_start_ms);
+    timeout(options.step_timeout, restarted).await.map_err(|_| {
         Failure::TimedOut(format!("{name} has not restarted after {:?}", options.step_timeout))
     })?;
-    report("restarted");
+    printer.print("restarted");
+
     drain::undrain_and_wait(cluster, node, options.step_timeout).await?;
     wait_until_healthy(cluster, excused, options.step_timeout, as_json).await?;
-    report("back in service");
+    printer.print("back in service");
     Ok(())
+}
+
+async fn run_shell(command: &str, time_limit: Duration) -> Result<(), Failure> {
+    let exit = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).status();
+    let exit = timeout(time_limit, exit).await.map_err(|_| {
+        Failure::TimedOut(format!("the command is still running after {time_limit:?}"))
+    })?;
+    match exit {
+        Ok(code) if code.success() => Ok(()),
+        Ok(code) => Err(Failure::Refused(format!("the command failed: {code}"))),
+        Err(error) => Err(Failure::Refused(format!("cannot run the command: {error}"))),
+    }
+}
+
+/// Waits until a node reports a start time after `old_start_ms`.
+async fn wait_for_restart(cluster: &Cluster, node: u64, old_start_ms: u64) {
+    loop {
+        if let Some(status) = poll_status(cluster).await
+            && let Some(node_status) = names::node_status(&status, node)
+            && started(node_status) > old_start_ms
+        {
+            return;
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// Waits until the cluster can do without any one of its nodes. Says why, if it takes long.
@@ -167,18 +175,21 @@ async fn wait_until_healthy(
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut last = "no node answered".to_owned();
-    let well = async {
-        let (mut since, mut told) = (Instant::now(), false);
+    let healthy = async {
+        let mut since = Instant::now();
+        let mut is_reported = false;
         loop {
             match poll_status(cluster).await.map(|status| first_problem(&status, excused)) {
                 Some(None) => return,
                 Some(Some(problem)) if problem != last => {
-                    (last, since, told) = (problem, Instant::now(), false);
+                    last = problem;
+                    since = Instant::now();
+                    is_reported = false;
                 }
                 _ => {}
             }
-            if !told && since.elapsed() >= REPORT_AFTER {
-                told = true;
+            if !is_reported && since.elapsed() >= REPORT_AFTER {
+                is_reported = true;
                 if !as_json {
                     say!("waiting: {last}");
                 }
@@ -186,12 +197,12 @@ async fn wait_until_healthy(
             sleep(POLL).await;
         }
     };
-    let waited = timeout(time_limit, well).await;
+    let waited = timeout(time_limit, healthy).await;
     waited.map_err(|_| Failure::TimedOut(format!("the cluster is not healthy: {last}")))
 }
 
 fn find(status: &StatusReply, node: u64) -> Result<&NodeStatus, Failure> {
-    let found = status.nodes.iter().find(|n| n.member.as_ref().is_some_and(|m| m.id == node));
+    let found = names::node_status(status, node);
     found.ok_or_else(|| Failure::Refused(format!("node {node} is not in the cluster any more")))
 }
 

@@ -16,12 +16,20 @@ use serde_json::{Value, json};
 
 use crate::{Failure, args::Route, non_empty, unpushed::Explainer};
 
+const EXIT_DELIVERABLE: u8 = 0;
+const EXIT_DEFERRED: u8 = 1;
+const EXIT_UNROUTABLE: u8 = 2;
+
+/// Routing never goes this deep, so a deeper tree comes from a broken reply.
+const DEPTH_MAX: usize = 64;
+
+/// Explains the routing of each address, and returns the exit code of the worst result.
 pub(crate) async fn route(
     explainer: &mut Explainer,
     query: &Route,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let mut worst = 0;
+    let mut worst = EXIT_DELIVERABLE;
     let mut all = Vec::new();
     let personality = if query.local { "local" } else { &query.personality };
     for address in &query.addresses {
@@ -42,7 +50,9 @@ pub(crate) async fn route(
             }
             Explainer::Offline(simulator) => offline(simulator, &request).await?,
         };
-        worst = reply.targets.iter().map(exit_code).max().unwrap_or(2).max(worst);
+        let code = reply.targets.iter().map(exit_code).max().unwrap_or(EXIT_UNROUTABLE);
+        worst = worst.max(code);
+
         let report = Routing::new(&reply, address, query.short);
         // People see each address at once, but scripts get one array.
         if as_json {
@@ -70,7 +80,8 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
     let (targets, stops) =
         route::explain(routes, simulator.dns(), &context, address, *verify).await;
     let mut reply = wire::route(targets, stops);
-    // Nobody should take the stand-in for the address of a host.
+
+    // Hide the simulator's placeholder address, which could be mistaken for a real one.
     let assumed = ASSUMED_ADDRESS.to_string();
     let routers = reply.stops.iter_mut().flat_map(|stop| &mut stop.routers);
     let hosts = reply.targets.iter_mut().flat_map(|target| match &mut target.fate {
@@ -87,10 +98,10 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
 /// The exit code for one target. Copies do not count.
 fn exit_code(target: &RouteTarget) -> u8 {
     match target.fate {
-        _ if !target.copy.is_empty() => 0,
-        Some(Fate::Deliver(_)) => 0,
-        Some(Fate::Defer(_)) => 1,
-        Some(Fate::Fail(_)) | None => 2,
+        _ if !target.copy.is_empty() => EXIT_DELIVERABLE,
+        Some(Fate::Deliver(_)) => EXIT_DELIVERABLE,
+        Some(Fate::Defer(_)) => EXIT_DEFERRED,
+        Some(Fate::Fail(_)) | None => EXIT_UNROUTABLE,
     }
 }
 
@@ -113,15 +124,14 @@ impl<'a> Routing<'a> {
         }
     }
 
-    /// Writes the addresses that `parent` produced, each with the routers that were tried and the addresses that they produced.
+    /// Writes the tree of addresses below `parent`, each with the routers that were tried for it.
     fn write_stops(
         &self,
         f: &mut fmt::Formatter<'_>,
         parent: Option<u32>,
         depth: usize,
     ) -> fmt::Result {
-        // Routing never goes this deep: a deeper tree comes from a broken reply.
-        if depth > 64 {
+        if depth > DEPTH_MAX {
             return Ok(());
         }
         let indent = 2 * depth;
@@ -153,6 +163,7 @@ impl fmt::Display for Routing<'_> {
     }
 }
 
+/// An address that routing has passed through, with the routers that were tried for it.
 #[derive(Serialize)]
 struct Stop<'a> {
     address: &'a str,
@@ -191,6 +202,7 @@ impl<'a> Router<'a> {
     }
 }
 
+/// A final address, and what would become of its mail.
 #[derive(Serialize)]
 struct Target<'a> {
     address: &'a str,
@@ -200,7 +212,7 @@ struct Target<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<&'a str>,
     #[serde(flatten)]
-    outcome: Option<Outcome<'a>>,
+    outcome: Option<TargetResult<'a>>,
 }
 
 impl<'a> Target<'a> {
@@ -211,7 +223,7 @@ impl<'a> Target<'a> {
             errors_to: target.errors_to.as_deref().unwrap_or_default(),
             discards_errors: target.errors_to.as_deref() == Some(""),
             copy: non_empty(&target.copy),
-            outcome: target.fate.as_ref().map(Outcome::new),
+            outcome: target.fate.as_ref().map(TargetResult::new),
         }
     }
 }
@@ -224,7 +236,7 @@ impl fmt::Display for Target<'_> {
         };
         let copy = if self.copy.is_some() { " (a copy)" } else { "" };
         match &self.outcome {
-            Some(Outcome::Deliver { router, transport, hosts, command }) => {
+            Some(TargetResult::Deliver { router, transport, hosts, command }) => {
                 writeln!(
                     f,
                     "=> {}{copy}: router {router}, transport {transport}{from}",
@@ -237,10 +249,10 @@ impl fmt::Display for Target<'_> {
                     writeln!(f, "   command {}", command.join(" "))?;
                 }
             }
-            Some(Outcome::Defer { reason }) => {
+            Some(TargetResult::Defer { reason }) => {
                 writeln!(f, "== {}{copy}: {reason}{from}", self.address)?
             }
-            Some(Outcome::Fail { reason }) => {
+            Some(TargetResult::Fail { reason }) => {
                 writeln!(f, "** {}{copy}: {reason}{from}", self.address)?
             }
             None => {}
@@ -254,7 +266,7 @@ impl fmt::Display for Target<'_> {
 
 #[derive(Serialize)]
 #[serde(tag = "result", rename_all = "lowercase")]
-enum Outcome<'a> {
+enum TargetResult<'a> {
     Deliver {
         router: &'a str,
         transport: &'a str,
@@ -270,14 +282,14 @@ enum Outcome<'a> {
     },
 }
 
-impl<'a> Outcome<'a> {
+impl<'a> TargetResult<'a> {
     fn new(fate: &'a Fate) -> Self {
         match fate {
             Fate::Deliver(to) => Self::Deliver {
                 router: &to.router,
                 transport: &to.transport,
                 hosts: to.hosts.iter().map(Host::new).collect(),
-                command: (!to.command.is_empty()).then_some(to.command.as_slice()),
+                command: if to.command.is_empty() { None } else { Some(&to.command) },
             },
             Fate::Defer(reason) => Self::Defer { reason },
             Fate::Fail(reason) => Self::Fail { reason },

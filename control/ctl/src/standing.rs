@@ -1,4 +1,6 @@
 //! Standing rules: `queue … --standing`, `queue rules|cancel`, `suspend`, `resume` and `shed`.
+//!
+//! A standing rule stays in force for some time, so it also applies to mail that arrives later.
 
 use std::{fmt, time::Duration};
 
@@ -11,7 +13,7 @@ use ppsw_proto::control::{
 };
 use serde::Serialize;
 
-use crate::{Failure, address::Admin, non_empty};
+use crate::{Failure, address::Admin, age::millis, non_empty};
 
 pub(crate) async fn add(
     admin: &mut Admin,
@@ -20,8 +22,11 @@ pub(crate) async fn add(
     as_json: bool,
 ) -> Result<(), Failure> {
     let order = Some(order);
-    let request =
-        AddStandingRequest { order, duration_ms: ms(duration), ..AddStandingRequest::default() };
+    let request = AddStandingRequest {
+        order,
+        duration_ms: millis(duration),
+        ..AddStandingRequest::default()
+    };
     let rule = admin.add_standing(request).await?.into_inner();
     print_new_rule(rule, as_json);
     Ok(())
@@ -34,7 +39,7 @@ pub(crate) async fn suspend(
     reason: String,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let duration_ms = ms(duration);
+    let duration_ms = millis(duration);
     let destination = destination.text().to_owned();
     let request =
         AddStandingRequest { destination, reason, duration_ms, ..AddStandingRequest::default() };
@@ -54,11 +59,12 @@ pub(crate) async fn shed(
     admin: &mut Admin,
     personality: String,
     percent: u32,
-    (duration, reason): (Duration, String),
+    duration: Duration,
+    reason: String,
     as_json: bool,
 ) -> Result<(), Failure> {
     let shed = Some(Shed { personality, percent });
-    let duration_ms = ms(duration);
+    let duration_ms = millis(duration);
     let request = AddStandingRequest { shed, reason, duration_ms, ..AddStandingRequest::default() };
     let rule = admin.add_standing(request).await?.into_inner();
     print_rules(&[rule], as_json);
@@ -231,8 +237,4 @@ fn scope(rule: &StandingRule) -> String {
     let given = conditions.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let text: Vec<String> = given.map(|(name, value)| format!("{name} {value}")).collect();
     if text.is_empty() { "--all".to_owned() } else { text.join(" ") }
-}
-
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,6 @@
-//! `status`, `traffic` and `node list`.
+//! `status`, `traffic` and `node list`: prints the state of the cluster's nodes and Raft groups.
+//!
+//! The structs in this file define the JSON output, and their `Display` defines the text.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -17,7 +19,9 @@ use ppsw_proto::control::{
 };
 use serde::Serialize;
 
-use crate::{Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, non_empty};
+use crate::{
+    Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, non_empty, non_zero,
+};
 
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
@@ -54,7 +58,7 @@ pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failur
     Ok(())
 }
 
-/// Returns what the nodes have found out about the policy, which is usually the same on all.
+/// Returns the findings of the nodes' open-relay checks, which are usually the same on all nodes.
 fn open_relays(status: &StatusReply) -> BTreeSet<&str> {
     let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
     reports.flat_map(|report| &report.open_relays).map(String::as_str).collect()
@@ -83,8 +87,10 @@ pub(crate) fn busiest(busy: &BusySenders) -> Option<String> {
         Some(format!("{kind} {} {recipients}", name.escape_debug()))
     });
     let first: Vec<String> = first.collect();
-    let text = format!("most recipients in the last hour: {}", first.join(", "));
-    (!first.is_empty()).then_some(text)
+    if first.is_empty() {
+        return None;
+    }
+    Some(format!("most recipients in the last hour: {}", first.join(", ")))
 }
 
 /// The busiest senders, with all their recipients in the last hour.
@@ -118,13 +124,14 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Finds a node by number or name, and returns its number. If several nodes have the name, says which one it is.
+/// Finds a node by number or name, and returns its number. If several nodes have the name, a note
+/// says which one was chosen.
 pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failure> {
     let named = names::find(&status.nodes, given).map_err(|why| {
         if status.partitions.is_empty() {
             return Failure::Unknown(unknown_partitions(status).join("\n"));
         }
-        Failure::Refused(why)
+        Failure::Refused(why.to_string())
     })?;
     if let Some(note) = named.note {
         note!("ppswctl: {note}");
@@ -243,6 +250,7 @@ impl<'a> Removed<'a> {
     }
 }
 
+/// The losses of nodes and sites that the cluster would survive.
 #[derive(Serialize)]
 struct Survives {
     text: String,
@@ -342,7 +350,7 @@ struct Node<'a> {
     may_stop: bool,
     needed: Option<String>,
     defects: Vec<String>,
-    faults: Option<Vec<Fault<'a>>>,
+    faults: Option<Vec<NodeFault<'a>>>,
     stands_aside: Option<bool>,
     returns_at: Option<Time>,
     feature_level: Option<u32>,
@@ -377,11 +385,11 @@ impl<'a> Node<'a> {
             may_stop: needed.is_none(),
             needed,
             defects: survival.defects(member.id),
-            faults: report.map(|r| r.faults.iter().map(Fault::new).collect()),
+            faults: report.map(|r| r.faults.iter().map(NodeFault::new).collect()),
             stands_aside: report.map(|r| r.stands_aside),
             returns_at: report.and_then(|r| r.returns_at_ms).map(Time),
             feature_level: report.map(|r| r.feature_level),
-            kept: report.map(|r| r.kept.iter().map(|it| it.path.as_str()).collect()),
+            kept: report.map(|r| r.kept.iter().map(|copy| copy.path.as_str()).collect()),
             damaged: report.map(|r| r.damaged.iter().map(Damaged::new).collect()),
             obstacle: non_empty(&node.obstacle),
             away_since: node.away.as_ref().map(|away| away.since_ms),
@@ -419,12 +427,12 @@ impl<'a> Shedding<'a> {
 }
 
 #[derive(Serialize)]
-struct Fault<'a> {
+struct NodeFault<'a> {
     cause: String,
     text: &'a str,
 }
 
-impl<'a> Fault<'a> {
+impl<'a> NodeFault<'a> {
     fn new(fault: &'a pb::NodeFault) -> Self {
         Self { cause: fitness::label(fault.kind()), text: &fault.text }
     }
@@ -469,7 +477,7 @@ impl<'a> Group<'a> {
     fn new(group: &'a GroupStatus) -> Self {
         Self {
             id: group.id,
-            leader: (group.leader != 0).then_some(group.leader),
+            leader: non_zero(group.leader),
             unknown: group.leader == 0,
             voters: &group.voters,
             learners: &group.learners,
@@ -494,25 +502,26 @@ fn node_table(status: &StatusReply) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     let has_sites = nodes.iter().flat_map(|node| &node.member).any(|m| !m.site.is_empty());
-    let site = has_sites.then_some("site");
-    table.set_header(
-        ["node", "state"]
-            .into_iter()
-            .chain(site)
-            .chain(["control", "http", "notes"])
-            .collect::<Vec<_>>(),
-    );
+    let mut header = vec!["node", "state"];
+    if has_sites {
+        header.push("site");
+    }
+    header.extend(["control", "http", "notes"]);
+    table.set_header(header);
+
     for node in nodes {
         let member = node.member.clone().unwrap_or_default();
         let mut row = vec![format!("{} {}", member.id, member.known_as()), node.state.clone()];
-        row.extend(has_sites.then_some(member.site));
+        if has_sites {
+            row.push(member.site);
+        }
         row.extend([member.control, member.http, notes(node, &survival)]);
         table.add_row(row);
     }
     table
 }
 
-/// Notes for operators: the progress of a removal, its work as a voter, and why a node is not ready.
+/// Fills the column `notes`: the progress of a removal, the node's role, and any problems.
 fn notes(node: &NodeStatus, survival: &Survival) -> String {
     let mut notes = Vec::new();
     if node.member.as_ref().is_some_and(|member| member.witness) {
@@ -526,7 +535,9 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
         ));
     }
     if let Some(report) = &node.report {
-        notes.extend(report.faults.iter().map(|it| format!("node {} {}", report.node, it.text)));
+        notes.extend(
+            report.faults.iter().map(|fault| format!("node {} {}", report.node, fault.text)),
+        );
     }
     notes.extend(survival.notes(node));
     notes.extend(node.report.iter().flat_map(|report| &report.kept).map(kept::describe));
@@ -537,7 +548,7 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
         notes.push(format!("its clock is {} s {side}", ms.unsigned_abs() / 1000));
     }
     if let Some(shedding) = node.report.as_ref().and_then(|report| report.shedding.as_ref()) {
-        let (signal, percent) = (&shedding.signal, shedding.percent);
+        let pb::Shedding { signal, percent, .. } = shedding;
         notes.push(format!("sheds {percent} % of the sessions of mx ({signal})"));
     }
     notes.extend(node.report.iter().flat_map(|report| warnings(&report.certificates)));

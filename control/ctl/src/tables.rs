@@ -1,4 +1,8 @@
-//! `tables push|versions|diff|rollback|get|export|status`, and changes of single tables for `domains` and `lists`.
+//! `tables push|versions|diff|rollback|export|status`, and the changes of single tables that
+//! `domains` and `lists` also use.
+//!
+//! A push creates a *version* of the policy and all tables. Single tables can also be set on top of
+//! it. Each push, rollback or such change starts a new *generation*.
 
 use std::{fmt, path::PathBuf};
 
@@ -71,12 +75,13 @@ async fn request_rollback(
     })
 }
 
-/// Returns the directory and the file of a table. Those without a directory in their name are in `tables`.
+/// Splits the name of a table into its directory and its file. The default directory is `tables`.
 pub(crate) fn place(table: &str) -> (&str, &str) {
     table.rsplit_once('/').unwrap_or(("tables", table))
 }
 
-/// Refuses the directory of a list or domain if no table can be in it. The node would blame the table.
+/// Checks the name in `lists/NAME` or `domains/NAME`. The node would refuse an invalid name too,
+/// but its error would be about the table.
 fn check_name(place: &str) -> Result<(), Failure> {
     let (name, expected) = match place.split_once('/') {
         Some(("lists", name)) => (name, "the name of a list, without @ and the domain,"),
@@ -101,18 +106,20 @@ pub(crate) async fn set(
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (mut contents, mut import) = (Vec::new(), Import::default());
+    let mut contents = Vec::new();
+    let mut import = Import::default();
     for (table, file) in files {
         let Some(file) = file else { continue };
         let content = files::read(file, TABLE_BYTES_MAX)
             .map_err(|e| Failure::Usage(format!("cannot read {}: {e}", file.display())))?;
-        let path = canonical_path(&format!("{place}/{table}")).into_owned();
+        let path = table_path(place, table);
         let content = files::as_utf8(import.convert(&path, content))
             .map_err(|e| Failure::Usage(format!("{}:{}: {}", file.display(), e.line, e.what)))?;
         let content = normalize(&path, content);
         contents.push((path, Some(Bytes::from(content))));
     }
     import.finish()?;
+
     if contents.is_empty() {
         let names: Vec<String> = files.iter().map(|(table, _)| format!("--{table} FILE")).collect();
         return Err(Failure::Usage(format!("expected {}", names.join(" or "))));
@@ -122,7 +129,7 @@ pub(crate) async fn set(
     report(client::change(admin, contents, String::new(), reason, force).await?, None, as_json)
 }
 
-/// Removes the separately set tables of a domain or a list, so that those of the pushed version count again.
+/// Removes separately set tables, so that those of the pushed version apply again.
 pub(crate) async fn reset(
     admin: &mut Admin,
     place: &str,
@@ -131,20 +138,26 @@ pub(crate) async fn reset(
     as_json: bool,
 ) -> Result<(), Failure> {
     check_name(place)?;
-    let path = |table: &&str| canonical_path(&format!("{place}/{table}")).into_owned();
-    let paths = tables.iter().map(|table| (path(table), None)).collect();
+    let paths = tables.iter().map(|table| (table_path(place, table), None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
     report(client::change(admin, paths, String::new(), reason, true).await?, None, as_json)
 }
 
-/// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure: they catch up.
+fn table_path(place: &str, table: &str) -> String {
+    canonical_path(&format!("{place}/{table}")).into_owned()
+}
+
+/// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure,
+/// because they catch up by themselves.
 fn report(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> {
     let done = match done {
         Done::Refused(pb::Refusal { lines, forcible, open_relay }) => {
-            let more = match (open_relay, forcible) {
-                (true, _) => "\nIf this is intended, use --allow-open-relay rather than --force",
-                (false, true) => "\nIf this is intended, use --force",
-                (false, false) => "",
+            let more = if open_relay {
+                "\nIf this is intended, use --allow-open-relay rather than --force"
+            } else if forcible {
+                "\nIf this is intended, use --force"
+            } else {
+                ""
             };
             return Err(Failure::Refused(format!("{}{more}", lines.join("\n"))));
         }
@@ -219,7 +232,11 @@ impl<'a> Activated<'a> {
             sent,
             impact: done.impact.as_ref().map(|impact| Impact::new(impact, done.grace.is_some())),
             push_grace: done.grace.as_ref().map(Grace::new),
-            revived: done.revived.as_ref().filter(|it| !it.items.is_empty()).map(Revived::new),
+            revived: done
+                .revived
+                .as_ref()
+                .filter(|access| !access.items.is_empty())
+                .map(Revived::new),
         }
     }
 }
@@ -405,6 +422,7 @@ impl<'a> Activation<'a> {
     }
 }
 
+/// Who made a change, when and why.
 #[derive(Serialize)]
 struct Credit {
     by: String,
@@ -612,10 +630,10 @@ impl fmt::Display for Status<'_> {
                 table.add_row(row);
                 continue;
             };
-            let notes = match (node.current, node.trouble) {
-                (true, _) => String::new(),
-                (false, "") => "behind".to_owned(),
-                (false, why) => format!("behind: {why}"),
+            let notes = match node.trouble {
+                _ if node.current => String::new(),
+                "" => "behind".to_owned(),
+                why => format!("behind: {why}"),
             };
             let version = match report.version {
                 0 => "local directory".to_owned(),

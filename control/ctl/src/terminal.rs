@@ -1,4 +1,4 @@
-//! Keeps the text of strangers from rearranging what an operator reads.
+//! Escapes Unicode direction overrides, with which untrusted text could reorder the output.
 
 use std::fmt::Write as _;
 

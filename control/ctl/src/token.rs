@@ -1,4 +1,4 @@
-//! `token create|list|revoke`.
+//! `token create|list|revoke`: manages the tokens with which new nodes join the cluster.
 
 use std::{fmt, time::Duration};
 

@@ -1,6 +1,6 @@
-//! `trace`: live SMTP dialogue.
+//! `trace`: prints the lines of matching SMTP sessions as the nodes send and receive them.
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use ppsw_base::units::counted;
 use ppsw_control::Pattern;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::{
     Failure,
     address::Admin,
-    age::{clock, moment},
+    age::{clock, millis, moment},
     args::Trace,
     non_empty, status,
 };
@@ -47,19 +47,20 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
     }
 }
 
+fn pattern_text(pattern: Option<Pattern>) -> String {
+    pattern.map(|pattern| pattern.text().to_owned()).unwrap_or_default()
+}
+
 fn request(filter: Trace, node: u64) -> TraceRequest {
-    let text = |pattern: Option<Pattern>| {
-        pattern.map(|pattern| pattern.text().to_owned()).unwrap_or_default()
-    };
     TraceRequest {
         client: filter.client.unwrap_or_default(),
-        sender: text(filter.sender),
-        recipient: text(filter.recipient),
+        sender: pattern_text(filter.sender),
+        recipient: pattern_text(filter.recipient),
         host: filter.host.unwrap_or_default(),
         node,
         incoming: filter.incoming,
         outgoing: filter.outgoing,
-        for_ms: ms(filter.duration),
+        for_ms: millis(filter.duration),
     }
 }
 
@@ -135,10 +136,6 @@ impl fmt::Display for Line<'_> {
         let time = clock(self.time_ms);
         writeln!(f, "{time} node-{node} {direction} {session} {peer} {mark} {text}")
     }
-}
-
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -27,9 +27,11 @@ pub(crate) enum Explainer {
 }
 
 impl Explainer {
-    pub(crate) async fn of(target: &Target, options: &Unpushed) -> Result<Self, Failure> {
+    /// Uses the simulator for a directory if `--offline` is set or no cluster is configured.
+    /// Otherwise connects to a node, and uploads the directory if there is one.
+    pub(crate) async fn new(target: &Target, options: &Unpushed) -> Result<Self, Failure> {
         let is_offline = options.offline || !address::is_given(target);
-        if let Some(dir) = options.dir.as_ref().filter(|_| is_offline) {
+        if is_offline && let Some(dir) = &options.dir {
             let simulator = Simulator::new(offline::configuration(dir)?, offline::zone(dir)?);
             note!(
                 "ppswctl: offline: names without records in tests.kdl are assumed to exist, and no filter or other host is asked"
@@ -53,11 +55,6 @@ pub(crate) enum Side {
 
 /// Interprets the arguments of `tables diff`. The names of versions win over those of directories.
 pub(crate) fn sides(a: String, b: String, dir: Option<PathBuf>) -> (String, Side) {
-    let is_directory = |name: &str| {
-        !matches!(name, "pushed" | "active")
-            && name.parse::<u64>().is_err()
-            && Path::new(name).is_dir()
-    };
     match dir {
         Some(dir) => (a, Side::Directory(dir)),
         None if is_directory(&b) => (a, Side::Directory(b.into())),
@@ -66,6 +63,11 @@ pub(crate) fn sides(a: String, b: String, dir: Option<PathBuf>) -> (String, Side
         }
         None => (a, Side::Version(b)),
     }
+}
+
+fn is_directory(name: &str) -> bool {
+    let is_version = matches!(name, "pushed" | "active") || name.parse::<u64>().is_ok();
+    !is_version && Path::new(name).is_dir()
 }
 
 /// Sends a directory to the node without activating it, and returns the list of its files.

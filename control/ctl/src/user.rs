@@ -1,4 +1,4 @@
-//! Runs the verbs of `user`, and implements those for locks.
+//! Dispatches the subcommands of `user`, and implements `lock`, `unlock` and `list`.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::{
     Failure,
     address::Admin,
-    age::now_ms,
+    age::{millis, now_ms},
     args::{Filter, UserCommand},
     person, queue,
 };
@@ -39,7 +39,7 @@ pub(crate) async fn run(
             person::change(admin, Change::Remove(user), options, as_json).await
         }
         UserCommand::Restore { user, since, options } => {
-            let age_ms = u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+            let age_ms = millis(since.unwrap_or_default());
             let everybody = Change::RestoreSinceMs(now_ms().saturating_sub(age_ms));
             person::change(admin, user.map_or(everybody, Change::Restore), options, as_json).await
         }
@@ -56,8 +56,7 @@ async fn lock(
     if duration.is_some_and(|duration| duration.is_zero()) {
         return Err(Failure::Usage("expected --for with a time such as 2h".to_owned()));
     }
-    let duration_ms = duration.unwrap_or_default().as_millis();
-    let duration_ms = u64::try_from(duration_ms).unwrap_or(u64::MAX);
+    let duration_ms = millis(duration.unwrap_or_default());
     let reply = admin.lock_user(LockUserRequest { user, reason, duration_ms }).await?.into_inner();
     if reply.stranger {
         let user = reply.lock.as_ref().map_or("", |lock| lock.user.as_str());
@@ -90,9 +89,13 @@ async fn show(admin: &mut Admin, locks: Vec<UserLock>, as_json: bool) -> Result<
     before.gaps(admin, 0, &summary.silent).await.warn();
     let waiting: BTreeMap<String, u64> =
         summary.locked.into_iter().map(|locked| (locked.user, locked.messages)).collect();
-    let messages = |lock: &UserLock| waiting.get(&canonical_user(&lock.user)).copied().unwrap_or(0);
-    let report = Locks(locks.iter().map(|lock| Lock::new(lock, Some(messages(lock)))).collect());
-    crate::print(&report, as_json);
+
+    let mut rows = Vec::new();
+    for lock in &locks {
+        let messages = waiting.get(&canonical_user(&lock.user)).copied().unwrap_or(0);
+        rows.push(Lock::new(lock, Some(messages)));
+    }
+    crate::print(&Locks(rows), as_json);
     Ok(())
 }
 

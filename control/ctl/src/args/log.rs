@@ -44,10 +44,14 @@ pub(crate) struct LogFilter {
     pub(crate) limit: u32,
 }
 
-/// An empty text is a mistake, such as an unset variable in a script.
-fn given(text: &str) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("it is empty; leave the option out to select all")]
+struct EmptyCondition;
+
+/// Trims a condition. An empty one is a mistake, such as an unset variable in a script.
+fn given(text: &str) -> Result<String, EmptyCondition> {
     match text.trim() {
-        "" => Err("it is empty; leave the option out to select all".to_owned()),
+        "" => Err(EmptyCondition),
         text => Ok(text.to_owned()),
     }
 }

@@ -1,7 +1,8 @@
-//! Encryption with a passphrase in the format of age (c2sp.org/age), so that a backup can be opened without ppswitch.
+//! Encrypts backups with a passphrase in the format of age (c2sp.org/age), so that they can be
+//! opened without ppswitch.
 //!
-//! The `age` crate would add 75 crates to the build, for kinds of keys and translations that we do not use. A test
-//! compares this with the `age` program.
+//! The `age` crate would add 75 crates to the build, for kinds of keys and translations that we do
+//! not use. A test compares this implementation with the `age` program.
 
 use aws_lc_rs::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -37,14 +38,21 @@ pub(super) enum CryptError {
     Random,
 }
 
+/// Encrypts `plain` with a random file key. The header stores that key, wrapped with a key that
+/// scrypt derives from the passphrase with the work factor `work`.
 pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
-    let (salt, file_key, nonce) = (random()?, Zeroizing::new(random()?), random()?);
+    let salt = random()?;
+    let file_key = Zeroizing::new(random()?);
+    let nonce = random()?;
     let mut wrapped = Vec::new();
     seal(&wrapping_key(passphrase, &salt, work)?, [0; NONCE_LEN], &*file_key, &mut wrapped)?;
-    let (salt, wrapped) = (BASE64.encode(salt), BASE64.encode(wrapped));
+
+    let salt = BASE64.encode(salt);
+    let wrapped = BASE64.encode(wrapped);
     let header = format!("{FIRST_LINE}\n-> scrypt {salt} {work}\n{wrapped}\n---");
     let mac = BASE64.encode(hmac::sign(&header_key(&*file_key)?, header.as_bytes()));
     let mut file = [format!("{header} {mac}\n").as_bytes(), &nonce].concat();
+
     let key = payload_key(&*file_key, &nonce)?;
     let count = plain.len().div_ceil(CHUNK_BYTES).max(1);
     for number in 0..count {
@@ -54,34 +62,42 @@ pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8
     Ok(file)
 }
 
+/// Decrypts a file, which consists of four header lines and the payload.
 pub(super) fn decrypt(passphrase: &str, file: &[u8]) -> Result<Vec<u8>, CryptError> {
     let parts: Vec<&[u8]> = file.splitn(5, |byte| *byte == b'\n').collect();
     let [first, stanza, wrapped, mac, payload] = parts[..] else { return Err(CryptError::Format) };
-    let decode = |text: Option<&[u8]>| BASE64.decode(text?).ok();
-    let arguments = stanza.strip_prefix(b"-> scrypt ").and_then(|it| str::from_utf8(it).ok());
-    let (salt, work) = arguments.and_then(|it| it.split_once(' ')).ok_or(CryptError::Format)?;
-    let work = work.parse().ok().filter(|work| *work <= WORK_MAX && first == FIRST_LINE.as_bytes());
-    let fields = (
-        work,
-        decode(Some(salt.as_bytes())),
-        decode(Some(wrapped)),
-        decode(mac.strip_prefix(b"--- ")),
-    );
-    let (Some(work), Some(salt), Some(wrapped_key), Some(mac)) = fields else {
+    if first != FIRST_LINE.as_bytes() {
         return Err(CryptError::Format);
-    };
+    }
+    let (salt, work) = parse_stanza(stanza).ok_or(CryptError::Format)?;
+    let wrapped_key = BASE64.decode(wrapped).map_err(|_| CryptError::Format)?;
+    let mac = mac.strip_prefix(b"--- ").ok_or(CryptError::Format)?;
+    let mac = BASE64.decode(mac).map_err(|_| CryptError::Format)?;
+
     let mut file_key = Zeroizing::new(Vec::new());
     open(&wrapping_key(passphrase, &salt, work)?, [0; NONCE_LEN], &wrapped_key, &mut file_key)
         .map_err(|_| CryptError::Passphrase)?;
     let header = [first, stanza, wrapped, b"---"].join(&b'\n');
     hmac::verify(&header_key(&file_key)?, &header, &mac).map_err(|_| CryptError::Damaged)?;
+
     let (nonce, chunks) = payload.split_at_checked(RANDOM_BYTES).ok_or(CryptError::Damaged)?;
-    let (key, chunks) = (payload_key(&file_key, nonce)?, chunks.chunks(CHUNK_BYTES + TAG_BYTES));
-    let (count, mut plain) = (chunks.len(), Vec::with_capacity(payload.len()));
+    let key = payload_key(&file_key, nonce)?;
+    let chunks = chunks.chunks(CHUNK_BYTES + TAG_BYTES);
+    let count = chunks.len();
+    let mut plain = Vec::with_capacity(payload.len());
     for (number, chunk) in chunks.enumerate() {
         open(&key, chunk_nonce(number, count), chunk, &mut plain)?;
     }
     if count == 0 { Err(CryptError::Damaged) } else { Ok(plain) }
+}
+
+/// Returns the salt and the work factor of the line `-> scrypt SALT WORK`.
+fn parse_stanza(line: &[u8]) -> Option<(Vec<u8>, u8)> {
+    let arguments = line.strip_prefix(b"-> scrypt ")?;
+    let (salt, work) = str::from_utf8(arguments).ok()?.split_once(' ')?;
+    let work = work.parse().ok().filter(|work| *work <= WORK_MAX)?;
+    let salt = BASE64.decode(salt).ok()?;
+    Some((salt, work))
 }
 
 fn random() -> Result<[u8; RANDOM_BYTES], CryptError> {
@@ -124,7 +140,8 @@ fn seal(
     plain: &[u8],
     to: &mut Vec<u8>,
 ) -> Result<(), CryptError> {
-    let (begin, nonce) = (to.len(), Nonce::assume_unique_for_key(nonce));
+    let begin = to.len();
+    let nonce = Nonce::assume_unique_for_key(nonce);
     to.extend_from_slice(plain);
     let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut to[begin..]);
     to.extend_from_slice(tag.map_err(|_| CryptError::Format)?.as_ref());
@@ -138,7 +155,8 @@ fn open(
     sealed: &[u8],
     to: &mut Vec<u8>,
 ) -> Result<(), CryptError> {
-    let (begin, nonce) = (to.len(), Nonce::assume_unique_for_key(nonce));
+    let begin = to.len();
+    let nonce = Nonce::assume_unique_for_key(nonce);
     to.extend_from_slice(sealed);
     let plain = key.open_in_place(nonce, Aad::empty(), &mut to[begin..]);
     let length = plain.map_err(|_| CryptError::Damaged)?.len();

@@ -1,4 +1,6 @@
-//! `backup` and `restore`. The node sends secrets only over TLS, and the passphrase never leaves this program.
+//! `backup` and `restore`: copies everything but the queue to and from an encrypted file.
+//!
+//! The node sends secrets only over TLS, and the passphrase never leaves this program.
 
 mod encryption;
 
@@ -25,6 +27,7 @@ const PASSPHRASE_BYTES_MAX: u64 = 4 << 10;
 /// Largest backup: a version, and as much again in changed tables.
 const BACKUP_BYTES_MAX: u64 = 2 * limits::VERSION_BYTES_MAX;
 
+/// Downloads a backup, writes it to an encrypted file, and tells the cluster that it is stored.
 pub(crate) async fn backup(
     admin: &mut Admin,
     to: &BackupFile,
@@ -33,11 +36,13 @@ pub(crate) async fn backup(
     let passphrase = passphrase(&to.passphrase_file)?;
     let plain = download(admin.backup(pb::BackupRequest {}).await?).await?;
     let name = to.file.display();
-    let content = decode(plain.clone()).map_err(Failure::Refused)?;
+    let content = decode(plain.clone()).map_err(|error| Failure::Refused(error.to_string()))?;
+
     let file = encryption::encrypt(&passphrase, encryption::WORK, &plain);
     let file = file.map_err(|error| Failure::Refused(error.to_string()))?;
     write_secret_file(&to.file, &file)
         .map_err(|error| Failure::Usage(format!("cannot write the backup: {error}")))?;
+
     admin.backup_stored(pb::BackupRequest {}).await.map_err(|status| {
         let why = status.message();
         Failure::Unreachable(format!("{name} was written, but may be out of date: {why}"))
@@ -46,6 +51,7 @@ pub(crate) async fn backup(
     Ok(())
 }
 
+/// Loads a backup into the cluster. A dry run only checks the file, and needs no cluster.
 pub(crate) async fn restore(
     target: &Target,
     restore: &Restore,
@@ -56,16 +62,16 @@ pub(crate) async fn restore(
         show(&content, "The file is intact. Nothing was changed.", as_json);
         return Ok(());
     }
+
     let mut admin = target.connect().await?;
     let mut result = "The backup was restored. It contains no credentials, so create any that are missing with `ppswctl credentials create`."
         .to_owned();
     match client::restore(&mut admin, content.clone(), restore.replace).await? {
         Done::Refused(refusal) => return Err(Failure::Refused(refusal.lines.join("\n"))),
         Done::Activated(done) => {
-            let late = |left: &pb::LeftBehind| {
-                format!("\nnode {} does not run it yet: {}", left.node, left.why)
-            };
-            result.extend(done.behind.iter().map(late));
+            for pb::LeftBehind { node, why, .. } in &done.behind {
+                result += &format!("\nnode {node} does not run it yet: {why}");
+            }
         }
         Done::Unchanged(_) | Done::Unconfirmed(_) => {}
     }
@@ -95,15 +101,22 @@ fn passphrase(path: &Path) -> Result<Zeroizing<String>, Failure> {
     Ok(Zeroizing::new(line.to_owned()))
 }
 
-fn decode(plain: Bytes) -> Result<pb::BackupContent, String> {
-    let content = pb::BackupContent::decode(plain).ok().filter(|content| content.version > 0);
-    match content.ok_or("expected a backup of ppswitch")? {
-        content if content.version > limits::BACKUP_VERSION => Err(format!(
-            "the backup has format {}, this program reads {}: use a newer ppswctl",
-            content.version,
-            limits::BACKUP_VERSION
-        )),
-        content => Ok(content),
+#[derive(Debug, thiserror::Error)]
+enum DecodeError {
+    #[error("expected a backup of ppswitch")]
+    NotABackup,
+    #[error("the backup has format {found}, this program reads {supported}: use a newer ppswctl")]
+    TooNew { found: u32, supported: u32 },
+}
+
+fn decode(plain: Bytes) -> Result<pb::BackupContent, DecodeError> {
+    let content = pb::BackupContent::decode(plain).map_err(|_| DecodeError::NotABackup)?;
+    match content.version {
+        0 => Err(DecodeError::NotABackup),
+        found if found > limits::BACKUP_VERSION => {
+            Err(DecodeError::TooNew { found, supported: limits::BACKUP_VERSION })
+        }
+        _ => Ok(content),
     }
 }
 
@@ -112,14 +125,20 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
     let secrets = content.secrets.clone().unwrap_or_default();
     let changed = content.files.iter().filter(|file| file.changed.is_some()).count();
     let pushed = content.files.len() - changed;
-    let key = |key: &pb::DkimKey| format!("{}._domainkey.{}", key.selector, key.domain);
-    let keys: Vec<String> = secrets.dkim_keys.iter().map(key).collect();
-    let domains: Vec<String> = secrets.https_domains.iter().map(|it| it.domain.clone()).collect();
-    let certificates: Vec<String> = secrets.certificates.iter().map(|it| it.name.clone()).collect();
+    let keys = secrets
+        .dkim_keys
+        .iter()
+        .map(|key| format!("{}._domainkey.{}", key.selector, key.domain))
+        .collect();
+    let domains = secrets.https_domains.iter().map(|https| https.domain.clone()).collect();
+    let certificates = secrets.certificates.iter().map(|stored| stored.name.clone()).collect();
     let locked: Vec<String> = content.locks.iter().map(|lock| lock.user.clone()).collect();
-    let credential = |it: &pb::Credential| format!("{} ({})", it.name, it.role);
-    let credentials =
-        Vec::from_iter(content.credentials.iter().map(credential).collect::<BTreeSet<_>>());
+    let credentials: BTreeSet<String> = content
+        .credentials
+        .iter()
+        .map(|credential| format!("{} ({})", credential.name, credential.role))
+        .collect();
+
     let report = Contents {
         cluster: &content.cluster,
         created: Time(content.created_ms),
@@ -131,7 +150,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
         certificates,
         fetched_domains: domains,
         locked_users: locked,
-        credentials,
+        credentials: credentials.into_iter().collect(),
         result,
     };
     crate::print(&report, as_json);

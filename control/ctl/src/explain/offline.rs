@@ -1,4 +1,5 @@
-//! Answers the lines of `session --offline` in the form in which a node does.
+//! Runs the SMTP session of `session --offline` in a simulator, and reports its steps in the same
+//! form as a node does.
 
 use futures::{Stream, StreamExt as _, stream};
 use ppsw_mail::smtp::reply::Reply;
@@ -10,8 +11,11 @@ use ppsw_proto::control::{SessionStep, session_input::Input};
 
 use crate::{Failure, args};
 
-/// The part of a message that is kept. This is more than any size limit, so the rules refuse it.
+/// A message is truncated at this size. That is above any size limit, so the rules still refuse it.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
+
+/// The reply to DATA that asks for the message (RFC 5321 section 4.2.2).
+const START_MAIL_INPUT: u16 = 354;
 
 struct Dialogue<'a, I> {
     session: Session<'a>,
@@ -45,6 +49,7 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
         certificate: options.certificate.clone(),
         ..Client::new(options.client)
     };
+
     let session = simulator.session(&client).await;
     let mut dialogue = Dialogue { session, inputs, message: None, is_closed: false };
     dialogue.session.explanations();
@@ -57,20 +62,21 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
 }
 
 impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
+    /// Consumes inputs until there is a step to report. Returns `None` at the end of the session.
     async fn next(&mut self) -> Option<SessionStep> {
         while !self.is_closed {
             match (self.inputs.next().await?, &mut self.message) {
                 (Input::Line(line), None) => {
                     let (reply, last) = self.session.command(&line).await;
-                    self.message = (reply.code() == 354).then(Vec::new);
+                    if reply.code() == START_MAIL_INPUT {
+                        self.message = Some(Vec::new());
+                    }
                     return Some(self.step(line, [reply].into_iter().chain(last)));
                 }
                 (Input::Line(line), Some(_)) if line == "." => return Some(self.end().await),
                 (Input::Line(line), Some(message)) => {
-                    add(
-                        message,
-                        [line.strip_prefix('.').unwrap_or(&line), "\n"].concat().as_bytes(),
-                    );
+                    let unstuffed = line.strip_prefix('.').unwrap_or(&line);
+                    add(message, [unstuffed, "\n"].concat().as_bytes());
                     return Some(SessionStep { command: line, ..SessionStep::default() });
                 }
                 (Input::Content(part), Some(message)) => {

@@ -16,7 +16,7 @@ use tonic::Code;
 use crate::{
     Failure,
     address::Admin,
-    age::{Time, now_ms},
+    age::{Time, millis, now_ms},
     args::LogFilter,
     non_empty, status,
 };
@@ -27,25 +27,19 @@ const PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// A node writes its mail log with a delay of some milliseconds.
 const WRITING_TIME: Duration = Duration::from_millis(300);
 
+/// Prints the newest messages and rejections that match, and warns if the result may be incomplete.
 pub(crate) async fn log(
     admin: &mut Admin,
     filter: LogFilter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (limit, accepted, rejected) = (filter.limit, filter.accepted, filter.rejected);
-    let mut answer = search(admin, query(filter, now_ms())).await.map_err(|status| match status
-        .code()
-    {
-        Code::Unimplemented => Failure::Refused(
-            "this node cannot search mail logs yet: update it, or name another one with --address"
-                .to_owned(),
-        ),
-        _ => status.into(),
-    })?;
+    let LogFilter { limit, accepted, rejected, .. } = filter;
+    let mut answer = search(admin, query(filter, now_ms())).await.map_err(search_failure)?;
     if rejected {
-        // Older nodes send them all the same.
+        // Older nodes ignore this condition, and send accepted messages too.
         answer.histories.clear();
     }
+
     let histories = answer.histories.iter().map(Entry::Accepted);
     let mut entries: Vec<Entry<'_>> =
         histories.chain(answer.rejections.iter().map(Entry::Rejected)).collect();
@@ -53,6 +47,7 @@ pub(crate) async fn log(
         entries.sort_by_key(Entry::time);
     }
     let older = entries.drain(..entries.len().saturating_sub(limit as usize)).count();
+
     if answer.more || older > 0 {
         note!(
             "ppswctl: older messages match, too, but only the newest {limit} are shown: use --limit, or more conditions"
@@ -69,7 +64,8 @@ pub(crate) async fn log(
             nodes.join(", ")
         );
     }
-    // The last events of such a partition may be known only to nodes that are down.
+
+    // The last events of a partition without a leader may be known only to nodes that are down.
     let status = status::ask(admin).await?;
     if !accepted && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err() {
         note!("ppswctl: rejected mail may be missing: only nodes of this version can find it");
@@ -82,8 +78,19 @@ pub(crate) async fn log(
         let known = if unknown.is_empty() { "" } else { " in what is known" };
         note!("ppswctl: no message matches{known}");
     }
+
     crate::print(&Messages(entries.iter().map(Entry::message).collect()), as_json);
     Ok(())
+}
+
+fn search_failure(status: tonic::Status) -> Failure {
+    match status.code() {
+        Code::Unimplemented => Failure::Refused(
+            "this node cannot search mail logs yet: update it, or name another one with --address"
+                .to_owned(),
+        ),
+        _ => status.into(),
+    }
 }
 
 /// A message or a refusal.
@@ -129,7 +136,7 @@ async fn find_end(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
 
 /// Messages, and what may be missing.
 #[derive(Default)]
-struct Answer {
+struct SearchResults {
     /// By time of reception.
     histories: Vec<MessageHistory>,
     rejections: Vec<Event>,
@@ -138,9 +145,9 @@ struct Answer {
     silent: BTreeSet<u64>,
 }
 
-async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<Answer, tonic::Status> {
+async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<SearchResults, tonic::Status> {
     let mut pages = admin.search_mail_log(query).await?.into_inner();
-    let mut answer = Answer::default();
+    let mut answer = SearchResults::default();
     let mut collected = Collected::default();
     while let Some(page) = pages.message().await? {
         answer.more |= page.more;
@@ -153,18 +160,23 @@ async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<Answer, tonic:
     Ok(answer)
 }
 
-fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let at = |time| match time {
-        Time::Ago(ago) => now_ms.saturating_sub(ms(ago)),
+fn unix_ms(time: Time, now_ms: u64) -> u64 {
+    match time {
+        Time::Ago(ago) => now_ms.saturating_sub(millis(ago)),
         Time::At(unix_ms) => unix_ms,
-    };
-    let until_ms = filter.until.map_or(0, at);
+    }
+}
+
+/// Builds the request for a filter. A time of 0 leaves that end of the period open.
+fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
+    let until_ms = filter.until.map_or(0, |until| unix_ms(until, now_ms));
+    let end_ms = if until_ms == 0 { now_ms } else { until_ms };
     let since_ms = match filter.since {
-        Some(since) => at(since),
+        Some(since) => unix_ms(since, now_ms),
         None if !filter.id.is_empty() => 0,
-        None => if until_ms == 0 { now_ms } else { until_ms }.saturating_sub(ms(PERIOD)),
+        None => end_ms.saturating_sub(millis(PERIOD)),
     };
+
     MailLogQuery {
         rejected: !filter.accepted && filter.id.is_empty() && filter.message_id.is_none(),
         not_accepted: filter.rejected,
@@ -229,8 +241,12 @@ struct Message<'a> {
 impl<'a> Message<'a> {
     fn new(history: &'a MessageHistory) -> Self {
         let recipients = history.recipients.iter().map(|recipient| Recipient {
-            fate: Fate::new(&recipient.end, &recipient.address),
-            led_to: recipient.led_to.iter().map(|(address, end)| Fate::new(end, address)).collect(),
+            delivery: DeliveryState::new(&recipient.end, &recipient.address),
+            led_to: recipient
+                .led_to
+                .iter()
+                .map(|(address, end)| DeliveryState::new(end, address))
+                .collect(),
         });
         Self {
             id: Some(history.id.as_str()),
@@ -250,12 +266,12 @@ impl<'a> Message<'a> {
 #[derive(Serialize)]
 struct Recipient<'a> {
     #[serde(flatten)]
-    fate: Fate<'a>,
-    led_to: Vec<Fate<'a>>,
+    delivery: DeliveryState<'a>,
+    led_to: Vec<DeliveryState<'a>>,
 }
 
 #[derive(Serialize)]
-struct Fate<'a> {
+struct DeliveryState<'a> {
     address: &'a str,
     state: &'static str,
     time: Option<&'a str>,
@@ -263,7 +279,7 @@ struct Fate<'a> {
     reply: Option<&'a str>,
 }
 
-impl<'a> Fate<'a> {
+impl<'a> DeliveryState<'a> {
     fn new(end: &'a End, address: &'a str) -> Self {
         Self {
             address,

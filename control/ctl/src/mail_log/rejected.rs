@@ -8,36 +8,44 @@ use ppsw_search::{
 };
 use serde::Serialize;
 
-use super::{Entry, Fate, Message, Recipient, text::short};
-use crate::non_empty;
+use super::{DeliveryState, Entry, Message, Recipient, text::short_time};
+use crate::{non_empty, non_zero};
 
+/// Formats a refusal as lines that are safe to print on a terminal.
 pub(super) fn lines(event: &Event) -> Vec<String> {
     let sender = event.sender.as_ref().map(|sender| format!(" <{sender}>")).unwrap_or_default();
-    let how = match (event.soft_bounce, is_permanent(event)) {
-        (true, _) => "deferred by soft bounce",
-        (_, true) => "rejected",
-        (_, false) => "deferred",
+    let heading = format!("not accepted{sender}");
+
+    let verb = if event.soft_bounce {
+        "deferred by soft bounce"
+    } else if is_permanent(event) {
+        "rejected"
+    } else {
+        "deferred"
     };
-    let who = origin(event.peer()) + &addresses(recipients(event));
-    let (time, node, stage, reply) = (short(&event.time), event.node, stage(event), &event.text);
-    let mut lines = vec![
-        format!("not accepted{sender}"),
-        format!("  {time} node-{node} {how} at {stage}{}: {reply}", who.trim_end_matches(',')),
-    ];
-    lines.extend(match (event.rule_line, event.rule_text.as_str()) {
-        (_, "") => None,
-        (0, rule) => Some(format!("  by a built-in rule: {rule}")),
-        (line, rule) => Some(format!("  by the rule at {POLICY}:{line}: {rule}")),
-    });
-    // `clean` would double the backslashes of a rule, which cannot contain anything from a client.
-    lines.iter_mut().take(2).for_each(|line| *line = clean(line).into_owned());
+    let parties = origin(event.peer()) + &addresses(recipients(event));
+    let parties = parties.trim_end_matches(',');
+    let time = short_time(&event.time);
+    let stage = stage(event);
+    let details =
+        format!("  {time} node-{} {verb} at {stage}{parties}: {}", event.node, event.text);
+    let mut lines = vec![clean(&heading).into_owned(), clean(&details).into_owned()];
+
+    // A rule contains nothing from a client, and `clean` would double its backslashes.
+    if let Some(rule) = non_empty(&event.rule_text) {
+        lines.push(match event.rule_line {
+            0 => format!("  by a built-in rule: {rule}"),
+            line => format!("  by the rule at {POLICY}:{line}: {rule}"),
+        });
+    }
     lines
 }
 
-/// Returns the fields of a message, so that scripts can treat both alike, and `rejected`.
+/// Describes a refusal with the same fields as an accepted message, so that scripts can treat both
+/// alike. The details are in the additional field `rejected`.
 pub(super) fn message(event: &Event) -> Message<'_> {
     let refused = recipients(event).iter().map(|address| Recipient {
-        fate: Fate {
+        delivery: DeliveryState {
             address,
             state: "rejected",
             time: Some(event.time.as_str()),
@@ -80,7 +88,7 @@ impl<'a> Refusal<'a> {
             permanent: is_permanent(event),
             soft_bounce: event.soft_bounce,
             rule: non_empty(&event.rule_text),
-            line: (event.rule_line > 0).then_some(event.rule_line),
+            line: non_zero(event.rule_line),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the stories of messages to people.
+//! Formats the history of a message as text.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -9,9 +9,10 @@ use ppsw_search::{
     story::{answer, timeline},
 };
 
-/// Lines for one message. A list has thousands.
+/// The most events that are shown for one message. A message to a mailing list can have thousands.
 const LINES_MAX: usize = 30;
 
+/// Writes one line per event. The lines name their nodes only if several nodes were involved.
 pub(super) fn write_story(f: &mut fmt::Formatter<'_>, history: &MessageHistory) -> fmt::Result {
     writeln!(f, "{} <{}>", history.id, clean(&history.sender))?;
     let nodes: BTreeSet<u64> = history.events.iter().map(|event| event.node).collect();
@@ -21,7 +22,7 @@ pub(super) fn write_story(f: &mut fmt::Formatter<'_>, history: &MessageHistory) 
             0 => "replica ".to_owned(),
             node => format!("node-{node} "),
         };
-        format!("  {} {node}{}", short(&event.time), clean(&text))
+        format!("  {} {node}{}", short_time(&event.time), clean(&text))
     });
     for line in lines.by_ref().take(LINES_MAX) {
         writeln!(f, "{line}")?;
@@ -55,7 +56,8 @@ pub(super) fn write_end(f: &mut fmt::Formatter<'_>, history: &MessageHistory) ->
     Ok(())
 }
 
-/// `2026-11-23 20:00:00`
-pub(super) fn short(time: &str) -> String {
-    time.chars().take(19).collect::<String>().replace('T', " ")
+/// Shortens an RFC 3339 time to the form `2026-11-23 20:00:00`.
+pub(super) fn short_time(time: &str) -> String {
+    let whole_seconds: String = time.chars().take("YYYY-MM-DDThh:mm:ss".len()).collect();
+    whole_seconds.replace('T', " ")
 }

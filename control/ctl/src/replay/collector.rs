@@ -1,4 +1,7 @@
-//! Puts the lines of each message together, and counts the lines that are of no use.
+//! Assembles the log lines of each message into a record, and counts the lines that are unusable.
+//!
+//! A message is *open* from its first line until it is complete, until the logs end, or until its
+//! memory is needed. Its *key* is its queue id, which for Postfix is preceded by the host name.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -26,13 +29,13 @@ const DELIVERY_BYTES: usize = 250;
 /// Recipients and deliveries of one message that are compared.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// The numbers of lines.
+/// Counts the lines of the logs by what became of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) used: u64,
-    /// They come from other programs, or say nothing about an envelope.
+    /// Lines that come from other programs, or say nothing about an envelope.
     pub(super) unrelated: u64,
-    /// They belong to a message whose client or recipients are not in the logs.
+    /// Lines of messages whose client or recipients are not in the logs.
     pub(super) incomplete: u64,
     pub(super) unreadable: u64,
     pub(super) first_unreadable: Option<Place>,
@@ -44,14 +47,16 @@ pub(super) struct Tally {
 
 /// A message whose lines are being read.
 #[derive(Debug, Default)]
-pub(super) struct Open {
+pub(super) struct OpenMessage {
     /// `None` until the client is known. It has recipients only if the log lists them.
     pub(super) envelope: Option<Envelope>,
     pub(super) unknown: Unknowns,
     pub(super) accepted: Accepted,
-    /// The sender and the recipients before rewriting, by their new forms.
+    /// The sender before rewriting.
     pub(super) given_sender: Option<String>,
+    /// The recipients before rewriting, keyed by their rewritten forms.
     pub(super) given_recipients: BTreeMap<String, String>,
+    /// Set if the result was decided by something that cannot be replayed.
     pub(super) unseen: Option<Unknown>,
     /// Some of its final addresses cannot be known.
     pub(super) has_gaps: bool,
@@ -65,8 +70,17 @@ pub(super) struct Open {
     bytes: usize,
 }
 
-impl Open {
-    /// Notes that Exim or ppswitch has rewritten an address, in their words.
+impl OpenMessage {
+    /// Whether a message has used this entry, so that another arrival must be a new message.
+    fn is_in_use(&self) -> bool {
+        self.envelope.is_some()
+            || self.original.is_some()
+            || !self.copies.is_empty()
+            || !self.accepted.deliveries.is_empty()
+    }
+
+    /// Notes that Exim or ppswitch has rewritten an address. `place` says which one, as the log
+    /// names it: `env-from` or `env-to`.
     pub(super) fn rewritten(&mut self, place: &str, old: &str, new: &str, rule: u64) {
         match place {
             // Rule 0 is the check of a signed return path.
@@ -96,7 +110,7 @@ impl Open {
         }
     }
 
-    /// Adds an attempt. It replaces an earlier one unless it says less.
+    /// Adds a delivery attempt. It replaces an earlier attempt unless it is less informative.
     pub(super) fn add(&mut self, recipient: &str, address: Option<&str>, end: End) {
         self.has_gaps |= address.is_none();
         let deliveries = &mut self.accepted.deliveries;
@@ -120,7 +134,7 @@ pub(super) struct Collector<'a> {
     server: Option<IpAddr>,
     each: &'a mut dyn FnMut(Record),
     tally: Tally,
-    open: HashMap<String, Box<Open>>,
+    open: HashMap<String, Box<OpenMessage>>,
     /// The keys of the open messages, the oldest first.
     by_age: BTreeMap<u64, String>,
     count: u64,
@@ -130,8 +144,17 @@ pub(super) struct Collector<'a> {
 impl<'a> Collector<'a> {
     /// `server` replaces the server addresses in the logs.
     pub(super) fn new(server: Option<IpAddr>, each: &'a mut dyn FnMut(Record)) -> Self {
-        let (place, tally, open, by_age) = Default::default();
-        Self { place, line_bytes: 0, server, each, tally, open, by_age, count: 0, bytes: 0 }
+        Self {
+            place: Place::default(),
+            line_bytes: 0,
+            server,
+            each,
+            tally: Tally::default(),
+            open: HashMap::new(),
+            by_age: BTreeMap::new(),
+            count: 0,
+            bytes: 0,
+        }
     }
 
     pub(super) fn unrelated(&mut self) {
@@ -159,7 +182,9 @@ impl<'a> Collector<'a> {
         &mut self,
         mut envelope: Envelope,
         unknown: Unknowns,
-        (stage, is_permanent, text): (Stage, bool, &str),
+        stage: Stage,
+        is_permanent: bool,
+        text: &str,
     ) {
         match reason::read(text, is_permanent, &mut envelope) {
             Ok(suspects) => {
@@ -172,7 +197,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Returns a message, and counts the current line for it.
-    pub(super) fn message(&mut self, key: &str) -> &mut Open {
+    pub(super) fn message(&mut self, key: &str) -> &mut OpenMessage {
         while self.bytes > OPEN_BYTES_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
@@ -181,7 +206,11 @@ impl<'a> Collector<'a> {
         let open = self.open.entry(key.to_owned()).or_insert_with(|| {
             self.count += 1;
             self.by_age.insert(self.count, key.to_owned());
-            Box::new(Open { place: self.place, number: self.count, ..Open::default() })
+            Box::new(OpenMessage {
+                place: self.place,
+                number: self.count,
+                ..OpenMessage::default()
+            })
         });
         let bytes = self.line_bytes + if open.lines == 0 { MESSAGE_BYTES } else { DELIVERY_BYTES };
         open.lines += 1;
@@ -196,14 +225,8 @@ impl<'a> Collector<'a> {
         key: &str,
         envelope: Envelope,
         unknown: Unknowns,
-    ) -> &mut Open {
-        let is_taken = |open: &Open| {
-            open.envelope.is_some()
-                || open.original.is_some()
-                || !open.copies.is_empty()
-                || !open.accepted.deliveries.is_empty()
-        };
-        if self.open.get(key).is_some_and(|open| is_taken(open)) {
+    ) -> &mut OpenMessage {
+        if self.open.get(key).is_some_and(|open| open.is_in_use()) {
             self.close(key);
         }
         let open = self.message(key);
@@ -245,14 +268,14 @@ impl<'a> Collector<'a> {
         }
     }
 
-    fn remove(&mut self, key: &str) -> Option<Box<Open>> {
+    fn remove(&mut self, key: &str) -> Option<Box<OpenMessage>> {
         let open = self.open.remove(key)?;
         self.by_age.remove(&open.number);
         self.bytes -= open.bytes;
         Some(open)
     }
 
-    /// Passes a message on as far as it is known.
+    /// Emits what is known about a message. A forwarded copy is merged into its original instead.
     pub(super) fn close(&mut self, key: &str) {
         let Some(mut open) = self.remove(key) else { return };
         if let Some((original_key, _)) = open.original.clone()
@@ -274,9 +297,9 @@ impl<'a> Collector<'a> {
         self.pass_on(*open);
     }
 
-    fn pass_on(&mut self, open: Open) {
+    fn pass_on(&mut self, open: OpenMessage) {
         self.tally.deliveries += open.accepted.deliveries.len();
-        let Open { envelope, unknown, mut accepted, place, lines, unseen, .. } = open;
+        let OpenMessage { envelope, unknown, mut accepted, place, lines, unseen, .. } = open;
         let mut envelope = match (envelope, unseen) {
             (Some(_), Some(fact)) => {
                 self.tally.used += lines;
@@ -288,14 +311,19 @@ impl<'a> Collector<'a> {
                 return;
             }
         };
-        let given =
-            |address: String| open.given_recipients.get(&address).cloned().unwrap_or(address);
-        let deliveries = std::mem::take(&mut accepted.deliveries).into_iter();
-        accepted.deliveries =
-            deliveries.map(|((to, address), end)| ((given(to), address), end)).collect();
-        // A list of the recipients is better, because deliveries may be missing or shared.
-        let mut recipients: BTreeSet<String> = envelope.recipients.drain(..).map(given).collect();
-        // The lines about a hold name only some.
+
+        let rewrites = &open.given_recipients;
+        for ((recipient, address), end) in std::mem::take(&mut accepted.deliveries) {
+            accepted.deliveries.insert((before_rewriting(rewrites, recipient), address), end);
+        }
+
+        // Prefer the logged list of recipients, because deliveries may be missing or shared.
+        let mut recipients: BTreeSet<String> = envelope
+            .recipients
+            .drain(..)
+            .map(|recipient| before_rewriting(rewrites, recipient))
+            .collect();
+        // The lines about a held message name only some of its recipients.
         if recipients.is_empty() || accepted.handling == Handling::Held {
             recipients.extend(accepted.deliveries.keys().map(|(recipient, _)| recipient.clone()));
         }
@@ -303,6 +331,7 @@ impl<'a> Collector<'a> {
             self.tally.incomplete += lines;
             return;
         }
+
         accepted.is_complete &= !open.has_gaps;
         envelope.recipients = recipients.into_iter().take(ADDRESSES_MAX).collect();
         envelope.sender = open.given_sender.or_else(|| accepted.sender.clone()).unwrap_or_default();
@@ -323,4 +352,8 @@ impl<'a> Collector<'a> {
         client.server = self.server.or(client.server);
         (self.each)(Record { place, body: Body::Seen(Box::new(logged)) });
     }
+}
+
+fn before_rewriting(rewrites: &BTreeMap<String, String>, recipient: String) -> String {
+    rewrites.get(&recipient).cloned().unwrap_or(recipient)
 }

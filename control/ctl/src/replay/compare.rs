@@ -1,4 +1,7 @@
 //! Compares what became of an accepted message with what a policy would do.
+//!
+//! A recipient leads to one or more *final addresses*, for example through aliases. For each of
+//! them, the log gives an [`End`] and the policy gives a [`Target`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -90,7 +93,8 @@ impl Comparison {
         self.changes.is_empty() && self.by_mx.is_empty()
     }
 
-    /// Says how far the outcome is from the log. A refusal hides everything behind it.
+    /// Measures how far the outcome is from the log. A refusal counts double, because it hides any
+    /// differences in later stages.
     pub(super) fn weight(&self) -> usize {
         self.changes.iter().map(|change| if change.kind == Kind::Refused { 2 } else { 1 }).sum()
     }
@@ -111,35 +115,41 @@ struct Sides<'a> {
     targets: BTreeMap<String, Vec<&'a Target>>,
 }
 
+/// Returns the form in which addresses are compared.
+fn key(address: &str) -> String {
+    AddrSpec::new(address).key()
+}
+
+/// Finds the first difference between the log and the simulated outcome for each recipient.
 pub(super) fn compare(envelope: &Envelope, logged: &Accepted, outcome: &Outcome) -> Comparison {
-    let key = |address: &str| AddrSpec::new(address).key();
     let mut sides =
         Sides { logged, outcome, logged_addresses: BTreeSet::new(), targets: BTreeMap::new() };
-    outcome
-        .targets()
-        .for_each(|target| sides.targets.entry(key(&target.address)).or_default().push(target));
+    for target in outcome.targets() {
+        sides.targets.entry(key(&target.address)).or_default().push(target);
+    }
+
     let given: BTreeSet<String> = envelope.recipients.iter().map(|address| key(address)).collect();
     let mut ends: BTreeMap<String, Ends<'_>> = BTreeMap::new();
     for ((recipient, address), end) in &logged.deliveries {
         sides.logged_addresses.extend(address.as_deref().map(key));
         // Copies, and recipients that the server has rewritten, count for the first one.
-        let owner = Some(key(recipient))
-            .filter(|key| given.contains(key))
-            .or_else(|| given.first().cloned());
+        let owner = given.get(&key(recipient)).or_else(|| given.first()).cloned();
         ends.entry(owner.unwrap_or_default()).or_default().push((address.as_deref(), end));
     }
+
     let mut comparison = Comparison::default();
     for (address, recipient) in envelope.recipients.iter().zip(&outcome.recipients) {
         let ends = ends.get(&key(address)).map_or(&[][..], Vec::as_slice);
         let mut by_mx = Vec::new();
         let Some((kind, cause)) = sides.difference(recipient, ends, &mut by_mx) else {
-            let of = |used| ByMx { recipient: address.clone(), ..used };
-            comparison.by_mx.extend(by_mx.into_iter().map(of));
+            for delivery in by_mx {
+                comparison.by_mx.push(ByMx { recipient: address.clone(), ..delivery });
+            }
             continue;
         };
         comparison.changes.push(Change {
             kind,
-            routed: cause.is_none().then(|| recipient.address.clone()),
+            routed: if cause.is_none() { Some(recipient.address.clone()) } else { None },
             cause: cause.unwrap_or_else(|| "no router takes the address".to_owned()),
             recipient: address.clone(),
             was: was(logged, ends, kind),
@@ -160,29 +170,56 @@ impl Sides<'_> {
         ends: &[(Option<&str>, &End)],
         by_mx: &mut Vec<ByMx>,
     ) -> Option<Difference> {
-        let by_rule = |kind| Some((kind, Some(recipient.cause())));
-        let own = || recipient.targets().iter().filter(|target| target.copy.is_none());
         let was_dropped = self.logged.handling == Handling::Discarded
             || (!ends.is_empty() && ends.iter().all(|(_, end)| **end == End::Discarded));
         match (&recipient.fate, self.logged.handling, &recipient.held) {
-            (Fate::Refused(..), ..) => return by_rule(Kind::Refused),
-            _ if was_dropped && own().all(is_discarded) => return None,
+            (Fate::Refused(..), ..) => return Some(by_rule(Kind::Refused, recipient)),
+            _ if was_dropped && own_targets(recipient).all(is_discarded) => return None,
             // Exim also lists the recipients that it has discarded.
             (Fate::Discarded, ..) if ends.is_empty() && !self.logged.deliveries.is_empty() => {
                 return None;
             }
-            (Fate::Discarded, ..) => return by_rule(Kind::Discarded),
-            (_, Handling::Discarded, _) => return by_rule(Kind::Kept),
-            (_, Handling::Held, None) => return by_rule(Kind::Released),
+            (Fate::Discarded, ..) => return Some(by_rule(Kind::Discarded, recipient)),
+            (_, Handling::Discarded, _) => return Some(by_rule(Kind::Kept, recipient)),
+            (_, Handling::Held, None) => return Some(by_rule(Kind::Released, recipient)),
             (_, Handling::Queued, Some(reason)) => return Some((Kind::Held, Some(reason.clone()))),
             _ => {}
         }
+
+        if let Some(difference) = self.delivery_difference(recipient, ends, by_mx) {
+            return Some(difference);
+        }
+
+        let added = self.outcome.added.iter().flat_map(Recipient::targets);
+        let mut targets = recipient.targets().iter().chain(added);
+        if self.logged.is_complete && targets.any(|target| self.is_new_target(target, ends)) {
+            return Some((Kind::Addresses, None));
+        }
+
+        // Without deliveries, as for a held message, Postfix logs the sender only before rewriting.
+        if ends.is_empty() {
+            return None;
+        }
+        let sender = self.logged.sender.as_ref()?;
+        if sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender) {
+            return Some((Kind::Sender, Some("the rewriting rules".to_owned())));
+        }
+        None
+    }
+
+    /// Finds the first logged delivery of a recipient that the policy would not repeat.
+    fn delivery_difference(
+        &self,
+        recipient: &Recipient,
+        ends: &[(Option<&str>, &End)],
+        by_mx: &mut Vec<ByMx>,
+    ) -> Option<Difference> {
         for (address, end) in ends {
             let found = match address {
                 Some(address) => self.targets.get(&AddrSpec::new(address).key()).map(Vec::as_slice),
                 // The log does not say which of the final addresses it was.
                 None if **end == End::Local
-                    && !own().any(|to| is_delivered(to) || is_discarded(to)) =>
+                    && !own_targets(recipient).any(|to| is_delivered(to) || is_discarded(to)) =>
                 {
                     return Some((Kind::Undeliverable, None));
                 }
@@ -192,9 +229,14 @@ impl Sides<'_> {
                 found.unwrap_or_default().iter().map(|target| end_difference(end, target, by_mx));
             match all.next() {
                 // Servers differ in the address that they name for mail that goes nowhere.
-                None if is_lost(end) && own().any(|target| !is_delivered(target)) => {}
-                None if own().all(is_discarded) => return Some((Kind::Discarded, None)),
-                None if !own().any(is_delivered) => return Some((Kind::Undeliverable, None)),
+                None if is_lost(end)
+                    && own_targets(recipient).any(|target| !is_delivered(target)) => {}
+                None if own_targets(recipient).all(is_discarded) => {
+                    return Some((Kind::Discarded, None));
+                }
+                None if !own_targets(recipient).any(is_delivered) => {
+                    return Some((Kind::Undeliverable, None));
+                }
                 None => return Some((Kind::Addresses, None)),
                 Some(Some(difference)) if all.all(|other| other.is_some()) => {
                     return Some(difference);
@@ -202,20 +244,30 @@ impl Sides<'_> {
                 Some(_) => {}
             }
         }
-        let added = self.outcome.added.iter().flat_map(Recipient::targets);
-        let is_new = |target: &Target| {
-            !self.logged_addresses.contains(&AddrSpec::new(&target.address).key())
-                && !is_discarded(target)
-                && (is_delivered(target) || !ends.iter().any(|(_, end)| is_lost(end)))
-        };
-        if self.logged.is_complete && recipient.targets().iter().chain(added).any(is_new) {
-            return Some((Kind::Addresses, None));
-        }
-        // A held message of Postfix shows its sender only as the client gave it.
-        let sender = self.logged.sender.as_ref().filter(|_| !ends.is_empty())?;
-        let is_other = sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender);
-        is_other.then(|| (Kind::Sender, Some("the rewriting rules".to_owned())))
+        None
     }
+
+    /// Whether the policy leads to a final address that the log does not account for.
+    fn is_new_target(&self, target: &Target, ends: &[(Option<&str>, &End)]) -> bool {
+        !self.logged_addresses.contains(&AddrSpec::new(&target.address).key())
+            && !is_discarded(target)
+            && (is_delivered(target) || !ends.iter().any(|(_, end)| is_lost(end)))
+    }
+}
+
+/// Returns a difference whose cause is the ACL rule that decided about the recipient.
+fn by_rule(kind: Kind, recipient: &Recipient) -> Difference {
+    (kind, Some(recipient.cause()))
+}
+
+/// Returns the targets of a recipient without the copies that the policy adds.
+fn own_targets(recipient: &Recipient) -> impl Iterator<Item = &Target> {
+    recipient.targets().iter().filter(|target| target.copy.is_none())
+}
+
+fn is_same_host(host: &Host, name: &str, address: Option<IpAddr>) -> bool {
+    host.name.eq_ignore_ascii_case(name)
+        || address.is_some_and(|address| host.addresses.contains(&address))
 }
 
 fn is_delivered(target: &Target) -> bool {
@@ -226,7 +278,8 @@ fn is_lost(end: &End) -> bool {
     matches!(end, End::Discarded | End::Unroutable | End::Failed)
 }
 
-/// Compares both ends of one final address.
+/// Compares the logged end of a final address with its target. If the answer depends on MX records,
+/// the delivery is added to `by_mx` for a later check.
 fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<Difference> {
     let to = match (&target.result, end) {
         (_, End::Discarded | End::Local) if is_discarded(target) => return None,
@@ -237,27 +290,28 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
         (RouteResult::Defer(_), End::Waiting) | (_, End::Unroutable | End::Failed) => return None,
         _ => return Some((Kind::Undeliverable, None)),
     };
+
     let is_same = match end {
         End::Host { name, address, port } => {
             let name = name.trim_end_matches('.').to_ascii_lowercase();
-            let on_port =
-                || to.hosts.iter().filter(|host| port.is_none_or(|port| port == host.port));
-            let is_it = |host: &Host| {
-                host.name.eq_ignore_ascii_case(&name)
-                    || address.is_some_and(|address| host.addresses.contains(&address))
-            };
-            on_port().any(is_it)
-                || on_port().find_map(assumed_mx).is_some_and(|domain| {
-                    by_mx.push(ByMx {
-                        domain: domain.to_owned(),
-                        host: name.clone(),
-                        host_address: *address,
-                        recipient: target.address.clone(),
-                    });
-                    true
-                })
+            let mut on_port =
+                to.hosts.iter().filter(|host| port.is_none_or(|port| port == host.port));
+            if on_port.clone().any(|host| is_same_host(host, &name, *address)) {
+                true
+            } else if let Some(domain) = on_port.find_map(assumed_mx) {
+                by_mx.push(ByMx {
+                    domain: domain.to_owned(),
+                    host: name,
+                    host_address: *address,
+                    recipient: target.address.clone(),
+                });
+                true
+            } else {
+                false
+            }
         }
-        // Mailboxes must be somewhere else now, but the MX records of their domain lead to us.
+        // Local mailboxes must have moved to another host. Any route will do, except the MX records
+        // of their own domain, which lead back to us.
         End::Local => !to.hosts.iter().any(|host| {
             assumed_mx(host).is_some_and(|domain| {
                 domain.eq_ignore_ascii_case(AddrSpec::new(&target.address).domain())
@@ -268,6 +322,7 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
     if is_same {
         return None;
     }
+
     let hosts = if to.hosts.iter().any(|host| assumed_mx(host).is_some()) {
         "uses MX records".to_owned()
     } else {
@@ -276,6 +331,7 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
     Some((Kind::NextHop, Some(format!("router {}: the mail {hosts}", to.router))))
 }
 
+/// Says what the log shows for a recipient.
 fn was(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
     let each = ends.iter().map(|(address, end)| format!("{} {end}", address.unwrap_or("it")));
     match logged.handling {

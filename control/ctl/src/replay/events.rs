@@ -54,7 +54,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
     let id = event.id.as_str();
     match (event.event.as_str(), event.verb.as_str()) {
         ("", _) => return None,
-        // Made by ppswitch itself.
+        // ppswitch has generated this message itself, so there is no session to replay.
         ("arrival", _) if event.client.is_empty() || event.about.is_some() => {
             collector.message(id);
         }
@@ -64,7 +64,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
             let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
             accepted.sender = Some(event.sender.clone());
             if event.discarded {
-                (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+                accepted.set_unexplained(Handling::Discarded);
                 collector.close(id);
             }
         }
@@ -74,10 +74,9 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         ("delivery" | "deferral" | "failure", _) => event.attempt(collector),
         ("completion", _) => collector.complete(id),
         ("operator", "held") if event.by == "policy" => {
-            let accepted = &mut collector.message(id).accepted;
-            (accepted.handling, accepted.is_unexplained) = (Handling::Held, true);
+            collector.message(id).accepted.set_unexplained(Handling::Held);
         }
-        // The work of an operator is nothing that a policy could repeat.
+        // A policy cannot reproduce what an operator did by hand.
         ("operator", "redirected" | "dropped" | "bounced") => {
             collector.message(id).unseen = Some(Unknown::Trouble)
         }
@@ -98,8 +97,12 @@ impl Event {
             tls: self.tls.is_some(),
             ..Client::new(self.client.parse::<SocketAddr>().ok()?.ip())
         };
-        let (helo, sender) = (self.helo.clone(), self.sender.clone());
-        Some(Envelope { helo, sender, size: self.size, ..Envelope::new(client) })
+        Some(Envelope {
+            helo: self.helo.clone(),
+            sender: self.sender.clone(),
+            size: self.size,
+            ..Envelope::new(client)
+        })
     }
 
     fn attempt(&self, collector: &mut Collector<'_>) {
@@ -123,11 +126,8 @@ impl Event {
                 let envelope = Envelope { recipients, ..self.envelope()? };
                 let unknown =
                     Unknowns::of(&[Unknown::Callout]).with(Unknown::Tls, self.tls.is_some());
-                collector.refusal(
-                    envelope,
-                    unknown,
-                    (stage, self.permanent || self.soft_bounce, &self.text),
-                );
+                let is_permanent = self.permanent || self.soft_bounce;
+                collector.refusal(envelope, unknown, stage, is_permanent, &self.text);
             }
             None if self.stage.ends_with("data") => collector.unseen(Unknown::Content),
             None => collector.unrelated(),

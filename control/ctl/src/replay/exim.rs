@@ -13,12 +13,19 @@ use super::{
     syntax::{Host, bracketed, split_unquoted},
 };
 
+/// The form of the time that begins a line. Each `0` stands for any digit.
+const TIME_PATTERN: &str = "0000-00-00 00:00:00";
+
 /// Returns the rest of a line that begins with a time, and perhaps with a zone and a process id.
 pub(super) fn after_time(line: &str) -> Option<&str> {
-    let fits =
-        |(byte, form): (u8, u8)| if form == b'0' { byte.is_ascii_digit() } else { byte == form };
-    let form = "0000-00-00 00:00:00";
-    let mut rest = line.get(form.len()..).filter(|_| line.bytes().zip(form.bytes()).all(fits))?;
+    let mut rest = line.get(TIME_PATTERN.len()..)?;
+    for (byte, expected) in line.bytes().zip(TIME_PATTERN.bytes()) {
+        let fits = if expected == b'0' { byte.is_ascii_digit() } else { byte == expected };
+        if !fits {
+            return None;
+        }
+    }
+
     rest = rest.split_once(' ').map_or("", |(_, rest)| rest);
     while let Some((word, after)) = rest.split_once(' ')
         && word.starts_with(['+', '-', '['])
@@ -38,21 +45,21 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         _ if id.is_empty() => collector.unrelated(),
         "<=" => return arrival(id, rest, collector),
         "=>" if rest.starts_with("blackhole (") => {
-            let accepted = &mut collector.message(id).accepted;
-            (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+            collector.message(id).accepted.set_unexplained(Handling::Discarded);
         }
         "=>" | "->" | ">>" | "*>" | "==" | "**" => return attempt(id, first, rest, collector),
         "Completed" => collector.complete(id),
         _ if text.starts_with("held by policy") || text.starts_with("frozen by ACL") => {
-            let accepted = &mut collector.message(id).accepted;
-            (accepted.handling, accepted.is_unexplained) = (Handling::Held, true);
+            collector.message(id).accepted.set_unexplained(Handling::Held);
         }
-        // The work of an operator is nothing that a policy could repeat.
+        // A policy cannot reproduce what an operator did by hand.
         "redirected" | "dropped" | "bounced" | "removed" | "cancelled" => {
             collector.message(id).unseen = Some(Unknown::Trouble);
         }
         _ => match rewriting(text) {
-            Some((place, old, new, rule)) => collector.message(id).rewritten(place, old, new, rule),
+            Some(Rewriting { place, old, new, rule }) => {
+                collector.message(id).rewritten(place, old, new, rule)
+            }
             None => collector.unrelated(),
         },
     }
@@ -71,6 +78,7 @@ fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
         collector.message(id);
         return Some(());
     }
+
     let mut envelope = peer(&mut words)?;
     for word in words.by_ref().take_while(|word| *word != "for") {
         field(word, &mut envelope);
@@ -78,14 +86,15 @@ fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
     envelope.recipients = words.map(str::to_owned).collect();
     let client = &mut envelope.client;
     if client.port.is_none() && client.user.is_none() {
-        // Without a login, nobody gets far on another service.
+        // The submission services require a login, so this message must have come to port 25.
         client.service = Some(Service::Smtp);
     }
+
     let unknown = unknown(&envelope);
     let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
     accepted.sender = Some(sender.to_owned());
     if is_discarded {
-        (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+        accepted.set_unexplained(Handling::Discarded);
         collector.close(id);
     }
     Some(())
@@ -100,6 +109,7 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
         collector.unrelated();
         return Some(());
     };
+
     let mut words = words(&line[..at]);
     let mut envelope = peer(&mut words)?;
     words.for_each(|word| field(word, &mut envelope));
@@ -114,10 +124,12 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
         let sender = Some(envelope.sender.clone());
         envelope.recipients.push(recipient.to_owned());
         let accepted = &mut collector.arrival(verb, envelope, unknown).accepted;
-        (accepted.sender, accepted.handling) = (sender, Handling::Discarded);
+        accepted.sender = sender;
+        accepted.handling = Handling::Discarded;
         collector.close(verb);
         return Some(());
     }
+
     let (stage, text) = if let Some((recipient, text)) = bracketed(what, "RCPT ") {
         envelope.recipients.push(recipient.to_owned());
         (Stage::Rcpt, text)
@@ -142,7 +154,8 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
         return Some(());
     };
     let text = text.trim_start_matches([':', ' ']);
-    collector.refusal(envelope, unknown, (stage, verb == " rejected ", text));
+    let is_permanent = verb == " rejected ";
+    collector.refusal(envelope, unknown, stage, is_permanent, text);
     Some(())
 }
 
@@ -152,23 +165,27 @@ fn attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> O
     let (fields, _) = text.split_once(": ").filter(|_| flag == "**").unwrap_or((text, ""));
     let mut words = words(fields);
     let address = words.next()?;
-    let (mut recipient, mut transport, mut host) = (address, None, None);
+
+    let mut recipient = address;
+    let mut transport = None;
+    let mut host = None;
     while let Some(word) = words.next() {
         if let Some((original, _)) = bracketed(word, "").filter(|_| transport.is_none()) {
             recipient = original;
         } else if let Some(name) = word.strip_prefix("T=") {
             transport = Some(name);
         } else if let Some(name) = word.strip_prefix("H=") {
-            host = words.next().and_then(Host::split).map(|(at, _)| (name, at.address, at.port));
+            host = words.next().and_then(Host::split).map(|(host, _)| Host { name, ..host });
             break;
         }
     }
-    let end = match (host, flag) {
-        (Some((name, address @ Some(_), port)), _) => {
+
+    let end = match host {
+        Some(Host { name, address: address @ Some(_), port }) => {
             End::Host { name: name.to_owned(), address, port }
         }
-        (_, "==") => End::Waiting,
-        (_, "**") => End::Failed,
+        _ if flag == "==" => End::Waiting,
+        _ if flag == "**" => End::Failed,
         _ if address == ":blackhole:" => End::Discarded,
         _ => End::Local,
     };
@@ -176,27 +193,38 @@ fn attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> O
     let is_final = address.contains('@')
         && !address.starts_with(['/', '|'])
         && (transport.is_some() || flag == "**");
-    collector.message(id).add(recipient, is_final.then_some(address), end);
+    let final_address = if is_final { Some(address) } else { None };
+    collector.message(id).add(recipient, final_address, end);
     Some(())
 }
 
+struct Rewriting<'a> {
+    place: &'a str,
+    old: &'a str,
+    new: &'a str,
+    rule: u64,
+}
+
 /// Reads `"OLD" from PLACE rewritten as "NEW" by rule NUMBER`.
-fn rewriting(text: &str) -> Option<(&str, &str, &str, u64)> {
+fn rewriting(text: &str) -> Option<Rewriting<'_>> {
     let (old, rest) = text.strip_prefix('"')?.split_once("\" from ")?;
     let (place, rest) = rest.split_once(" rewritten as \"")?;
     let (new, rule) = rest.rsplit_once("\" by rule ")?;
-    Some((place, old, new, rule.parse().ok()?))
+    Some(Rewriting { place, old, new, rule: rule.parse().ok()? })
 }
 
 /// Reads `H=name (helo) [address]:port`. The HELO name is missing if it is the verified name.
 fn peer<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Envelope> {
-    let (mut name, mut helo) = (None, None);
+    let mut name = None;
+    let mut helo = None;
     let mut word = words.next()?.strip_prefix("H=")?;
     if !word.starts_with(['(', '[']) {
-        (name, word) = (Some(word), words.next()?);
+        name = Some(word);
+        word = words.next()?;
     }
     if let Some(given) = word.strip_prefix('(') {
-        (helo, word) = (Some(given.strip_suffix(')')?), words.next()?);
+        helo = Some(given.strip_suffix(')')?);
+        word = words.next()?;
     }
     let client = Client::new(Host::split(word)?.0.address?);
     let client = Client { name: name.map(str::to_ascii_lowercase), ..client };
@@ -209,7 +237,8 @@ fn field(word: &str, envelope: &mut Envelope) {
     match word.split_once('=') {
         Some(("I", server)) => {
             if let Some((server, _)) = Host::split(server) {
-                (client.server, client.port) = (server.address, server.port);
+                client.server = server.address;
+                client.port = server.port;
             }
         }
         Some(("X", _)) => client.tls = true,
@@ -226,7 +255,8 @@ fn field(word: &str, envelope: &mut Envelope) {
     }
 }
 
-/// Exim looks up the name of a client only if it needs it, and the names in a certificate are not logged.
+/// Returns the facts that the log leaves open. Exim looks up a client's name only if it needs it,
+/// and does not log the names in a certificate.
 fn unknown(envelope: &Envelope) -> Unknowns {
     let client = &envelope.client;
     Unknowns::default()

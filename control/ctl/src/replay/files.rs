@@ -15,6 +15,8 @@ const LINE_BYTES_MAX: u64 = 512 << 10;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+
 /// The first bytes of formats that are not read, with the programs that unpack them.
 const OTHER_FORMATS: [(&[u8], &str); 4] = [
     (b"\xfd7zXZ", "xzcat"),
@@ -32,7 +34,8 @@ pub(super) fn oldest_first(paths: &[PathBuf]) -> Vec<PathBuf> {
         let name = name.strip_suffix(".gz").unwrap_or(&name);
         let log =
             name.trim_end_matches(|c: char| c.is_ascii_digit() || matches!(c, '.' | '-' | '_'));
-        // `mail.log.2` is older than `mail.log.1`, but `mail.log-20260102` is newer than `mail.log-20260101`.
+        // `mail.log.2` is older than `mail.log.1`, but `mail.log-20260102` is newer than
+        // `mail.log-20260101`. Only the counters fit into a `u16`.
         let suffix = name[log.len()..].trim_start_matches(['.', '-', '_']);
         (log.to_owned(), suffix.is_empty(), Reverse(suffix.parse::<u16>().ok()), suffix.to_owned())
     });
@@ -53,11 +56,14 @@ fn lines(file: impl Read, mut each: impl FnMut(u64, Option<&str>)) -> io::Result
             "expected text or gzip; use `{program} FILE | ppswctl policy replay DIR -`"
         )));
     }
-    let mut text: Box<dyn BufRead> = match start.starts_with(&[0x1f, 0x8b]) {
-        true => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file))),
-        false => Box::new(file),
+    let mut text: Box<dyn BufRead> = if start.starts_with(GZIP_MAGIC) {
+        Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file)))
+    } else {
+        Box::new(file)
     };
-    let (mut line, mut number) = (Vec::new(), 0);
+
+    let mut line = Vec::new();
+    let mut number = 0;
     while text.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         number += 1;
         if line.len() as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {

@@ -28,9 +28,13 @@ enum Message {
 }
 
 impl Entry {
-    pub(super) fn of(line: &str) -> Option<Self> {
-        // This spares the events of ppswitch a second parser.
-        line.contains("\"MESSAGE\"").then(|| serde_json::from_str(line).ok()).flatten()
+    /// Returns `None` if the line is not a journal entry.
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        // The events of ppswitch are JSON too. This check avoids parsing them twice.
+        if !line.contains("\"MESSAGE\"") {
+            return None;
+        }
+        serde_json::from_str(line).ok()
     }
 
     pub(super) fn process(&self) -> &str {

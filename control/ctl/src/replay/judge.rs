@@ -68,10 +68,10 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
         .with(Unknown::Size, envelope.size.is_none());
     let (comparison, depends_on) = match &result {
         Ok(accepted) => {
-            of_message(simulator, &mut envelope, unknown.with(Unknown::Content, true), accepted)
+            judge_message(simulator, &mut envelope, unknown.with(Unknown::Content, true), accepted)
                 .await
         }
-        Err(refused) => of_refusal(simulator, &mut envelope, unknown, refused).await,
+        Err(refused) => judge_refusal(simulator, &mut envelope, unknown, refused).await,
     };
     let origin = if comparison.is_empty() { String::new() } else { origin(&envelope) };
     let logged = result.iter().flat_map(|accepted| accepted.deliveries.keys());
@@ -80,7 +80,9 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     Judgement { recipients: envelope.recipients.len(), deliveries, origin, comparison, depends_on }
 }
 
-async fn of_message(
+/// Replays an accepted message. Returns the changes, or else the unknown fact that may explain a
+/// difference.
+async fn judge_message(
     simulator: &Simulator,
     envelope: &mut Envelope,
     unknown: Unknowns,
@@ -90,19 +92,7 @@ async fn of_message(
     envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
     guesses.begin(unknown);
     let mut outcome = simulator.run(envelope).await;
-    let is_stopped = |recipient: &Recipient| matches!(recipient.fate, Fate::Refused(stage, _) if stage > Stage::Rcpt);
-    let mut has_changed = remove_copies(envelope, &outcome);
-    if outcome.recipients.iter().any(is_stopped)
-        && (2..=ALONE_MAX).contains(&envelope.recipients.len())
-    {
-        // A refused message has no copies, but it may have been refused because of them.
-        for recipient in envelope.recipients.clone() {
-            let alone = Envelope { recipients: vec![recipient], ..envelope.clone() };
-            remove_copies(envelope, &with_best_content(simulator, &alone).await);
-        }
-        has_changed = true;
-    }
-    if has_changed {
+    if remove_all_copies(simulator, envelope, &outcome).await {
         guesses.begin(unknown);
         outcome = simulator.run(envelope).await;
     }
@@ -110,6 +100,7 @@ async fn of_message(
     if best.changes.is_empty() {
         return (best, None);
     }
+
     let mut reached = guesses.facts_asked();
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
@@ -127,15 +118,20 @@ async fn of_message(
                 .iter()
                 .any(|fact| matches!(fact, Unknown::Server | Unknown::Service));
         if comparison.weight() < best.weight() + usize::from(is_further) {
-            (best, outcome, reached) = (comparison, other, guesses.facts_asked());
+            best = comparison;
+            outcome = other;
+            reached = guesses.facts_asked();
         }
     }
-    let is_stopped = |change: &Change| matches!(change.kind, Kind::Released | Kind::Kept);
+
     let by_content =
         logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
-    if by_content && best.changes.iter().all(is_stopped) {
+    if by_content
+        && best.changes.iter().all(|change| matches!(change.kind, Kind::Released | Kind::Kept))
+    {
         return (Comparison::default(), Some(Unknown::Content));
     }
+
     // Postfix logs a sender that SRS has replaced by an address of its own domain.
     let local = AddrSpec::new(&envelope.sender).local();
     let is_srs = ["SRS0=", "SRS1="].iter().any(|tag| local.starts_with(tag));
@@ -144,6 +140,7 @@ async fn of_message(
     {
         return (Comparison::default(), Some(Unknown::Envelope));
     }
+
     for change in &mut best.changes {
         if let Some(address) = change.routed.take()
             && let Some(router) = simulator.router_of(&outcome, &address).await
@@ -154,23 +151,38 @@ async fn of_message(
     (best, None)
 }
 
+/// Like [`remove_copies`], but also finds the copies of a message that is refused after RCPT.
+/// Returns whether the envelope must be evaluated again.
+async fn remove_all_copies(
+    simulator: &Simulator,
+    envelope: &mut Envelope,
+    outcome: &Outcome,
+) -> bool {
+    let had_copies = remove_copies(envelope, outcome);
+    let is_refused_late = outcome
+        .recipients
+        .iter()
+        .any(|recipient| matches!(recipient.fate, Fate::Refused(stage, _) if stage > Stage::Rcpt));
+    if !is_refused_late || !(2..=ALONE_MAX).contains(&envelope.recipients.len()) {
+        return had_copies;
+    }
+
+    // A refused message has no copies, but it may have been refused because of them.
+    for recipient in envelope.recipients.clone() {
+        let alone = Envelope { recipients: vec![recipient], ..envelope.clone() };
+        remove_copies(envelope, &with_best_content(simulator, &alone).await);
+    }
+    true
+}
+
 /// Removes the recipients that the policy itself adds to the others, and returns whether there
 /// were any. Postfix logs such copies like recipients that the client gave.
 fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
-    let is_copy = |address: &String| {
-        let is = |other: &String| AddrSpec::new(address).is_same(other);
-        let leads_there = |target: &Target| {
-            target.copy.is_some() && (is(&target.address) || target.parents.iter().skip(1).any(is))
-        };
-        let mut others = outcome.recipients.iter().filter(|other| !is(&other.address));
-        outcome.added.iter().any(|added| is(&added.address))
-            || others.any(|other| other.targets().iter().any(leads_there))
-    };
     if outcome.added.is_empty() && outcome.targets().all(|target| target.copy.is_none()) {
         return false;
     }
     let given: Vec<String> =
-        envelope.recipients.iter().filter(|address| !is_copy(address)).cloned().collect();
+        envelope.recipients.iter().filter(|address| !is_copy(address, outcome)).cloned().collect();
     let has_copies = !given.is_empty() && given.len() < envelope.recipients.len();
     if has_copies {
         envelope.recipients = given;
@@ -178,7 +190,29 @@ fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
     has_copies
 }
 
-async fn of_refusal(
+/// Whether the policy adds `address` to the message, or copies another recipient's mail to it.
+fn is_copy(address: &str, outcome: &Outcome) -> bool {
+    let address = AddrSpec::new(address);
+    if outcome.added.iter().any(|added| address.is_same(&added.address)) {
+        return true;
+    }
+    let others = outcome.recipients.iter().filter(|other| !address.is_same(&other.address));
+    others.flat_map(Recipient::targets).any(|target| is_copy_to(target, address))
+}
+
+fn is_copy_to(target: &Target, address: AddrSpec<'_>) -> bool {
+    let mut aliases = target.parents.iter().skip(1);
+    target.copy.is_some()
+        && (address.is_same(&target.address) || aliases.any(|alias| address.is_same(alias)))
+}
+
+/// Whether a reply code and the logged refusal are both permanent, or both temporary.
+const fn is_same_class(code: u16, logged: &Refused) -> bool {
+    (code >= 500) == logged.is_permanent
+}
+
+/// Replays a refusal. The result has the same meaning as that of [`judge_message`].
+async fn judge_refusal(
     simulator: &Simulator,
     envelope: &mut Envelope,
     unknown: Unknowns,
@@ -197,22 +231,24 @@ async fn of_refusal(
     if let Some(name) = envelope.faulty_name.as_mut().filter(|name| name.is_empty()) {
         name.clone_from(&simulator.configuration().options().qualify_domain);
     }
-    let (guesses, same) = (simulator.guesses(), Comparison::default());
+
+    let guesses = simulator.guesses();
+    let same = Comparison::default();
     guesses.begin(unknown);
-    let is_alike = |code: u16| (code >= 500) == logged.is_permanent;
     let is_refused = match simulator.refusal(envelope).await {
         Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
             return (same, Some(Unknown::Envelope));
         }
-        Some((_, reply)) if is_alike(reply.code()) => return (same, None),
+        Some((_, reply)) if is_same_class(reply.code(), logged) => return (same, None),
         refusal => refusal.is_some(),
     };
+
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
             break;
         }
         let Some((_, reply)) = simulator.refusal(envelope).await else { continue };
-        // Nearly every policy has some rule that could refuse. It counts only if the log points to it.
+        // Some guess makes nearly any policy refuse, so it counts only if the log points to it.
         let changed = guesses.changed();
         let is_named = reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
         let suspect = changed.iter().rev().find(|fact| logged.suspects.has(**fact));
@@ -221,25 +257,23 @@ async fn of_refusal(
         let is_other_path = is_refused
             && changed.iter().all(|fact| PATHS.contains(fact))
             && (status.is_none() || status == Enhanced::find(&reply.summary()));
-        if is_alike(reply.code()) && (is_named || suspect.is_some() || is_other_path) {
+        if is_same_class(reply.code(), logged) && (is_named || suspect.is_some() || is_other_path) {
             return (same, suspect.or_else(|| changed.last()).copied());
         }
     }
+
     let first = with_best_content(simulator, envelope).await;
     let Some(recipient) = first.recipients.first() else { return (same, None) };
-    let is_refused = match &recipient.fate {
-        Fate::Refused(_, reply) if is_alike(reply.code()) => return (same, None),
-        fate => matches!(fate, Fate::Refused(..)),
+    let (kind, cause) = match &recipient.fate {
+        Fate::Refused(_, reply) if is_same_class(reply.code(), logged) => return (same, None),
+        Fate::Refused(..) => (Kind::OtherRefusal, recipient.cause()),
+        _ => {
+            let reason = reason::general(&logged.text, envelope);
+            (Kind::Admitted, format!("nothing refuses this any more: {reason}"))
+        }
     };
-    let was =
-        format!("{}: {}", if logged.is_permanent { "rejected" } else { "deferred" }, logged.text);
-    let (kind, cause) = match is_refused {
-        true => (Kind::OtherRefusal, recipient.cause()),
-        false => (
-            Kind::Admitted,
-            format!("nothing refuses this any more: {}", reason::general(&logged.text, envelope)),
-        ),
-    };
+    let verb = if logged.is_permanent { "rejected" } else { "deferred" };
+    let was = format!("{verb}: {}", logged.text);
     let address = envelope.recipients.first().cloned().unwrap_or_default();
     let change = Change {
         kind,
@@ -254,13 +288,12 @@ async fn of_refusal(
 
 /// Returns the outcome for a content that the rules accept, if there is any.
 async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> Outcome {
-    let is_refused = |outcome: &Outcome| {
-        outcome.recipients.iter().any(|recipient| matches!(recipient.fate, Fate::Refused(..)))
-    };
     simulator.guesses().begin(Unknowns::of(&[Unknown::Content]));
     let mut outcome = simulator.run(envelope).await;
     for _ in 1..EVALUATIONS_MAX {
-        if !is_refused(&outcome) || !simulator.guesses().advance() {
+        let is_refused =
+            outcome.recipients.iter().any(|recipient| matches!(recipient.fate, Fate::Refused(..)));
+        if !is_refused || !simulator.guesses().advance() {
             break;
         }
         outcome = simulator.run(envelope).await;

@@ -38,9 +38,9 @@ impl<'a> Parser<'a> {
 
     fn parse(&mut self, line: &str) -> Option<()> {
         if !line.starts_with('{') {
-            return self.parse_text(Syslog::of(line), line);
+            return self.parse_text(Syslog::parse(line), line);
         }
-        let Some(entry) = journal::Entry::of(line) else {
+        let Some(entry) = journal::Entry::parse(line) else {
             return events::parse(line, &mut self.collector);
         };
         let text = entry.text();

@@ -1,8 +1,8 @@
 //! `policy replay`: runs the envelopes in mail logs through a policy, and shows what would change.
 //!
-//! One thread reads the files (`files`), parses their lines (`line`, `postfix`, `exim`, `events`) and
-//! puts those of each message together (`collector`). Other threads evaluate the records (`judge`,
-//! `compare`) and add up the differences (`report`). All of them keep a bounded amount of data.
+//! One thread reads the files (`files`), parses their lines (`line`, `postfix`, `exim`, `events`)
+//! and puts those of each message together (`collector`). Other threads evaluate the records
+//! (`judge`, `compare`) and add up the differences (`report`). All of them use bounded memory.
 
 mod collector;
 mod compare;
@@ -42,7 +42,7 @@ const THREADS_MAX: usize = 8;
 /// Records that a thread takes at once.
 const BATCH: usize = 64;
 
-/// Exit code 1 if anything would change.
+/// Replays the logs, and prints the report. The exit code is 1 if anything would change.
 pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, Failure> {
     let configuration = offline::configuration(&options.dir)?;
     let zone = offline::zone(&options.dir)?;
@@ -63,6 +63,7 @@ pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, 
             report.lines()
         )));
     }
+
     if options.check_mx {
         mx::check(&mut report).await?;
     } else {
@@ -81,23 +82,19 @@ fn evaluate(
 ) -> Result<Report, Failure> {
     let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let (sender, receiver) = mpsc::sync_channel::<Vec<Record>>(threads);
-    // The last thread that ends drops the receiver, so the reader never waits for nobody.
-    let (receiver, report) = (Arc::new(Mutex::new(receiver)), Mutex::new(report));
+    // The last worker that ends drops the receiver, so the reader cannot block forever.
+    let receiver = Arc::new(Mutex::new(receiver));
+    let report = Mutex::new(report);
     let runtime = tokio::runtime::Handle::current();
-    let work = |receiver: Arc<Mutex<mpsc::Receiver<Vec<Record>>>>| {
-        let simulator = Simulator::new(Arc::clone(configuration), Arc::clone(zone));
-        let next = || receiver.locked().recv().ok();
-        runtime.block_on(async {
-            for record in std::iter::from_fn(next).flatten() {
-                let (place, judgement) = (record.place, judge::judge(&simulator, record).await);
-                report.locked().add(place, judgement);
-            }
-        });
-    };
+
     let tally = thread::scope(|scope| {
         for receiver in vec![receiver; threads] {
-            scope.spawn(|| work(receiver));
+            scope.spawn(|| {
+                let simulator = Simulator::new(Arc::clone(configuration), Arc::clone(zone));
+                runtime.block_on(judge_batches(&simulator, receiver, &report));
+            });
         }
+
         let mut batch = Vec::new();
         // Sending fails only after a panic, which the end of the scope passes on.
         let tally = read(&mut |record| {
@@ -110,7 +107,24 @@ fn evaluate(
         drop(sender);
         tally
     })?;
+
     let mut report = std::mem::take(&mut *report.locked());
     report.tally = tally;
     Ok(report)
+}
+
+/// Judges records and adds them to the report, until the channel is closed.
+async fn judge_batches(
+    simulator: &Simulator,
+    receiver: Arc<Mutex<mpsc::Receiver<Vec<Record>>>>,
+    report: &Mutex<Report>,
+) {
+    loop {
+        let Ok(batch) = receiver.locked().recv() else { return };
+        for record in batch {
+            let place = record.place;
+            let judgement = judge::judge(simulator, record).await;
+            report.locked().add(place, judgement);
+        }
+    }
 }

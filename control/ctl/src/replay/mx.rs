@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream};
-use hickory_resolver::{Resolver, proto::rr::RData};
+use hickory_resolver::{Resolver, TokioResolver, proto::rr::RData};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::offline::{Client, Envelope, Simulator};
 
@@ -66,7 +66,13 @@ pub(super) async fn check(report: &mut Report) -> Result<(), Failure> {
     let resolver = resolver.map_err(|error| {
         Failure::Usage(format!("--check-mx: cannot use /etc/resolv.conf: {error}"))
     })?;
-    let hosts = async |domain: &str| match resolver.mx_lookup(format!("{domain}.")).await {
+    compare(report, async |domain: &str| mail_servers(&resolver, domain).await).await;
+    Ok(())
+}
+
+/// Returns the names of a domain's mail servers, or `None` if the DNS does not answer.
+async fn mail_servers(resolver: &TokioResolver, domain: &str) -> Option<Vec<String>> {
+    match resolver.mx_lookup(format!("{domain}.")).await {
         Ok(found) => {
             let names = found.answers().iter().filter_map(|record| match &record.data {
                 RData::MX(mx) => {
@@ -78,12 +84,12 @@ pub(super) async fn check(report: &mut Report) -> Result<(), Failure> {
         }
         Err(error) if error.is_nx_domain() => Some(Vec::new()),
         // Without MX records, the domain is its own mail server.
-        Err(error) => error.is_no_records_found().then(|| vec![domain.to_ascii_lowercase()]),
-    };
-    compare(report, hosts).await;
-    Ok(())
+        Err(error) if error.is_no_records_found() => Some(vec![domain.to_ascii_lowercase()]),
+        Err(_) => None,
+    }
 }
 
+/// Reports the logged hosts that are not among the mail servers of their domains.
 /// `hosts` returns the mail servers of a domain, or `None` if the DNS does not answer.
 pub(super) async fn compare(report: &mut Report, hosts: impl AsyncFn(&str) -> Option<Vec<String>>) {
     let pairs = std::mem::take(&mut report.by_mx);
@@ -92,6 +98,7 @@ pub(super) async fn compare(report: &mut Report, hosts: impl AsyncFn(&str) -> Op
     let lookups = stream::iter(domains).map(|domain| async move { (domain, hosts(domain).await) });
     let found: BTreeMap<&str, Option<Vec<String>>> =
         lookups.buffer_unordered(LOOKUPS_MAX).collect().await;
+
     report.has_checked_mx = true;
     for ((domain, host), MxUse { count, place, origin, recipient, .. }) in &pairs {
         let Some(Some(names)) = found.get(domain.as_str()) else { continue };

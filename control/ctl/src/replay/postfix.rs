@@ -1,7 +1,7 @@
 //! Reads the log of Postfix.
 //!
-//! It names the recipients of an accepted message only in the lines about deliveries, and the sender
-//! only after rewriting. The HELO name appears only if a restriction has acted.
+//! It names the recipients of an accepted message only in the lines about deliveries, and the
+//! sender only after rewriting. The HELO name appears only if a restriction has acted.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,12 +12,12 @@ use ppsw_policy::{
 };
 
 use super::{
-    collector::{Collector, Open},
+    collector::{Collector, OpenMessage},
     record::{End, Handling},
     syntax::{Host, Syslog, bracketed},
 };
 
-/// Sessions that are remembered. A log without the lines about disconnections would let them pile up.
+/// The most sessions that are remembered. They would pile up if a log lacks the disconnections.
 const SESSIONS_MAX: u64 = 20_000;
 
 /// Recipients of a held or discarded message that a session remembers.
@@ -74,13 +74,12 @@ impl Postfix {
         let (service, daemon) = line.program.rsplit_once('/')?;
         let (id, text) =
             line.text.split_once(": ").filter(|(id, _)| is_id(id)).unwrap_or(("", line.text));
-        let key = || [line.host, id].join(" ");
         let (first, rest) = text.split_once(": ").unwrap_or((text, ""));
         match daemon {
             _ if line.text.len() > LINE_BYTES_MAX => return None,
             "smtpd" | "postscreen" if id.is_empty() => {
                 if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
-                    self.sessions.invalidate(&[line.host, line.process].join(" "));
+                    self.sessions.invalidate(&session_key(line));
                 }
                 collector.unrelated();
             }
@@ -92,33 +91,37 @@ impl Postfix {
                     Unknown::History
                 });
             }
-            "smtpd" => return self.smtpd(line, service, (id, text), collector),
+            "smtpd" => return self.smtpd(line, service, id, text, collector),
             "cleanup" => match first {
                 "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
                 | "milter-discard" | "milter-hold" => {
-                    collector.message(&key()).unseen = Some(Unknown::Content)
+                    collector.message(&message_key(line, id)).unseen = Some(Unknown::Content)
                 }
                 _ => collector.unrelated(),
             },
             _ if text == "removed" && daemon == "postsuper" => {
-                collector.message(&key());
-                collector.close(&key());
+                let key = message_key(line, id);
+                collector.message(&key);
+                collector.close(&key);
             }
-            _ if text == "removed" => collector.complete(&key()),
+            _ if text == "removed" => collector.complete(&message_key(line, id)),
             _ if text.starts_with("to=<") => {
-                let (recipient, address, end) = delivery(daemon, text)?;
-                match forwarded_as(text).filter(|_| daemon == "local") {
-                    Some(copy) => {
-                        collector.forwarded(&key(), recipient, &[line.host, copy].join(" "))
+                let Delivery { recipient, address, end } = delivery(daemon, text)?;
+                let key = message_key(line, id);
+                match forwarded_as(text) {
+                    Some(copy) if daemon == "local" => {
+                        collector.forwarded(&key, recipient, &message_key(line, copy))
                     }
-                    None => collector.message(&key()).add(recipient, address, end),
+                    _ => collector.message(&key).add(recipient, address, end),
                 }
             }
             _ if text.starts_with("from=<") && daemon.ends_with("qmgr") => {
                 let (sender, rest) = bracketed(text, "from=")?;
-                let open = collector.message(&key());
+                let open = collector.message(&message_key(line, id));
                 open.accepted.sender = Some(sender.to_owned());
-                if let (Some(envelope), Some(size)) = (&mut open.envelope, value(rest, "size=")) {
+                if let Some(envelope) = &mut open.envelope
+                    && let Some(size) = value(rest, "size=")
+                {
                     envelope.size = size.parse().ok();
                 }
             }
@@ -127,35 +130,45 @@ impl Postfix {
         Some(())
     }
 
-    fn smtpd(
-        &mut self,
-        line: &Syslog<'_>,
-        service: &str,
-        (id, text): (&str, &str),
-        collector: &mut Collector<'_>,
-    ) -> Option<()> {
+    /// Derives the service from a syslog name such as `postfix/submission`, if that is possible.
+    fn identify_service(&mut self, service: &str) -> Option<Service> {
         let service = match service.rsplit(['/', '-']).next() {
             Some("submission") => Some(Service::Submission),
             Some("submissions" | "smtps") => Some(Service::Submissions),
             _ => None,
         };
         self.names_services |= service.is_some();
-        let service = service.or_else(|| self.names_services.then_some(Service::Smtp));
-        let session = self.sessions.get_with([line.host, line.process].join(" "), Arc::default);
+        if self.names_services { service.or(Some(Service::Smtp)) } else { None }
+    }
+
+    /// Reads a line of smtpd(8), which reports an arrival or the action of a restriction.
+    fn smtpd(
+        &mut self,
+        line: &Syslog<'_>,
+        service: &str,
+        id: &str,
+        text: &str,
+        collector: &mut Collector<'_>,
+    ) -> Option<()> {
+        let service = self.identify_service(service);
+        let session = self.sessions.get_with(session_key(line), Arc::default);
         let session = &mut *session.locked();
-        let key = [line.host, id].join(" ");
+        let key = message_key(line, id);
         let just_added = session.just_added.take();
+
         if let Some(text) = text.strip_prefix("client=") {
             let (client, rest) = client(text)?;
             session.user = value(rest, "sasl_username=").map(str::to_owned);
-            // Without a login, nobody gets far on another service.
-            let service = service.or_else(|| session.user.is_none().then_some(Service::Smtp));
+            // The submission services require a login, so other mail must have come to port 25.
+            let service =
+                if session.user.is_none() { service.or(Some(Service::Smtp)) } else { service };
             let client = Client { service, user: session.user.clone(), ..client };
             let envelope = Envelope { helo: session.helo.clone(), ..Envelope::new(client) };
             let open = collector.arrival(&key, envelope, Unknowns::of(&[Unknown::Tls]));
             session.noted.drain(..).for_each(|action| action.apply(open));
             return Some(());
         }
+
         let (action, rest) = text.split_once(": ").unwrap_or((text, ""));
         let handling = match action {
             "hold" => Some(Handling::Held),
@@ -170,17 +183,18 @@ impl Postfix {
                 return Some(());
             }
             _ => {
-                if let Some(helo) = Command::of(rest).and_then(|command| command.helo) {
+                if let Some(helo) = Command::parse(rest).and_then(|command| command.helo) {
                     session.helo = Some(helo.to_owned());
                 }
                 collector.unrelated();
                 return Some(());
             }
         };
-        let command = Command::of(rest)?;
+
+        let command = Command::parse(rest)?;
         session.helo = command.helo.map(str::to_owned);
-        let [sender, recipient] =
-            [command.sender, command.recipient].map(|it| it.map(str::to_owned));
+        let sender = command.sender.map(str::to_owned);
+        let recipient = command.recipient.map(str::to_owned);
         match handling.map(|handling| Action { handling, sender, recipient }) {
             Some(action) if id == "NOQUEUE" => {
                 session
@@ -195,7 +209,8 @@ impl Postfix {
                 action.apply(collector.message(&key));
             }
             None => {
-                // The action stays in force for the message, but this is none of its recipients.
+                // An earlier hold or discard still applies to the message, but the rejected address
+                // is not one of its recipients.
                 for action in &mut session.noted {
                     action.recipient.take_if(|noted| Some(noted.as_str()) == command.recipient);
                 }
@@ -212,13 +227,22 @@ impl Postfix {
     }
 }
 
+/// Queue ids are unique only on one host, and a log may cover several.
+fn message_key(line: &Syslog<'_>, id: &str) -> String {
+    [line.host, id].join(" ")
+}
+
+fn session_key(line: &Syslog<'_>) -> String {
+    [line.host, line.process].join(" ")
+}
+
 impl Action {
-    fn apply(self, open: &mut Open) {
+    fn apply(self, open: &mut OpenMessage) {
         let Some(envelope) = &mut open.envelope else { return };
         if open.accepted.handling != Handling::Discarded {
             open.accepted.handling = self.handling;
         }
-        // The queue manager may never see the message, so this line is the only one with its addresses.
+        // The queue manager may never see the message, so no other line may name its addresses.
         open.has_gaps = true;
         envelope.recipients.extend(self.recipient);
         open.accepted.sender = open.accepted.sender.take().or_else(|| self.sender.clone());
@@ -259,28 +283,26 @@ fn refusal(
         ..Envelope::new(Client { service, user, ..command.client })
     };
     let unknown = Unknowns::of(&[Unknown::Tls, Unknown::User]);
-    collector.refusal(envelope, unknown, (stage, is_permanent, command.text));
+    collector.refusal(envelope, unknown, stage, is_permanent, command.text);
     Some(())
 }
 
 impl<'a> Command<'a> {
-    fn of(line: &'a str) -> Option<Self> {
+    fn parse(line: &'a str) -> Option<Self> {
         let (verb, rest) = line.split_once(" from ")?;
         let (mut client, rest) = client(rest)?;
         let rest = rest.strip_prefix(": ")?;
         let end = ["; from=<", "; to=<", "; proto="].iter().find_map(|field| rest.rfind(field));
         let (text, mut fields) = end.map_or((rest, ""), |end| (&rest[..end], &rest[end + 1..]));
-        let mut field = |prefix| {
-            let (value, rest) = bracketed(fields, prefix)?;
-            fields = rest;
-            Some(value)
-        };
-        let (sender, recipient) = (field(" from="), field(" to="));
+
+        let sender = take_address(&mut fields, " from=");
+        let recipient = take_address(&mut fields, " to=");
         // A line without the protocol was cut, and may lack more.
         if verb == "RCPT" && !(sender.is_some() && recipient.is_some() && fields.contains("proto="))
         {
             return None;
         }
+
         let helo = fields.split_once(" helo=<").and_then(|(_, rest)| rest.rsplit_once('>'));
         let last = helo.map_or(fields, |(_, rest)| rest);
         client.user = value(last, "sasl_username=").map(str::to_owned);
@@ -288,37 +310,61 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Reads `to=<…>, orig_to=<…>, relay=…, status=…`, and returns the recipient, the final address and its end.
-fn delivery<'a>(daemon: &str, text: &'a str) -> Option<(&'a str, Option<&'a str>, End)> {
+/// Removes `PREFIX<address>` from the start of `fields`, and returns the address.
+fn take_address<'a>(fields: &mut &'a str, prefix: &str) -> Option<&'a str> {
+    let (address, rest) = bracketed(fields, prefix)?;
+    *fields = rest;
+    Some(address)
+}
+
+struct Delivery<'a> {
+    recipient: &'a str,
+    /// The final address, if the log names it.
+    address: Option<&'a str>,
+    end: End,
+}
+
+/// Reads `to=<…>, orig_to=<…>, relay=…, status=…`.
+fn delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
     let (address, rest) = bracketed(text, "to=")?;
     let (recipient, rest) = bracketed(rest, ", orig_to=").unwrap_or((address, rest));
     let relay = value(rest, "relay=")?;
     let (status, why) = rest.split_once(", status=")?.1.split_once(' ').unwrap_or_default();
-    let tried = || Host::split(why.split_once("connect to ").filter(|_| relay == "none")?.1);
-    let end = match Host::split(relay).or_else(tried) {
+
+    // If the connection has failed, only the reason names the host.
+    let host = match why.split_once("connect to ") {
+        Some((_, host)) if relay == "none" => host,
+        _ => relay,
+    };
+    let end = match Host::split(host) {
         Some((Host { name, address: address @ Some(_), port }, _)) => {
             End::Host { name: name.to_owned(), address, port }
         }
         // local(8) does not log the addresses to which an alias or a `.forward` file has led.
-        _ if daemon == "local" => return Some((recipient, None, End::Local)),
+        _ if daemon == "local" => {
+            return Some(Delivery { recipient, address: None, end: End::Local });
+        }
         _ if daemon == "discard" => End::Discarded,
         _ if daemon == "error" && status == "bounced" => End::Unroutable,
         _ if relay != "none" => End::Local,
         _ if status == "bounced" => End::Failed,
         _ => End::Waiting,
     };
-    Some((recipient, Some(address), end))
+    Some(Delivery { recipient, address: Some(address), end })
 }
 
 /// Returns the id of the message that local(8) has made for the remote targets of an alias.
 fn forwarded_as(text: &str) -> Option<&str> {
     let (_, id) = text.strip_suffix(')')?.rsplit_once(", status=sent (forwarded as ")?;
-    is_id(id).then_some(id)
+    if is_id(id) { Some(id) } else { None }
 }
 
 fn client(text: &str) -> Option<(Client, &str)> {
     let (Host { name, address, .. }, rest) = Host::split(text)?;
-    let name = (!matches!(name, "" | "unknown")).then(|| name.to_ascii_lowercase());
+    let name = match name {
+        "" | "unknown" => None,
+        name => Some(name.to_ascii_lowercase()),
+    };
     Some((Client { name, ..Client::new(address?) }, rest))
 }
 

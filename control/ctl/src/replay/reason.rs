@@ -45,6 +45,7 @@ const UNSEEN: [(Unknown, &[&str]); 5] = [
     ),
 ];
 
+/// Words that point to a DNS block list.
 const LISTED: [&str; 7] =
     ["blocked using", "listed", "blacklist", "black list", "blocklist", "rbl", "dnsbl"];
 
@@ -74,7 +75,7 @@ const NO_NAME: [&str; 10] = [
     "cannot find your",
 ];
 
-/// Returns the facts that may have caused a refusal, or the one that has, if it cannot be replayed.
+/// Returns the facts that may have caused a refusal. Fails with the cause if it cannot be replayed.
 /// Adds what the text says about the user and the DNS to the envelope.
 pub(super) fn read(
     text: &str,
@@ -82,37 +83,46 @@ pub(super) fn read(
     envelope: &mut Envelope,
 ) -> Result<Unknowns, Unknown> {
     let words = general(text, envelope).to_ascii_lowercase();
-    let has = |all: &[&str]| all.iter().any(|word| words.contains(word));
     let status = Enhanced::find(&words);
     let detail = status.as_ref().and_then(|status| status.as_str().get(2..)).unwrap_or_default();
-    if let Some((fact, _)) = UNSEEN.iter().find(|(_, all)| has(all)) {
+    if let Some((fact, _)) = UNSEEN.iter().find(|(_, phrases)| contains_any(&words, phrases)) {
         return Err(*fact);
     }
     // X.3.x is the state of the mail system, and X.4.x that of the network.
     if !is_permanent && (detail.starts_with("3.") || detail.starts_with("4.")) {
         return Err(Unknown::Trouble);
     }
+
     if let Some((_, user)) = text.rsplit_once("not owned by user ") {
         envelope.client.user = Some(user.to_owned());
     }
-    if has(&NO_NAME) || matches!(detail, "1.2" | "1.8" | "1.10" | "7.27") {
-        let domain = |address: &String| AddrSpec::new(address).canonical_domain().into_owned();
-        envelope.faulty_name = if has(&["cannot find your"]) {
+    // These codes blame the domain of the recipient or of the sender (RFC 3463, RFC 7505).
+    if contains_any(&words, &NO_NAME) || matches!(detail, "1.2" | "1.8" | "1.10" | "7.27") {
+        envelope.faulty_name = if words.contains("cannot find your") {
             Some(envelope.client.address.to_string())
-        } else if has(&["helo"]) {
+        } else if words.contains("helo") {
             envelope.helo.clone()
-        } else if has(&["sender"]) || matches!(detail, "1.8" | "7.27") {
+        } else if words.contains("sender") || matches!(detail, "1.8" | "7.27") {
             Some(domain(&envelope.sender))
         } else {
-            envelope.recipients.first().map(domain)
+            envelope.recipients.first().map(|recipient| domain(recipient))
         };
     }
-    let is_custom = !has(&BUILT_IN);
+
+    let is_custom = !contains_any(&words, &BUILT_IN);
     Ok(Unknowns::of(&[Unknown::Server, Unknown::Callout])
         .with(Unknown::Dns, envelope.faulty_name.is_some())
-        .with(Unknown::DnsList, has(&LISTED))
+        .with(Unknown::DnsList, contains_any(&words, &LISTED))
         .with(Unknown::PolicyService, is_custom)
         .with(Unknown::History, is_custom && !is_permanent))
+}
+
+fn contains_any(text: &str, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+fn domain(address: &str) -> String {
+    AddrSpec::new(address).canonical_domain().into_owned()
 }
 
 /// Returns a text without the addresses and names of its envelope, so that it is the same for all

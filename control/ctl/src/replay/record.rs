@@ -7,7 +7,7 @@ use ppsw_policy::{
     offline::{Envelope, Unknown, Unknowns},
 };
 
-/// The number of a file, and a line in it.
+/// The position of a log line: the index of its file, and its line number.
 pub(super) type Place = (usize, u64);
 
 /// A refusal, or a message with all its lines.
@@ -33,6 +33,7 @@ pub(super) struct Logged {
     pub(super) result: Result<Accepted, Refused>,
 }
 
+/// A command that the server has refused before it saw the content.
 #[derive(Debug)]
 pub(super) struct Refused {
     pub(super) stage: Stage,
@@ -42,6 +43,7 @@ pub(super) struct Refused {
     pub(super) suspects: Unknowns,
 }
 
+/// What became of a message that the server has accepted.
 #[derive(Debug, Default)]
 pub(super) struct Accepted {
     /// The sender after rewriting.
@@ -53,6 +55,14 @@ pub(super) struct Accepted {
     pub(super) deliveries: BTreeMap<(String, Option<String>), End>,
     /// There are no other final addresses.
     pub(super) is_complete: bool,
+}
+
+impl Accepted {
+    /// Notes that the message was held or discarded, for a reason that the log does not give.
+    pub(super) fn set_unexplained(&mut self, handling: Handling) {
+        self.handling = handling;
+        self.is_unexplained = true;
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -50,10 +50,11 @@ pub(super) struct MxUse {
     pub(super) recipient: String,
 }
 
+/// The changes of one kind that have the same cause.
 #[derive(Debug, Default)]
 struct Group {
     count: usize,
-    /// The first ones in the logs, in whatever order the threads finish.
+    /// The earliest changes in the logs, regardless of the order in which the threads finish.
     examples: BTreeMap<(Place, String), Example>,
 }
 
@@ -84,27 +85,35 @@ impl Report {
             self.mx_unchecked += 1;
             let key = (domain, host);
             if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
-                let first =
-                    || MxUse { count: 0, host_address, place, origin: origin.clone(), recipient };
-                self.by_mx.entry(key).or_insert_with(first).count += 1;
+                let usage = self.by_mx.entry(key).or_insert_with(|| MxUse {
+                    count: 0,
+                    host_address,
+                    place,
+                    origin: origin.clone(),
+                    recipient,
+                });
+                usage.count += 1;
             }
         }
     }
 
     /// Adds `count` changes with the same cause, and one of them as an example.
     pub(super) fn add_change(&mut self, place: Place, origin: &str, change: &Change, count: usize) {
-        let short = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
-        let mut key = (change.kind, short(&change.cause));
+        let mut key = (change.kind, truncate(&change.cause));
         if self.groups.len() >= CAUSES_MAX && !self.groups.contains_key(&key) {
             "other causes".clone_into(&mut key.1);
         }
         let group = self.groups.entry(key).or_default();
         group.count += count;
+
         let is_early = group.examples.last_key_value().is_some_and(|((last, _), _)| place < *last);
         if group.examples.len() < self.examples_max || is_early {
-            let example =
-                Example { origin: short(origin), was: short(&change.was), now: short(&change.now) };
-            group.examples.insert((place, short(&change.recipient)), example);
+            let example = Example {
+                origin: truncate(origin),
+                was: truncate(&change.was),
+                now: truncate(&change.now),
+            };
+            group.examples.insert((place, truncate(&change.recipient)), example);
         }
         if group.examples.len() > self.examples_max {
             group.examples.pop_last();
@@ -268,6 +277,10 @@ struct PlacedExample<'a> {
     recipient: &'a str,
     #[serde(flatten)]
     example: &'a Example,
+}
+
+fn truncate(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 /// Replaces control characters, but leaves the backslashes of a rule as they are.

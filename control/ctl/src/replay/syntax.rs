@@ -1,4 +1,4 @@
-//! The forms that the lines of several mail servers share.
+//! Parses the syntax that the logs of several mail servers share: syslog headers, hosts, addresses.
 
 use std::net::IpAddr;
 
@@ -15,29 +15,37 @@ pub(super) struct Syslog<'a> {
 }
 
 impl<'a> Syslog<'a> {
-    pub(super) fn of(line: &'a str) -> Option<Self> {
+    /// Parses `TIME HOST PROGRAM[PROCESS]: TEXT`, or a line in the format of RFC 5424.
+    pub(super) fn parse(line: &'a str) -> Option<Self> {
         if line.starts_with('<')
             && line.split_once('>').is_some_and(|(_, rest)| rest.starts_with("1 "))
         {
-            return Self::of_rfc_5424(line);
+            return Self::parse_rfc_5424(line);
         }
+
         let (header, text) =
             line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
         let mut words = header.rsplit(' ');
-        let (tag, host) = (words.next()?, words.next().unwrap_or_default());
+        let tag = words.next()?;
+        let host = words.next().unwrap_or_default();
         let (program, process) =
             tag.strip_suffix(']').and_then(|tag| tag.split_once('[')).unwrap_or((tag, ""));
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
-        let is_header = program.bytes().all(is_name) && words.count() < HEADER_WORDS_MAX - 1;
+        let is_name =
+            program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
+        if !is_name || words.count() >= HEADER_WORDS_MAX - 1 {
+            return None;
+        }
+
         // Solaris adds a number and the priority.
         let text = text
             .strip_prefix("[ID ")
             .and_then(|rest| rest.split_once("] "))
             .map_or(text, |(_, text)| text);
-        is_header.then_some(Self { host, program, process, text })
+        Some(Self { host, program, process, text })
     }
 
-    fn of_rfc_5424(line: &'a str) -> Option<Self> {
+    /// Parses `<PRI>1 TIME HOST PROGRAM PROCESS MSGID STRUCTURED-DATA TEXT`.
+    fn parse_rfc_5424(line: &'a str) -> Option<Self> {
         let mut words = line.splitn(7, ' ').skip(2);
         let host = words.next()?;
         let program = words.next()?;
@@ -61,7 +69,7 @@ pub(super) struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    /// Reads a host at the start of a text, and returns the rest. The name and the port may be missing.
+    /// Splits a host off the start of a text. Its name and its port may be missing.
     pub(super) fn split(text: &'a str) -> Option<(Self, &'a str)> {
         let (name, rest) = text.split_once('[').filter(|(name, _)| !name.contains(' '))?;
         let (inner, rest) = rest.split_once(']')?;
@@ -75,7 +83,8 @@ impl<'a> Host<'a> {
 
 /// Splits a text at the first `end` outside quotes. Without one, the second part is `None`.
 pub(super) fn split_unquoted(text: &str, end: u8) -> (&str, Option<&str>) {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -1,14 +1,18 @@
-//! Whether the cluster can do without one of its nodes. Pure.
+//! Decides from the cluster's status whether it is healthy enough to restart the next node.
 
 use std::collections::BTreeSet;
 
 use ppsw_base::units::counted;
 use ppsw_control::state::{Layout, Survival};
-use ppsw_proto::control::{GroupReport, GroupStatus, NodeStatus, StatusReply};
+use ppsw_proto::control::{GroupStatus, NodeStatus, StatusReply};
 use ppsw_spool::limits::LEARNER_LAG_MAX;
 
-/// Returns the first problem of a cluster, if it has any: a node that does not take part, or a group that has no leader, changes
-/// its voters, or has a voter that lacks entries. `excused`: the result of [`unconfigured`] before the first restart.
+use crate::names;
+
+/// Returns the first problem of a cluster: a node that does not take part, or a group that has no
+/// leader, is changing its voters, or has a voter that lags behind.
+///
+/// `excused` is what [`unconfigured`] returned before the first restart.
 pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Option<String> {
     let groups = status.control.iter().chain(&status.partitions);
     status
@@ -22,33 +26,44 @@ pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Op
 fn first_defect(status: &StatusReply) -> Option<String> {
     let survival = Survival::of(status);
     let mut members = status.nodes.iter().filter_map(|node| node.member.as_ref());
-    members.find_map(|it| Some(format!("node {} {}", it.id, survival.defects(it.id).first()?)))
+    members.find_map(|member| {
+        let defects = survival.defects(member.id);
+        Some(format!("node {} {}", member.id, defects.first()?))
+    })
 }
 
 /// Returns the nodes that lack a policy or a personality. No restart and no waiting cures that.
 pub(super) fn unconfigured(status: &StatusReply) -> BTreeSet<u64> {
-    let lacks =
-        |node: &&NodeStatus| node.report.as_ref().is_some_and(|r| !r.unconfigured.is_empty());
-    status.nodes.iter().filter(lacks).filter_map(|node| Some(node.member.as_ref()?.id)).collect()
+    status
+        .nodes
+        .iter()
+        .filter(|node| node.report.as_ref().is_some_and(|report| !report.unconfigured.is_empty()))
+        .filter_map(|node| Some(node.member.as_ref()?.id))
+        .collect()
 }
 
 fn problem_of_node(node: &NodeStatus, excused: &BTreeSet<u64>) -> Option<String> {
     let id = node.member.as_ref().map_or(0, |member| member.id);
-    // If a node loses a personality by its restart, the others would too, and balancers would have no node left. Without
-    // any policy, there is no service to lose.
-    let reasons = node.report.as_ref().map(|report| {
-        let is_excused = report.lacks_policy || excused.contains(&id);
-        let counts = |reason: &&String| !(is_excused && report.unconfigured.contains(reason));
-        report.not_ready.iter().filter(counts).map(String::as_str).collect::<Vec<_>>()
-    });
-    match reasons {
-        None => Some(format!("node {id} does not answer")),
-        Some(reasons) if !reasons.is_empty() => {
-            Some(format!("node {id} is not ready: {}", reasons.join("; ")))
-        }
-        Some(_) if node.state != "up" => Some(format!("node {id} is {}", node.state)),
-        Some(_) if node.away.is_some() => Some(format!("node {id} has not regained its votes")),
-        Some(_) => None,
+    let Some(report) = &node.report else {
+        return Some(format!("node {id} does not answer"));
+    };
+
+    // A missing personality is excused only if it was missing before. If a restart had caused it,
+    // restarting the other nodes would leave load balancers without any node. A node without a
+    // policy has no service to lose.
+    let mut reasons = report.not_ready.clone();
+    if report.lacks_policy || excused.contains(&id) {
+        reasons.retain(|reason| !report.unconfigured.contains(reason));
+    }
+
+    if !reasons.is_empty() {
+        Some(format!("node {id} is not ready: {}", reasons.join("; ")))
+    } else if node.state != "up" {
+        Some(format!("node {id} is {}", node.state))
+    } else if node.away.is_some() {
+        Some(format!("node {id} has not regained its votes"))
+    } else {
+        None
     }
 }
 
@@ -67,20 +82,27 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
     if !group.joint.is_empty() || wanted != group.voters.iter().copied().collect() {
         return Some(format!("{name} is changing its voters"));
     }
-    let replica = |node: u64| -> Option<&GroupReport> {
-        let of = |status: &&NodeStatus| status.member.as_ref().is_some_and(|m| m.id == node);
-        let report = status.nodes.iter().find(of)?.report.as_ref()?;
-        report.groups.iter().find(|replica| replica.id == group.id)
-    };
-    let last = |node: u64| replica(node).and_then(|replica| replica.last_index).unwrap_or(0);
-    let behind = |node: u64| last(group.leader).saturating_sub(last(node));
-    let late = group.voters.iter().find(|node| behind(**node) > LEARNER_LAG_MAX)?;
-    Some(format!("node {late} lacks {} of {name}", counted(behind(*late), "entry")))
+
+    let leader_index = last_index(status, group.id, group.leader).unwrap_or(0);
+    for &voter in &group.voters {
+        let voter_index = last_index(status, group.id, voter).unwrap_or(0);
+        let lag = leader_index.saturating_sub(voter_index);
+        if lag > LEARNER_LAG_MAX {
+            return Some(format!("node {voter} lacks {} of {name}", counted(lag, "entry")));
+        }
+    }
+    None
+}
+
+/// Returns the index of the last log entry that a node reports for a group.
+fn last_index(status: &StatusReply, group: u32, node: u64) -> Option<u64> {
+    let report = names::node_status(status, node)?.report.as_ref()?;
+    report.groups.iter().find(|replica| replica.id == group)?.last_index
 }
 
 #[cfg(test)]
 mod tests {
-    use ppsw_proto::control::{Away, Member, NodeReport, ProbeReply, VoterSet};
+    use ppsw_proto::control::{Away, GroupReport, Member, NodeReport, ProbeReply, VoterSet};
 
     use super::*;
 

@@ -18,6 +18,10 @@ const ALIAS_DOMAIN: &str = "example.org";
 
 const INSIDE: &str = "tables/inside";
 
+const SMTP_PORT: u16 = 25;
+const SUBMISSION_PORT: u16 = 587;
+const IMPLICIT_TLS_PORT: u16 = 465;
+
 macro_rules! starter {
     ($path:literal) => {
         ($path, include_str!(concat!("../../../../deploy/starter/", $path)))
@@ -69,6 +73,7 @@ fn files(options: &NewPolicy) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
+/// Puts the site's names into a template, and comments out the examples that are not wanted.
 fn adapt(path: &str, template: &str, options: &NewPolicy) -> String {
     let is_replaced = path == INSIDE && !options.network.is_empty();
     let is_inactive = is_replaced || (options.no_examples && EXAMPLES.contains(&path));
@@ -83,7 +88,8 @@ fn adapt(path: &str, template: &str, options: &NewPolicy) -> String {
     text
 }
 
-/// The site's names may contain those of the example, so no text is replaced twice.
+/// Replaces the example names with the site's. Those may contain the example names, so no text must
+/// be replaced twice.
 fn rename(text: &str, options: &NewPolicy) -> String {
     let parts = text.split(HOSTNAME).map(|part| part.replace(DOMAIN, &options.domain));
     Vec::from_iter(parts).join(&options.hostname)
@@ -95,14 +101,15 @@ fn routing(options: &NewPolicy) -> String {
         Some(Provider { host, .. }) => format!(r#"manualroute "provider" route="{host}""#),
         None => r#"dnslookup "internet""#.to_owned(),
     };
-    let usual_port = if options.provider_user.is_some() { 587 } else { 25 };
+    let usual_port = if options.provider_user.is_some() { SUBMISSION_PORT } else { SMTP_PORT };
     let port = options.provider.as_ref().and_then(|provider| provider.port);
     let port = port.map_or(usual_port, NonZeroU16::get);
+
     let mut transport = format!(r#"smtp "smtp" port={port} long-lines="fold-unsigned""#);
-    if port == 465 {
+    if port == IMPLICIT_TLS_PORT {
         transport += " tls-implicit=#true";
     }
-    if port == 465 || options.provider_user.is_some() {
+    if port == IMPLICIT_TLS_PORT || options.provider_user.is_some() {
         transport += r#" tls="verify""#;
     }
     if let Some(user) = &options.provider_user {

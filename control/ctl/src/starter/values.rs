@@ -12,8 +12,18 @@ use ppsw_mail::{canonical, smtp::address::is_domain};
 /// Longest name in the DNS (RFC 1035 section 2.3.4).
 const NAME_BYTES_MAX: usize = 253;
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidValue {
+    #[error("expected a fully qualified name, such as example.edu or mx.example.edu")]
+    Name,
+    #[error("expected an IP address, or a network such as 10.0.0.0/8")]
+    Network,
+    #[error("expected {} or {}", .0.trunc(), .0.addr())]
+    HostBitsSet(IpNet),
+}
+
 /// Parses a domain or host name.
-pub(crate) fn dns_name(text: &str) -> Result<String, String> {
+pub(crate) fn dns_name(text: &str) -> Result<String, InvalidValue> {
     let name = canonical(text);
     let is_qualified =
         name.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
@@ -23,18 +33,19 @@ pub(crate) fn dns_name(text: &str) -> Result<String, String> {
     if is_domain(&name) && is_qualified && fits_dns && !has_stray_hyphen {
         return Ok(name.into_owned());
     }
-    Err("expected a fully qualified name, such as example.edu or mx.example.edu".to_owned())
+    Err(InvalidValue::Name)
 }
 
-pub(crate) fn network(text: &str) -> Result<IpNet, String> {
+/// Parses an IP address, or a network in CIDR notation.
+pub(crate) fn network(text: &str) -> Result<IpNet, InvalidValue> {
     let text = text.trim();
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(address.into());
     }
     match text.parse::<IpNet>() {
         Ok(network) if network == network.trunc() => Ok(network),
-        Ok(network) => Err(format!("expected {} or {}", network.trunc(), network.addr())),
-        Err(_) => Err("expected an IP address, or a network such as 10.0.0.0/8".to_owned()),
+        Ok(network) => Err(InvalidValue::HostBitsSet(network)),
+        Err(_) => Err(InvalidValue::Network),
     }
 }
 

@@ -1,4 +1,5 @@
-//! `top`: a live view of the cluster, refreshed every second. Prints plain snapshots if not on a terminal.
+//! `top`: a live view of the cluster, refreshed every second. Without a terminal, it prints plain
+//! snapshots instead.
 
 mod screen;
 mod snapshot;
@@ -27,7 +28,7 @@ use crate::{
 /// Interval between two refreshes.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// After a summary of the queue, wait this multiple of its duration before the next one: summaries of long queues are expensive.
+/// Summaries of long queues are expensive, so the pause after one is this multiple of its duration.
 const QUEUE_PAUSE_FACTOR: u32 = 20;
 
 /// Unprocessed key presses to buffer.
@@ -93,20 +94,21 @@ async fn print(poller: &mut Poller, count: u32, as_json: bool) -> Result<(), Fai
     Failure::if_unknown(&view.unknown())
 }
 
+/// Runs the interactive screen until the user quits, or for `count` refreshes.
 async fn show(
     poller: &mut Poller,
     view: View,
     terminal: &mut ratatui::DefaultTerminal,
     count: Option<u32>,
 ) -> Result<(), Failure> {
-    let broken =
-        |error: io::Error| Failure::Usage(format!("cannot write to the terminal: {error}"));
     let mut keys = keys();
     let mut screen = Screen::new(view);
     let mut left = count;
     let mut next = Instant::now() + INTERVAL;
     loop {
-        terminal.draw(|frame| screen.draw(frame)).map_err(broken)?;
+        terminal
+            .draw(|frame| screen.draw(frame))
+            .map_err(|error| Failure::Usage(format!("cannot write to the terminal: {error}")))?;
         tokio::select! {
             key = keys.recv() => match key {
                 Some(Key::Other(code)) => screen.press(code),

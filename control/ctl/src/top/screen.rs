@@ -106,7 +106,6 @@ impl Screen {
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let nodes = &self.view.status.nodes;
         let groups: Vec<&GroupStatus> = self.view.groups().collect();
-        let height = |rows: usize| u16::try_from(rows.min(ROWS_MAX) + 2).unwrap_or(u16::MAX);
         let busy = self.view.busy().count();
         let [head, upper, middle, lower, senders, foot] = Layout::vertical([
             Constraint::Length(1),
@@ -177,16 +176,13 @@ impl Screen {
             _ => Color::Yellow,
         };
         let rates = self.view.rates.get(&member.id);
-        let rate = |of: fn(&super::snapshot::Rates) -> f64, width: usize| {
-            rates.map_or_else(|| format!("{:>width$}", "-"), |r| format!("{:>width$.1}", of(r)))
-        };
         Row::new([
             Span::raw(format!("{} {}", member.id, member.known_as())),
             Span::styled(node.state.clone(), Style::new().fg(colour)),
-            Span::raw(rate(|r| r.accepted, 9)),
-            Span::raw(rate(|r| r.delivered, 10)),
-            Span::raw(rate(|r| r.deferred, 9)),
-            Span::raw(rate(|r| r.failed, 8)),
+            rate_cell(rates.map(|rates| rates.accepted), 9),
+            rate_cell(rates.map(|rates| rates.delivered), 10),
+            rate_cell(rates.map(|rates| rates.deferred), 9),
+            rate_cell(rates.map(|rates| rates.failed), 8),
         ])
     }
 
@@ -221,31 +217,37 @@ impl Screen {
     }
 }
 
+/// Returns the height of a table, including its title and its header.
+fn height(rows: usize) -> u16 {
+    u16::try_from(rows.min(ROWS_MAX) + 2).unwrap_or(u16::MAX)
+}
+
+fn rate_cell(rate: Option<f64>, width: usize) -> Span<'static> {
+    match rate {
+        Some(rate) => Span::raw(format!("{rate:>width$.1}")),
+        None => Span::raw(format!("{:>width$}", "-")),
+    }
+}
+
+fn group_row(group: &GroupStatus) -> Row<'static> {
+    let name = if group.id == 0 { "control".to_owned() } else { format!("partition {}", group.id) };
+    let leader = if group.leader == 0 {
+        Span::styled("none", Style::new().fg(Color::Red))
+    } else {
+        Span::raw(format!("node {}", group.leader))
+    };
+    let voters: Vec<String> = group.voters.iter().map(u64::to_string).collect();
+    Row::new([
+        Span::raw(name),
+        leader,
+        Span::raw(voters.join(" ")),
+        Span::raw(format!("{:>6}", group.term)),
+        Span::raw(format!("{:>9}", group.messages)),
+    ])
+}
+
 fn group_table(groups: &[&GroupStatus]) -> Table<'static> {
-    let rows: Vec<Row<'static>> = groups
-        .iter()
-        .take(ROWS_MAX)
-        .map(|group| {
-            let name = if group.id == 0 {
-                "control".to_owned()
-            } else {
-                format!("partition {}", group.id)
-            };
-            let leader = if group.leader == 0 {
-                Span::styled("none", Style::new().fg(Color::Red))
-            } else {
-                Span::raw(format!("node {}", group.leader))
-            };
-            let voters: Vec<String> = group.voters.iter().map(u64::to_string).collect();
-            Row::new([
-                Span::raw(name),
-                leader,
-                Span::raw(voters.join(" ")),
-                Span::raw(format!("{:>6}", group.term)),
-                Span::raw(format!("{:>9}", group.messages)),
-            ])
-        })
-        .collect();
+    let rows = groups.iter().copied().take(ROWS_MAX).map(group_row);
     let widths = [
         Constraint::Fill(1),
         Constraint::Length(9),

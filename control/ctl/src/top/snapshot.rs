@@ -1,15 +1,13 @@
-//! Snapshots of the cluster, and the rates between two of them. Pure.
+//! Computes what `top` shows from two successive snapshots of the cluster.
 
 use std::{collections::BTreeMap, fmt, time::Instant};
 
 use ppsw_base::units::counted;
 use ppsw_control::{report::Time, unknown_partitions};
-use ppsw_proto::control::{
-    BusySender, BusySenders, GroupStatus, NodeStatus, QueueSummary, StatusReply, Totals,
-};
+use ppsw_proto::control::{BusySender, GroupStatus, NodeStatus, QueueSummary, StatusReply, Totals};
 use serde::Serialize;
 
-use crate::{age::span, names, non_empty, queue, status::Busy};
+use crate::{age::span, names, non_empty, non_zero, queue, status::Busy};
 
 /// Senders of each kind to show.
 const BUSY_SHOWN: usize = 3;
@@ -28,9 +26,25 @@ impl Snapshot {
 
     /// Start time and totals of a node's process.
     fn totals(&self, node: u64) -> Option<(u64, Totals)> {
-        let of = |status: &&NodeStatus| status.member.as_ref().is_some_and(|m| m.id == node);
-        let report = self.status.nodes.iter().find(of)?.report.as_ref()?;
+        let report = names::node_status(&self.status, node)?.report.as_ref()?;
         Some((report.started_ms, report.totals?))
+    }
+
+    /// Returns the rates of a node, unless it is missing from a snapshot or has restarted.
+    fn rates_since(&self, before: &Self, node: u64) -> Option<Rates> {
+        let (old_start_ms, old) = before.totals(node)?;
+        let (new_start_ms, new) = self.totals(node)?;
+        let seconds = self.at.saturating_duration_since(before.at).as_secs_f64();
+        if old_start_ms != new_start_ms || seconds <= 0.0 {
+            return None;
+        }
+
+        Some(Rates {
+            accepted: new.accepted.saturating_sub(old.accepted) as f64 / seconds,
+            delivered: new.delivered.saturating_sub(old.delivered) as f64 / seconds,
+            deferred: new.deferred.saturating_sub(old.deferred) as f64 / seconds,
+            failed: new.failed.saturating_sub(old.failed) as f64 / seconds,
+        })
     }
 }
 
@@ -56,20 +70,7 @@ impl View {
     pub(super) fn new(before: Option<&Snapshot>, now: &Snapshot, queue: QueueSummary) -> Self {
         let members = now.status.nodes.iter().filter_map(|node| node.member.as_ref());
         let rates = members.filter_map(|member| {
-            let before = before?;
-            let (began, old) = before.totals(member.id)?;
-            let (begins, new) = now.totals(member.id)?;
-            let seconds = now.at.saturating_duration_since(before.at).as_secs_f64();
-            if began != begins || seconds <= 0.0 {
-                return None;
-            }
-            let rate = |old: u64, new: u64| new.saturating_sub(old) as f64 / seconds;
-            let rates = Rates {
-                accepted: rate(old.accepted, new.accepted),
-                delivered: rate(old.delivered, new.delivered),
-                deferred: rate(old.deferred, new.deferred),
-                failed: rate(old.failed, new.failed),
-            };
+            let rates = now.rates_since(before?, member.id)?;
             Some((member.id, rates))
         });
         let rates = rates.collect();
@@ -83,13 +84,12 @@ impl View {
 
     /// The busiest users, senders and clients, with their kinds.
     pub(super) fn busy(&self) -> impl Iterator<Item = (&'static str, &BusySender)> {
-        let busy = self.status.busy.as_ref();
-        let few = |kind: &'static str, senders: fn(&BusySenders) -> &Vec<BusySender>| {
-            busy.into_iter().flat_map(senders).take(BUSY_SHOWN).map(move |sender| (kind, sender))
-        };
-        few("user", |busy| &busy.users)
-            .chain(few("sender", |busy| &busy.senders))
-            .chain(few("client", |busy| &busy.clients))
+        let kinds = self.status.busy.iter().flat_map(|busy| {
+            [("user", &busy.users), ("sender", &busy.senders), ("client", &busy.clients)]
+        });
+        kinds.flat_map(|(kind, senders)| {
+            senders.iter().take(BUSY_SHOWN).map(move |sender| (kind, sender))
+        })
     }
 
     /// Formats an age; `-` if there is nothing.
@@ -101,7 +101,7 @@ impl View {
         Printout::new(self)
     }
 
-    /// Partitions missing from the queue summary: without a leader, or with one that did not answer.
+    /// Returns the partitions that the queue summary lacks, because no leader answered for them.
     fn missing(&self) -> Vec<u32> {
         let silent = &self.queue.silent;
         let groups = self.status.partitions.iter();
@@ -225,7 +225,7 @@ impl Partition {
     fn new(group: &GroupStatus) -> Self {
         Self {
             id: group.id,
-            leader: (group.leader != 0).then_some(group.leader),
+            leader: non_zero(group.leader),
             unknown: group.leader == 0,
             term: group.term,
             messages: group.messages,
