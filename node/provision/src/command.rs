@@ -1,6 +1,6 @@
-//! Runs a command for its output.
+//! Runs a command from the node's settings and collects its output, with limits on time and size.
 
-use std::{io, time::Duration};
+use std::{io, process::ExitStatus, time::Duration};
 
 use ppsw_sys::{
     files,
@@ -17,65 +17,84 @@ const RUN_TIME: Duration = Duration::from_secs(600);
 /// Largest table: one with a million users has about 50 MiB.
 pub(super) const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 
-/// Error messages that are shown.
+/// How much of the command's standard error is kept for the error message.
 const ERRORS_BYTES_MAX: u64 = 2_000;
 
-/// Returns what the command prints.
-///
-/// # Errors
-/// It did not start, or has failed.
-pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, String> {
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("{0}")]
+    Prepare(String),
+    #[error("cannot run {program}: {error}")]
+    Io { program: String, error: io::Error },
+    #[error("{program} was stopped after {} s", RUN_TIME.as_secs())]
+    Timeout { program: String },
+    #[error("{program} has failed ({status}):\n{stderr}")]
+    Failed { program: String, status: ExitStatus, stderr: String },
+    #[error("expected less than {} MiB", OUTPUT_BYTES_MAX >> 20)]
+    TooMuchOutput,
+}
+
+fn io_error(program: &str, error: io::Error) -> CommandError {
+    CommandError::Io { program: program.to_owned(), error }
+}
+
+/// Runs a command, and returns its standard output if it exits successfully.
+pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, CommandError> {
     let environment = [("PATH", "/usr/bin:/bin"), ("LANG", "C.UTF-8")];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let launch = Launch { words: command.to_vec(), environment, purpose: Purpose::Command };
     let program = launch.name();
-    let cannot = |error: io::Error| format!("cannot run {program}: {error}");
-    let prepared = launch.prepare().await?;
-    let nothing = files::null().map_err(cannot)?;
-    let (stdout, their_stdout) = output_pipe().map_err(cannot)?;
-    let (stderr, their_stderr) = output_pipe().map_err(cannot)?;
-    let streams = [nothing.into(), their_stdout, their_stderr];
-    let mut process = prepared.start(streams).await.map_err(cannot)?;
+    let prepared = launch.prepare().await.map_err(CommandError::Prepare)?;
+
+    let stdin = files::null().map_err(|error| io_error(program, error))?;
+    let (stdout, child_stdout) = output_pipe().map_err(|error| io_error(program, error))?;
+    let (stderr, child_stderr) = output_pipe().map_err(|error| io_error(program, error))?;
+    let streams = [stdin.into(), child_stdout, child_stderr];
+    let mut process = prepared.start(streams).await.map_err(|error| io_error(program, error))?;
+
     let run = async {
         let printed = read(stdout, OUTPUT_BYTES_MAX);
         let errors = read(stderr, ERRORS_BYTES_MAX);
         tokio::join!(printed, errors, process.wait())
     };
-    let ended = timeout(RUN_TIME, run).await;
-    let (printed, errors, status) =
-        ended.map_err(|_| format!("{program} was stopped after {} s", RUN_TIME.as_secs()))?;
-    let status = status.map_err(cannot)?;
+    let Ok((printed, errors, status)) = timeout(RUN_TIME, run).await else {
+        return Err(CommandError::Timeout { program: program.to_owned() });
+    };
+
+    let status = status.map_err(|error| io_error(program, error))?;
     if !status.success() {
-        let errors = String::from_utf8_lossy(&errors);
-        return Err(format!("{program} has failed ({status}):\n{}", errors.trim()));
+        let stderr = String::from_utf8_lossy(&errors).trim().to_owned();
+        return Err(CommandError::Failed { program: program.to_owned(), status, stderr });
     }
     if printed.len() as u64 == OUTPUT_BYTES_MAX {
-        return Err(format!("expected less than {} MiB", OUTPUT_BYTES_MAX >> 20));
+        return Err(CommandError::TooMuchOutput);
     }
     Ok(printed)
 }
 
-/// Reads all, but keeps only the beginning.
-async fn read(mut from: impl AsyncRead + Unpin, most: u64) -> Vec<u8> {
-    let mut kept = Vec::new();
-    // What was read until an error is enough: the exit status decides.
-    let _ = (&mut from).take(most).read_to_end(&mut kept).await;
-    let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
-    kept
+/// Returns the first `bytes_max` bytes of a pipe, and discards the rest so that the command does
+/// not block.
+async fn read(mut pipe: impl AsyncRead + Unpin, bytes_max: u64) -> Vec<u8> {
+    let mut beginning = Vec::new();
+    // Read errors are ignored, because the exit status decides about success.
+    let _ = (&mut pipe).take(bytes_max).read_to_end(&mut beginning).await;
+    let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
+    beginning
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    async fn shell(script: &str) -> Result<Vec<u8>, String> {
+    async fn shell(script: &str) -> Result<Vec<u8>, CommandError> {
         output(&["/bin/sh", "-c", script].map(str::to_owned)).await
     }
 
     #[tokio::test]
     async fn only_complete_output_counts() {
-        assert_eq!(shell("echo a: b; echo warning >&2").await, Ok(b"a: b\n".to_vec()));
-        let failed = shell("echo a: b; echo no such server >&2; exit 3").await.unwrap_err();
+        assert_eq!(shell("echo a: b; echo warning >&2").await.unwrap(), b"a: b\n".to_vec());
+        let failed =
+            shell("echo a: b; echo no such server >&2; exit 3").await.unwrap_err().to_string();
         assert!(failed.contains("no such server") && failed.contains('3'), "{failed}");
         assert!(output(&["/no/such/program".to_owned()]).await.is_err());
     }

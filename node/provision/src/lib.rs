@@ -1,5 +1,8 @@
-//! The sources of tables besides an operator's push: web servers of managed domains, commands such
-//! as `ldapsearch`, and the web pages for managers.
+//! Provides a node with what it needs besides the pushed policy.
+//!
+//! [`certificates`] orders and activates TLS certificates, and [`dns`] checks the site's DNS
+//! records. The other modules update tables: from web servers ([`domains`]), from commands such as
+//! `ldapsearch` ([`table_sources`]), and through the pages for managers ([`web`]).
 
 pub mod certificates;
 mod command;

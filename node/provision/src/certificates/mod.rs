@@ -23,13 +23,16 @@ pub use web::{challenges, mta_sts};
 /// Pause after the keys could not be read.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Gives this node the certificates that the cluster uses now. Calls `started` after the first try. Never returns.
+/// Keeps this node's certificates in step with those of the cluster. Calls `started` after the
+/// first attempt to load them, even if it has failed. Never returns.
 pub async fn follow(plane: Plane, certificates: Certificates, started: impl FnOnce()) {
-    let (mut states, store) = (plane.watch_state(), plane.certificates());
-    let (mut loaded, mut started) = (Vec::new(), Some(started));
+    let mut states = plane.watch_state();
+    let store = plane.certificates();
+    let mut loaded = Vec::new();
+    let mut started = Some(started);
     loop {
         states.mark_unchanged();
-        let wanted: Vec<u64> = store.all().values().map(|it| it.serial).collect();
+        let wanted: Vec<u64> = store.all().values().map(|certificate| certificate.serial).collect();
         if wanted != loaded {
             match load(&plane, &certificates).await {
                 Ok(serials) => loaded = serials,
@@ -39,7 +42,9 @@ pub async fn follow(plane: Plane, certificates: Certificates, started: impl FnOn
         if let Some(started) = started.take() {
             started();
         }
-        // The node that decrypted the keys may have had another state.
+
+        // The serials can differ even after a success, because the node that decrypted the keys may
+        // have had an older or newer state.
         if wanted != loaded {
             sleep(RETRY).await;
         } else if states.changed().await.is_err() {
@@ -53,7 +58,7 @@ pub async fn follow(plane: Plane, certificates: Certificates, started: impl FnOn
 async fn load(plane: &Plane, certificates: &Certificates) -> Result<Vec<u64>, PlaneError> {
     let opened = plane.certificates().open().await?;
     let mut shared = BTreeMap::new();
-    for active in opened.iter().filter_map(|it| it.active.as_ref()) {
+    for active in opened.iter().filter_map(|certificate| certificate.active.as_ref()) {
         match certified(&active.chain, &active.key) {
             Ok(key) => shared.extend(active.names.iter().map(|name| (name.clone(), key.clone()))),
             Err(error) => {
@@ -62,5 +67,5 @@ async fn load(plane: &Plane, certificates: &Certificates) -> Result<Vec<u64>, Pl
         }
     }
     certificates.share(shared);
-    Ok(opened.iter().map(|it| it.serial).collect())
+    Ok(opened.iter().map(|certificate| certificate.serial).collect())
 }

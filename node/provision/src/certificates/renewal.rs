@@ -1,4 +1,7 @@
-//! Orders the certificates that are due. One node does this for all.
+//! Orders the certificates that are due. This runs only on the leader of the control group.
+//!
+//! The state of each renewal is replicated, so a new leader continues the same order. That state is
+//! called *sealed* while its keys are encrypted, and *opened* once they are decrypted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +16,7 @@ use ppsw_control::{
 use ppsw_proto::control as pb;
 use ppsw_shared::leader::OnLeader;
 
-use super::acme::{AcmeError, Attempt};
+use super::acme::{AcmeError, OrderAttempt};
 
 /// Limits for one request to a CA.
 pub const FETCH: FetchLimits = FetchLimits {
@@ -22,11 +25,11 @@ pub const FETCH: FetchLimits = FetchLimits {
     bytes_max: 64 << 10,
 };
 
-/// Pause between two looks for certificates that are due.
+/// The interval between two checks for certificates that are due.
 const TURN: Duration = Duration::from_secs(1);
 
-/// Pause after the first failure. Each further one is four times as long, so that at most five orders fail in the first
-/// hour: Let's Encrypt allows no more.
+/// The pause after the first failure. Each further pause is four times as long, so that at most
+/// five orders fail in the first hour, which is the limit of Let's Encrypt.
 const BACKOFF_MIN: Duration = Duration::from_secs(15);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(4 * 3600);
@@ -38,7 +41,7 @@ const ATTEMPTS_PER_ORDER: u32 = 8;
 const ERROR_CHARS_MAX: usize = 500;
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum RenewalError {
     #[error(transparent)]
     Cluster(#[from] PlaneError),
     #[error(transparent)]
@@ -49,7 +52,8 @@ enum Failure {
     Changed,
 }
 
-impl Failure {
+impl RenewalError {
+    /// Whether the order cannot be resumed, so that the next attempt must open a new one.
     fn ends_order(&self) -> bool {
         match self {
             Self::Acme(error) => !error.is_temporary(),
@@ -66,7 +70,7 @@ impl Failure {
     }
 }
 
-/// Never returns.
+/// Orders certificates as they become due, one at a time. Never returns.
 pub async fn renew(plane: Plane, web: Arc<dyn Call>, dns_command: Option<Vec<String>>) {
     let store = plane.certificates();
     let mut job = OnLeader::every(TURN, || plane.leads_control());
@@ -74,7 +78,10 @@ pub async fn renew(plane: Plane, web: Arc<dyn Call>, dns_command: Option<Vec<Str
         job.turn().await;
         // The one that has waited longest comes first, so that none can keep the others waiting.
         let all = store.all();
-        let first = all.values().filter_map(|it| Some((order_ms(it)?, it))).min_by_key(|it| it.0);
+        let first = all
+            .values()
+            .filter_map(|certificate| Some((order_ms(certificate)?, certificate)))
+            .min_by_key(|(due_ms, _)| *due_ms);
         if let Some((due_ms, certificate)) = first
             && due_ms <= SystemClock.now().0
             && let Err(error) = attempt(&plane, &web, dns_command.as_deref(), certificate).await
@@ -88,42 +95,56 @@ fn backoff(attempts: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(4_u32.saturating_pow(attempts.saturating_sub(1))).min(BACKOFF_MAX)
 }
 
-/// Whether two renewals come from the same command of an operator. Each one encrypts the key anew.
-fn is_same(one: &pb::AcmeRenewal, other: &pb::AcmeRenewal) -> bool {
-    one.key == other.key
+fn next_attempt_ms(attempts: u32) -> u64 {
+    SystemClock.now().plus(backoff(attempts)).0
 }
 
+/// Returns the stored renewal, unless an operator has replaced it since `sealed` was read. Each
+/// `certificates order` encrypts the key anew, so the encrypted key identifies the renewal.
+fn same_renewal<'a>(
+    stored: &'a mut Option<pb::AcmeRenewal>,
+    sealed: &pb::AcmeRenewal,
+) -> Option<&'a mut pb::AcmeRenewal> {
+    stored.as_mut().filter(|acme| acme.key == sealed.key)
+}
+
+/// Tries to order a certificate, and records a failure with the time of the next attempt.
 async fn attempt(
     plane: &Plane,
     web: &Arc<dyn Call>,
     dns_command: Option<&[String]>,
     certificate: &pb::ServerCertificate,
 ) -> Result<(), PlaneError> {
-    let (name, Some(sealed)) = (&certificate.name, &certificate.acme) else { return Ok(()) };
+    let Some(sealed) = &certificate.acme else { return Ok(()) };
+    let name = &certificate.name;
     let store = plane.certificates();
     let attempts = sealed.attempts.saturating_add(1);
-    let retry_ms = || SystemClock.now().plus(backoff(attempts)).0;
+
     // The attempt counts before it begins, so that changing leaders do not order again and again.
-    let begun = store.change(name, |it| {
-        let Some(acme) = it.acme.as_mut().filter(|acme| **acme == *sealed) else { return false };
-        (acme.attempts, acme.retry_ms) = (attempts, retry_ms());
+    let begun = store.change(name, |certificate| {
+        let Some(acme) = certificate.acme.as_mut().filter(|acme| **acme == *sealed) else {
+            return false;
+        };
+        acme.attempts = attempts;
+        acme.retry_ms = next_attempt_ms(attempts);
         true
     });
     begun.await?;
+
     let old = due_with_old_key(certificate, SystemClock.now().0);
     let Err(failure) = order(plane, web, dns_command, name, sealed, old).await else {
         tracing::info!(name, "TLS certificate issued");
         return Ok(());
     };
-    let plain = |c: char| if c.is_control() { ' ' } else { c };
-    let error: String = failure.to_string().chars().take(ERROR_CHARS_MAX).map(plain).collect();
+
+    let error: String = failure.to_string().chars().take(ERROR_CHARS_MAX).collect();
+    let error = error.replace(char::is_control, " ");
     tracing::warn!(name, attempts, "cannot order a TLS certificate: {error}");
-    let recorded = store.change(name, |it| {
-        let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
-            return false;
-        };
+    let recorded = store.change(name, |certificate| {
+        let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
         acme.error.clone_from(&error);
-        acme.retry_ms = retry_ms().max(SystemClock.now().plus(failure.retry_after()).0);
+        acme.retry_ms =
+            next_attempt_ms(attempts).max(SystemClock.now().plus(failure.retry_after()).0);
         if failure.ends_order() || attempts.is_multiple_of(ATTEMPTS_PER_ORDER) {
             acme.order_url.clear();
         }
@@ -134,8 +155,9 @@ async fn attempt(
 
 /// Orders a certificate, and stores it as the next one.
 ///
-/// With `old`, it is for the key of that active certificate, and takes the place of the one that waits. The new key then counts
-/// as not issued, so it is ordered again as soon as this certificate is in use.
+/// `old` is the active certificate if it needs renewing while one with a new key still waits for
+/// activation. The order then uses the old key, and its result replaces the waiting certificate.
+/// The new key counts as not issued, so it is ordered again once this certificate is in use.
 async fn order(
     plane: &Plane,
     web: &Arc<dyn Call>,
@@ -143,51 +165,55 @@ async fn order(
     name: &str,
     sealed: &pb::AcmeRenewal,
     old: Option<&pb::IssuedCertificate>,
-) -> Result<(), Failure> {
+) -> Result<(), RenewalError> {
     let store = plane.certificates();
-    let opened = store.open().await?.into_iter().find(|it| it.name == name);
+    let opened = store.open().await?.into_iter().find(|certificate| certificate.name == name);
     let pb::ServerCertificate { acme: opened, active, next, .. } =
-        opened.ok_or(Failure::Changed)?;
-    let mut opened = opened.filter(|it| it.settings == sealed.settings).ok_or(Failure::Changed)?;
+        opened.ok_or(RenewalError::Changed)?;
+    let mut opened =
+        opened.filter(|acme| acme.settings == sealed.settings).ok_or(RenewalError::Changed)?;
     if let Some(old) = old {
-        let same = active.as_ref().filter(|it| it.chain == old.chain);
-        opened.key = same.ok_or(Failure::Changed)?.key.clone();
+        let same = active.as_ref().filter(|active| active.chain == old.chain);
+        opened.key = same.ok_or(RenewalError::Changed)?.key.clone();
     }
-    let settings = opened.settings.as_ref().ok_or(Failure::Changed)?;
-    let renewed = [old, next.as_ref(), active.as_ref()].into_iter().flatten().next();
-    let replaces = renewed.filter(|it| sealed.issued && it.suggested_renewal_ms != 0);
-    let attempt = Attempt { web: Arc::clone(web), settings, acme: &opened, replaces, dns_command };
+
+    let settings = opened.settings.as_ref().ok_or(RenewalError::Changed)?;
+    let renewed = old.or(next.as_ref()).or(active.as_ref());
+    let replaces = renewed.filter(|renewed| sealed.issued && renewed.suggested_renewal_ms != 0);
+    let attempt =
+        OrderAttempt { web: Arc::clone(web), settings, acme: &opened, replaces, dns_command };
     let order = attempt.open().await?;
+
+    // Store the URL, so that the next attempt or leader resumes this order. CAs limit duplicates.
     let url = order.url();
-    // CAs limit duplicates, so the next attempt or leader must not have a second certificate issued.
     if plane.supports(ACME_LEVEL) && url != opened.order_url && url.len() <= URL_BYTES_MAX {
-        let stored = store.change(name, |it| {
-            let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
-                return false;
-            };
+        let stored = store.change(name, |certificate| {
+            let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
             acme.order_url = url.to_owned();
             true
         });
         stored.await?;
     }
+
     let chain = attempt.complete(order).await?;
     let now = SystemClock.now();
     let mut issued = read(&settings.names, chain.as_bytes(), &opened.key, now.0)?;
     issued.key = old.map_or(&sealed.key, |old| &old.key).clone();
-    let stored = store.change(name, |it| {
-        let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
-            return false;
-        };
-        (acme.attempts, acme.retry_ms) = (0, now.plus(BACKOFF_MIN).0);
+
+    let stored = store.change(name, |certificate| {
+        let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
+        acme.attempts = 0;
+        acme.retry_ms = now.plus(BACKOFF_MIN).0;
         acme.error.clear();
         acme.order_url.clear();
-        if old.is_some() && it.next.is_none() {
+        if old.is_some() && certificate.next.is_none() {
             // The new key has come into use during the order.
             return true;
         }
         acme.issued = old.is_none();
-        (it.next, it.use_from_ms) = (Some(issued.clone()), 0);
-        it.waits_for.clear();
+        certificate.next = Some(issued.clone());
+        certificate.use_from_ms = 0;
+        certificate.waits_for.clear();
         true
     });
     Ok(stored.await?)

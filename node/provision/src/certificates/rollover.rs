@@ -1,4 +1,7 @@
-//! Puts new certificates into use when servers that use DANE accept them (RFC 7671 §8.1). One node does this for all.
+//! Activates a new certificate once servers that use DANE would accept it (RFC 7671 §8.1).
+//!
+//! If a host has TLSA records, one of them must match the new certificate, and older answers must
+//! have expired from the caches. This runs only on the leader of the control group.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -13,10 +16,10 @@ use ppsw_shared::leader::OnLeader;
 use ppsw_smtp::Certificates;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-/// Pause between two looks for new certificates.
+/// The interval between two checks for new certificates.
 const TURN: Duration = Duration::from_millis(500);
 
-/// The DNS is asked again for a certificate that waits after this number of turns.
+/// For a certificate that is waiting, the DNS is asked again after this many turns.
 const RECHECK_TURNS: u64 = 10;
 
 /// Longest wait for caches. Resolvers keep no records for longer.
@@ -26,14 +29,14 @@ type Chain = [CertificateDer<'static>];
 
 /// When a certificate can be used for one name.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Readiness {
     /// When caches have forgotten earlier records, which takes this long.
     After(Duration),
     /// Not before the described thing exists.
     Needs(String),
 }
 
-/// Never returns.
+/// Activates each new certificate as soon as that is safe. Never returns.
 pub async fn activate(plane: Plane, dns: Arc<Resolver>, certificates: Certificates) {
     let mut job = OnLeader::every(TURN, || plane.leads_control());
     for turn in 0_u64.. {
@@ -49,6 +52,7 @@ pub async fn activate(plane: Plane, dns: Arc<Resolver>, certificates: Certificat
     }
 }
 
+/// Activates the next certificate, or records what it is waiting for.
 async fn check(
     plane: &Plane,
     dns: &Resolver,
@@ -56,54 +60,50 @@ async fn check(
     certificate: &pb::ServerCertificate,
 ) -> Result<(), PlaneError> {
     let Some(next) = &certificate.next else { return Ok(()) };
-    let questions = Vec::from_iter(next.names.iter().map(|it| dns.own_tlsa(it)));
+    let questions = Vec::from_iter(next.names.iter().map(|host| dns.own_tlsa(host)));
     let answers = join_all(questions).await;
-    let (now, shown) = (SystemClock.now(), certificates.chains());
+    let now = SystemClock.now();
+    let shown = certificates.chains();
     let chain = Vec::from_iter(next.chain.iter().map(|der| CertificateDer::from(der.to_vec())));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(now.0.max(next.valid_from_ms)));
-    let (mut needed, mut delay) = (None, Duration::ZERO);
+
+    let mut needed = None;
+    let mut delay = Duration::ZERO;
     for (host, answer) in next.names.iter().zip(answers) {
-        // A name without a certificate of its own gets that of the personality that answers, which may be any.
+        // A name without its own certificate is served with that of whichever personality answers.
         let has_own = shown.iter().any(|(name, _)| name == host);
         let old = shown.iter().filter(|(name, _)| !has_own || name == host);
         let old = Vec::from_iter(old.map(|(_, old)| old.as_slice()));
         match judge(host, answer, &old, &chain, at) {
-            Verdict::After(time) => delay = delay.max(time),
-            Verdict::Needs(what) => needed = needed.or(Some(what)),
+            Readiness::After(time) => delay = delay.max(time),
+            Readiness::Needs(what) => needed = needed.or(Some(what)),
         }
     }
+
     let use_from_ms = match certificate.use_from_ms {
         _ if needed.is_some() => 0,
         0 => now.plus(delay).0,
         known if delay.is_zero() => known.min(now.0),
         known => known,
     };
-    let time = |ms: u64| rfc3339(ms).as_str().unwrap_or_default().to_owned();
-    let waits_for = match needed {
-        Some(what) => what,
-        None if now.0 < next.valid_from_ms => {
-            format!("the start of its validity at {}", time(next.valid_from_ms))
-        }
-        None if now.0 >= next.expires_ms => "a replacement, because it has expired".to_owned(),
-        None if now.0 < use_from_ms => {
-            format!("caches to forget earlier TLSA records, until {}", time(use_from_ms))
-        }
-        None => String::new(),
-    };
+    let waits_for = needed.unwrap_or_else(|| reason_to_wait(next, use_from_ms, now.0));
     let is_ready = waits_for.is_empty();
     if !is_ready && waits_for == certificate.waits_for && use_from_ms == certificate.use_from_ms {
         return Ok(());
     }
+
     let store = plane.certificates();
-    let changed = store.change(&certificate.name, |it| {
-        if it.next.as_ref() != Some(next) {
+    let changed = store.change(&certificate.name, |stored| {
+        if stored.next.as_ref() != Some(next) {
             return false;
         }
-        (it.waits_for, it.use_from_ms) = (waits_for.clone(), use_from_ms);
+        stored.waits_for = waits_for.clone();
+        stored.use_from_ms = use_from_ms;
         if is_ready {
-            (it.active, it.use_from_ms) = (it.next.take(), 0);
+            stored.active = stored.next.take();
+            stored.use_from_ms = 0;
             // A failure to renew the previous certificate no longer matters.
-            if let Some(acme) = &mut it.acme {
+            if let Some(acme) = &mut stored.acme {
                 acme.attempts = 0;
                 acme.error.clear();
             }
@@ -117,43 +117,74 @@ async fn check(
     Ok(())
 }
 
-/// Compares a new chain with the TLSA records of a host. It shows one of `old` now, or something unknown if that is empty.
+/// Says what a certificate with suitable TLSA records still waits for. Empty if it is ready.
+fn reason_to_wait(next: &pb::IssuedCertificate, use_from_ms: u64, now_ms: u64) -> String {
+    if now_ms < next.valid_from_ms {
+        format!("the start of its validity at {}", format_time(next.valid_from_ms))
+    } else if now_ms >= next.expires_ms {
+        "a replacement, because it has expired".to_owned()
+    } else if now_ms < use_from_ms {
+        format!("caches to forget earlier TLSA records, until {}", format_time(use_from_ms))
+    } else {
+        String::new()
+    }
+}
+
+fn format_time(unix_ms: u64) -> String {
+    rfc3339(unix_ms).as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns the TLSA record that identifies the key of a chain's first certificate.
+fn key_record(chain: &Chain) -> Option<Tlsa> {
+    dane::record_for(chain.first()?)
+}
+
+fn dane_accepts(host: &str, records: &[Tlsa], chain: &Chain, now: UnixTime) -> bool {
+    let policy = Dane { base: host.to_owned(), records: records.to_vec(), domains: Vec::new() };
+    dane::accepts(&policy, chain, now)
+}
+
+/// Compares a new chain with the TLSA records of a host. The host currently presents one of the
+/// chains in `old`, or an unknown one if `old` is empty.
 fn judge(
     host: &str,
     answer: Result<(Vec<Tlsa>, Duration), DnsError>,
     old: &[&Chain],
     new: &Chain,
     now: UnixTime,
-) -> Verdict {
-    let key = |chain: &Chain| chain.first().and_then(|own| dane::record_for(own));
-    let keeps_key = !old.is_empty() && old.iter().all(|old| key(old) == key(new));
-    let (published, time) = match answer {
+) -> Readiness {
+    let keeps_key = !old.is_empty() && old.iter().all(|old| key_record(old) == key_record(new));
+    let (published, ttl) = match answer {
         Ok(answer) => answer,
-        // A failing DNS must not let a certificate expire, and the recommended records name only the key.
-        Err(_) if keeps_key => return Verdict::After(Duration::ZERO),
-        Err(_) => return Verdict::Needs(format!("an answer of the DNS for _25._tcp.{host} TLSA")),
+        // A DNS failure must not let a certificate expire. The recommended records name only the
+        // key, so they still match.
+        Err(_) if keeps_key => return Readiness::After(Duration::ZERO),
+        Err(_) => {
+            return Readiness::Needs(format!("an answer of the DNS for _25._tcp.{host} TLSA"));
+        }
     };
-    let accept = |records: &[Tlsa], chain: &Chain| {
-        let records = records.to_vec();
-        dane::accepts(&Dane { base: host.to_owned(), records, domains: Vec::new() }, chain, now)
-    };
+
     let (fitting, others): (Vec<Tlsa>, Vec<Tlsa>) = dane::decisive_records(&published)
         .into_iter()
-        .partition(|it| accept(slice::from_ref(it), new));
-    // Waiting protects only a certificate that works now, through records that caches may have without the new ones.
-    let is_protected =
-        old.is_empty() || old.iter().any(|old| accept(&others, old) && !accept(&fitting, old));
+        .partition(|record| dane_accepts(host, slice::from_ref(record), new, now));
+    // Waiting helps only if the current certificate depends on the other records. A cache may still
+    // hold those without the records that fit the new certificate.
+    let must_wait = old.is_empty()
+        || old.iter().any(|old| {
+            dane_accepts(host, &others, old, now) && !dane_accepts(host, &fitting, old, now)
+        });
+
     if others.is_empty() {
-        Verdict::After(Duration::ZERO)
+        Readiness::After(Duration::ZERO)
     } else if fitting.is_empty() {
         let record =
             new.first().and_then(|own| dane::record_with_published_digest(own, &published));
-        let content = record.map(|it| it.to_string()).unwrap_or_default();
-        Verdict::Needs(format!("the record _25._tcp.{host}. IN TLSA {content}"))
-    } else if is_protected {
-        Verdict::After(time.min(CACHE_TIME_MAX))
+        let content = record.map(|record| record.to_string()).unwrap_or_default();
+        Readiness::Needs(format!("the record _25._tcp.{host}. IN TLSA {content}"))
+    } else if must_wait {
+        Readiness::After(ttl.min(CACHE_TIME_MAX))
     } else {
-        Verdict::After(Duration::ZERO)
+        Readiness::After(Duration::ZERO)
     }
 }
 
@@ -163,7 +194,7 @@ mod tests {
 
     const HOST: &str = "mx.example.org";
     const TTL: Duration = Duration::from_secs(300);
-    const AT_ONCE: Verdict = Verdict::After(Duration::ZERO);
+    const AT_ONCE: Readiness = Readiness::After(Duration::ZERO);
 
     fn make() -> (Tlsa, Vec<CertificateDer<'static>>) {
         let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
@@ -171,7 +202,7 @@ mod tests {
     }
 
     /// Without records, the DNS fails.
-    fn verdict(records: Option<Vec<&Tlsa>>, old: &[&Chain], new: &Chain) -> Verdict {
+    fn verdict(records: Option<Vec<&Tlsa>>, old: &[&Chain], new: &Chain) -> Readiness {
         let answer = records.map(|records| (Vec::from_iter(records.into_iter().cloned()), TTL));
         let answer = answer.ok_or_else(|| DnsError::Temporary(String::new()));
         judge(HOST, answer, old, new, UnixTime::since_unix_epoch(Duration::ZERO))
@@ -183,14 +214,14 @@ mod tests {
         let shown = [old.as_slice()];
         assert_eq!(verdict(Some(Vec::new()), &shown, &new), AT_ONCE);
         assert_eq!(verdict(Some(vec![&old_record, &new_record]), &shown, &old), AT_ONCE);
-        let needed = Verdict::Needs(format!("the record _25._tcp.{HOST}. IN TLSA {new_record}"));
+        let needed = Readiness::Needs(format!("the record _25._tcp.{HOST}. IN TLSA {new_record}"));
         assert_eq!(verdict(Some(vec![&old_record]), &shown, &new), needed);
         assert_eq!(
             verdict(Some(vec![&old_record, &new_record]), &shown, &new),
-            Verdict::After(TTL)
+            Readiness::After(TTL)
         );
         assert_eq!(verdict(None, &shown, &old), AT_ONCE);
-        assert!(matches!(verdict(None, &shown, &new), Verdict::Needs(_)));
+        assert!(matches!(verdict(None, &shown, &new), Readiness::Needs(_)));
     }
 
     #[test]
@@ -205,9 +236,9 @@ mod tests {
         let ((old_record, old), (_, other), (new_record, new)) = (make(), make(), make());
         for shown in [vec![other.as_slice(), old.as_slice()], Vec::new()] {
             assert_eq!(verdict(Some(Vec::new()), &shown, &new), AT_ONCE);
-            assert!(matches!(verdict(None, &shown, &new), Verdict::Needs(_)));
+            assert!(matches!(verdict(None, &shown, &new), Readiness::Needs(_)));
             let both = Some(vec![&old_record, &new_record]);
-            assert_eq!(verdict(both, &shown, &new), Verdict::After(TTL));
+            assert_eq!(verdict(both, &shown, &new), Readiness::After(TTL));
         }
     }
 
@@ -216,6 +247,6 @@ mod tests {
         let ((_, old), (new_record, new)) = (make(), make());
         let strong = Tlsa { matching: 2, data: vec![0; 64], ..new_record };
         let found = verdict(Some(vec![&strong, &new_record]), &[old.as_slice()], &new);
-        assert!(matches!(found, Verdict::Needs(what) if what.contains("TLSA 3 1 2 ")));
+        assert!(matches!(found, Readiness::Needs(what) if what.contains("TLSA 3 1 2 ")));
     }
 }

@@ -1,5 +1,5 @@
 //! Stores the times at which CAs want their certificates to be renewed, for example before they
-//! revoke them (RFC 9773). One node does this for all.
+//! revoke them (RFC 9773). This runs only on the leader of the control group.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,22 +14,26 @@ use super::acme::{RenewalInfo, renewal_info};
 
 const TURN: Duration = Duration::from_secs(1);
 
-/// Pause between two questions, unless the CA names one (RFC 9773 §4.3).
+/// The pause between two requests, unless the CA names one (RFC 9773 §4.3).
 const PAUSE: Duration = Duration::from_secs(6 * 3600);
 
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 
 const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(30 * 60);
 
-/// Never returns.
+/// Polls the CAs for the renewal windows of the certificates that they have issued. Never returns.
 pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
     let mut job = OnLeader::every(TURN, || plane.leads_control() && plane.supports(ACME_LEVEL));
-    // The encrypted key stays the same over renewals, but changes with each `certificates order`.
+    // The times of the next requests, by encrypted key. That key stays the same over renewals, but
+    // changes with each `certificates order`.
     let mut ask_at = BTreeMap::<Bytes, UnixMs>::new();
     loop {
         job.turn().await;
         let all = plane.certificates().all();
-        ask_at.retain(|key, _| all.values().flat_map(|it| &it.acme).any(|it| it.key == *key));
+        ask_at.retain(|key, _| {
+            all.values().flat_map(|certificate| &certificate.acme).any(|acme| acme.key == *key)
+        });
+
         for certificate in all.values() {
             let now = SystemClock.now();
             if let Some(acme) = &certificate.acme
@@ -50,7 +54,8 @@ pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
     }
 }
 
-/// Returns the pause before the next question.
+/// Asks the CA about one certificate, stores the time for its renewal, and returns the pause before
+/// the next request.
 async fn ask(
     plane: &Plane,
     web: &dyn Call,
@@ -71,9 +76,11 @@ async fn ask(
     if renewal_ms == issued.suggested_renewal_ms {
         return pause;
     }
+
     let store = plane.certificates();
-    let stored = store.change(name, |it| {
-        let same = it.active.iter_mut().chain(&mut it.next).find(|it| it.chain == issued.chain);
+    let stored = store.change(name, |certificate| {
+        let mut candidates = certificate.active.iter_mut().chain(&mut certificate.next);
+        let same = candidates.find(|candidate| candidate.chain == issued.chain);
         let Some(same) = same else { return false };
         same.suggested_renewal_ms = renewal_ms;
         true
@@ -85,7 +92,8 @@ async fn ask(
     pause
 }
 
-/// Returns a time in the window, and the pause before the next question.
+/// Returns a random time in the window, and the pause before the next request. The stored time is
+/// kept if it is still in the window.
 fn plan(info: RenewalInfo, stored_ms: u64, now: UnixMs) -> (u64, Duration) {
     let is_kept = info.window_ms.contains(&stored_ms);
     let renewal_ms = if is_kept { stored_ms } else { rand::random_range(info.window_ms) };

@@ -1,5 +1,4 @@
-//! The files that strangers fetch from any node: answers to the challenges of CAs, and MTA-STS
-//! policies.
+//! The public files that every node serves: answers to ACME challenges, and MTA-STS policies.
 
 use std::sync::Arc;
 
@@ -36,8 +35,8 @@ fn host(headers: &HeaderMap) -> Option<String> {
     Some(authority.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// The answer names our account and is of no use to any other. So a node need not know the tokens
-/// of the leader's order.
+/// Answers any well-formed token for one of our names. The answer is valid only for our own ACME
+/// account, so a node does not need to know the tokens of the leader's order.
 async fn challenge(
     State(store): State<CertificateStore>,
     Path(token): Path<String>,
@@ -45,19 +44,26 @@ async fn challenge(
 ) -> Result<String, StatusCode> {
     let is_token = token.len() <= TOKEN_BYTES_MAX
         && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let host = host(&headers).filter(|_| is_token).ok_or(StatusCode::NOT_FOUND)?;
+    if !is_token {
+        return Err(StatusCode::NOT_FOUND);
+    }
+
+    let host = host(&headers).ok_or(StatusCode::NOT_FOUND)?;
     let all = store.all();
-    let mut renewals = all.values().filter_map(|it| it.acme.as_ref());
-    let acme = renewals.find(|it| it.settings.as_ref().is_some_and(|it| it.names.contains(&host)));
-    let acme = acme.ok_or(StatusCode::NOT_FOUND)?;
-    Ok(format!("{token}.{}", thumbprint(&acme.account_public_key)))
+    for acme in all.values().filter_map(|certificate| certificate.acme.as_ref()) {
+        if acme.settings.as_ref().is_some_and(|settings| settings.names.contains(&host)) {
+            return Ok(format!("{token}.{}", thumbprint(&acme.account_public_key)));
+        }
+    }
+    Err(StatusCode::NOT_FOUND)
 }
 
 /// Returns the thumbprint (RFC 7638) of an uncompressed point of P-256. The library would need the
 /// private key for this.
 fn thumbprint(public_key: &[u8]) -> String {
-    let [x, y] =
-        [1..33, 33..65].map(|at| BASE64URL_NOPAD.encode(public_key.get(at).unwrap_or(&[])));
+    // A tag byte is followed by two coordinates of 32 bytes.
+    let x = BASE64URL_NOPAD.encode(public_key.get(1..33).unwrap_or(&[]));
+    let y = BASE64URL_NOPAD.encode(public_key.get(33..65).unwrap_or(&[]));
     let text = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
     BASE64URL_NOPAD.encode(digest(&SHA256, text.as_bytes()).as_ref())
 }
@@ -68,8 +74,9 @@ async fn policy(
 ) -> Result<String, (StatusCode, &'static str)> {
     let configuration = Arc::clone(&current.borrow());
     let host = host(&headers).unwrap_or_default();
-    let entry =
-        host.strip_prefix("mta-sts.").and_then(|it| configuration.tables().get(sts::TABLE, it));
+    let entry = host
+        .strip_prefix("mta-sts.")
+        .and_then(|domain| configuration.tables().get(sts::TABLE, domain));
     let entry = entry.ok_or((StatusCode::NOT_FOUND, "This domain has no MTA-STS policy.\n"))?;
     // A push refuses such an entry, but a stored version may have one.
     let invalid = "The entry of this domain in the table mta_sts is not valid.\n";

@@ -22,7 +22,7 @@ pub struct Addresses {
     name: Option<String>,
     sources: Sources,
     listeners: Vec<IpAddr>,
-    /// Shows the way out of a network that has no default route.
+    /// If the network has no default route, the route to this resolver gives the source address.
     resolver: Option<SocketAddr>,
 }
 
@@ -31,10 +31,10 @@ impl Addresses {
         if config.witness {
             return Self::default();
         }
-        let public = config.listener.iter().filter(|it| {
-            it.service == Service::Smtp
-                && it.proxy_from.is_empty()
-                && Some(it.address) != config.local_smtp
+        let public = config.listener.iter().filter(|listener| {
+            listener.service == Service::Smtp
+                && listener.proxy_from.is_empty()
+                && Some(listener.address) != config.local_smtp
         });
         Self {
             name: Some(config.name.clone()),
@@ -44,9 +44,10 @@ impl Addresses {
         }
     }
 
-    /// Returns all addresses from which the node may send, as the Internet sees them if that is known.
+    /// Returns all addresses from which the node may send, in their public form if that is known.
     pub fn outgoing(&self) -> Vec<IpAddr> {
-        let configured = self.sources.0.iter().map(|it| it.public_address.unwrap_or(it.address));
+        let configured =
+            self.sources.0.iter().map(|source| source.public_address.unwrap_or(source.address));
         configured.chain(self.routed()).collect()
     }
 
@@ -61,46 +62,67 @@ impl Addresses {
         routed
     }
 
+    /// Describes this node for the one that checks the DNS.
     pub(super) fn appearance(&self, certificates: &Certificates) -> pb::NodeAppearance {
         let Some(name) = &self.name else { return pb::NodeAppearance::default() };
         let routed = self.routed();
-        let source = |local: IpAddr, public: Option<IpAddr>, helo_name: &str| pb::SourceAddress {
-            address: public.unwrap_or(local).to_string(),
-            helo_name: helo_name.to_owned(),
-            local_address: local.to_string(),
-        };
-        let configured =
-            self.sources.0.iter().map(|it| {
-                source(it.address, it.public_address, it.helo_name.as_ref().unwrap_or(name))
-            });
-        let is_used =
-            |address: &&IpAddr| matches!(self.sources.choose(None, "*", **address), Ok(None));
-        let sources =
-            configured.chain(routed.iter().filter(is_used).map(|it| source(*it, None, name)));
-        let listeners = self.listeners.iter().flat_map(|listener| {
-            let is_served = |address: &IpAddr| listener.is_ipv6() || address.is_ipv4();
-            if listener.is_unspecified() {
-                routed.iter().copied().filter(is_served).collect()
-            } else {
-                vec![*listener]
-            }
-        });
-        let public = |address: IpAddr| {
-            let translated = self.sources.0.iter().find(|source| source.address == address);
-            translated.and_then(|source| source.public_address).unwrap_or(address).to_string()
-        };
-        let certificates =
-            certificates.chains().into_iter().map(|(name, chain)| pb::ShownCertificate {
-                name,
-                chain: chain
-                    .iter()
-                    .map(|certificate| Bytes::copy_from_slice(certificate))
-                    .collect(),
-            });
         pb::NodeAppearance {
-            sources: sources.collect(),
-            listeners: listeners.map(public).collect(),
-            certificates: certificates.collect(),
+            sources: self.source_addresses(&routed, name),
+            listeners: self.listener_addresses(&routed),
+            certificates: shown_certificates(certificates),
         }
     }
+
+    /// Returns the configured sources, and the `routed` addresses that none of them replaces.
+    fn source_addresses(&self, routed: &[IpAddr], node_name: &str) -> Vec<pb::SourceAddress> {
+        let mut addresses = Vec::new();
+        for source in &self.sources.0 {
+            let helo_name = source.helo_name.as_deref().unwrap_or(node_name);
+            addresses.push(source_address(source.address, source.public_address, helo_name));
+        }
+        for &address in routed {
+            if matches!(self.sources.choose(None, "*", address), Ok(None)) {
+                addresses.push(source_address(address, None, node_name));
+            }
+        }
+        addresses
+    }
+
+    /// Returns the public addresses of the listeners. A wildcard stands for the `routed` addresses.
+    fn listener_addresses(&self, routed: &[IpAddr]) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for &listener in &self.listeners {
+            if listener.is_unspecified() {
+                addresses.extend(
+                    routed.iter().filter(|address| listener.is_ipv6() || address.is_ipv4()),
+                );
+            } else {
+                addresses.push(listener);
+            }
+        }
+        addresses.into_iter().map(|address| self.public_address(address).to_string()).collect()
+    }
+
+    /// Applies the address translation (NAT) that the settings describe.
+    fn public_address(&self, local: IpAddr) -> IpAddr {
+        let source = self.sources.0.iter().find(|source| source.address == local);
+        source.and_then(|source| source.public_address).unwrap_or(local)
+    }
+}
+
+fn source_address(local: IpAddr, public: Option<IpAddr>, helo_name: &str) -> pb::SourceAddress {
+    pb::SourceAddress {
+        address: public.unwrap_or(local).to_string(),
+        helo_name: helo_name.to_owned(),
+        local_address: local.to_string(),
+    }
+}
+
+fn shown_certificates(certificates: &Certificates) -> Vec<pb::ShownCertificate> {
+    let mut shown = Vec::new();
+    for (name, chain) in certificates.chains() {
+        let chain = chain.iter().map(|der| Bytes::copy_from_slice(der)).collect();
+        shown.push(pb::ShownCertificate { name, chain });
+    }
+    shown
 }

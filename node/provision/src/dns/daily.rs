@@ -1,4 +1,4 @@
-//! Repeats the check on one node, for the alert.
+//! Checks the DNS regularly, and publishes the number of errors as a metric for alerts.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use ppsw_shared::leader::OnLeader;
 /// A node that has become the leader checks after this time at the latest.
 const TURN: Duration = Duration::from_secs(10 * 60);
 
-/// Turns between two checks: a day, or an hour while there are errors, so that a repair ends the alert.
+/// The turns between two checks make a day. While there are errors, they make an hour, so that the
+/// alert ends soon after a repair.
 const TURNS_IF_CLEAN: u32 = 24 * 6;
 const TURNS_IF_WRONG: u32 = 6;
 
-/// Never returns.
+/// Runs the checks while this node leads the control group. Never returns.
 pub async fn check_daily(plane: Plane) {
     describe_gauge!(
         "ppsw_dns_errors",
@@ -22,7 +23,9 @@ pub async fn check_daily(plane: Plane) {
     );
     let errors = gauge!("ppsw_dns_errors");
     errors.set(0.0);
-    let (mut job, mut turns_left) = (OnLeader::every(TURN, || plane.leads_control()), 0);
+
+    let mut job = OnLeader::every(TURN, || plane.leads_control());
+    let mut turns_left = 0;
     loop {
         job.turn_or(|| {
             errors.set(0.0);
@@ -33,6 +36,7 @@ pub async fn check_daily(plane: Plane) {
             turns_left -= 1;
             continue;
         }
+
         let mut findings = match plane.check_dns("").await {
             Ok(findings) => findings,
             Err(error) => {
@@ -42,7 +46,8 @@ pub async fn check_daily(plane: Plane) {
         };
         findings.retain(|finding| finding.state() == State::Error);
         if let Some(first) = findings.first() {
-            let (count, first) = (findings.len(), format!("{}: {}", first.domain, first.message));
+            let count = findings.len();
+            let first = format!("{}: {}", first.domain, first.message);
             tracing::warn!(count, first, "the DNS has errors; run `ppswctl dns check`");
         }
         errors.set(findings.len() as f64);

@@ -1,4 +1,4 @@
-//! The result of a check.
+//! The findings of the DNS checks, and the helpers with which the checks read records.
 
 use ppsw_client::reply::printable;
 use ppsw_mail::{AddrSpec, smtp::address::is_domain};
@@ -8,6 +8,7 @@ use ppsw_proto::control::{self as pb, dns_finding::State};
 /// The findings of a check, or the temporary failure that prevented it.
 pub(super) type Checked = Result<Vec<Finding>, DnsError>;
 
+/// A statement about a domain's records for the operator, with a repair if one is known.
 #[derive(Debug)]
 pub(super) struct Finding {
     state: State,
@@ -41,15 +42,20 @@ impl Finding {
         Self { fix, ..self }
     }
 
-    pub(super) fn of(self, domain: &str, check: &str) -> pb::DnsFinding {
-        let (domain, check, state) = (domain.to_owned(), check.to_owned(), self.state.into());
-        // Messages quote records, which are anybody's text.
-        pb::DnsFinding { domain, check, state, message: printable(&self.message), fix: self.fix }
+    pub(super) fn into_proto(self, domain: &str, check: &str) -> pb::DnsFinding {
+        pb::DnsFinding {
+            domain: domain.to_owned(),
+            check: check.to_owned(),
+            state: self.state.into(),
+            // Messages quote DNS records, which are untrusted text.
+            message: printable(&self.message),
+            fix: self.fix,
+        }
     }
 }
 
-/// Takes a name without such records for an empty answer.
-pub(super) fn or_none<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, DnsError> {
+/// Treats a missing name or a missing record as an empty answer.
+pub(super) fn or_empty<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, DnsError> {
     match answer {
         Err(DnsError::NoName | DnsError::NoRecord) => Ok(Vec::new()),
         answer => answer,
@@ -61,9 +67,9 @@ pub(super) fn temporary(error: ppsw_auth::LookupError) -> DnsError {
 }
 
 /// Keeps the TXT records that begin with a version tag such as `v=spf1`.
-pub(super) fn of_version(mut texts: Vec<String>, version: &str) -> Vec<String> {
+pub(super) fn with_version(mut texts: Vec<String>, version: &str) -> Vec<String> {
     texts.retain(|text| {
-        text.split([';', ' ']).next().is_some_and(|it| it.eq_ignore_ascii_case(version))
+        text.split([';', ' ']).next().is_some_and(|first| first.eq_ignore_ascii_case(version))
     });
     texts
 }
@@ -80,5 +86,5 @@ pub(super) fn mailto_domain(uri: &str) -> Option<String> {
     let address = uri.strip_prefix("mailto:")?.split(['!', '?']).next()?;
     let (local, domain) = AddrSpec::new(address).parts()?;
     let is_complete = !local.is_empty() && domain.contains('.') && is_domain(domain);
-    (is_complete && !address.contains(' ')).then(|| domain.to_owned())
+    if is_complete && !address.contains(' ') { Some(domain.to_owned()) } else { None }
 }

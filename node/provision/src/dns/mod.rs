@@ -42,6 +42,10 @@ const DOMAINS_AT_ONCE: usize = 8;
 /// Time for one check, which may need several queries and a web server.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(25);
 
+/// The longest name in the DNS (RFC 1035 section 2.3.4).
+const NAME_BYTES_MAX: usize = 253;
+
+/// Answers `ppswctl dns records` and `ppswctl dns check` on a node.
 pub struct DnsChecker {
     pub plane: Plane,
     pub configuration: watch::Receiver<Arc<Configuration>>,
@@ -56,10 +60,12 @@ pub struct DnsChecker {
 }
 
 impl DnsChecker {
+    /// Describes this node's addresses and certificates, as other mail servers see them.
     pub fn appearance(&self) -> pb::NodeAppearance {
         self.addresses.appearance(&self.certificates)
     }
 
+    /// Returns the records that a domain should publish, in the format of a zone file.
     pub async fn records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
         let site = self.site(nodes);
         let domain = checked_name(domain)?;
@@ -74,6 +80,7 @@ impl DnsChecker {
         }
     }
 
+    /// Whether a host publishes a TLSA record that can be used for mail.
     pub async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
         let answer = self.dns.own_tlsa(host).await;
         let (records, _) = answer.map_err(|error| HookError::Refused(error.to_string()))?;
@@ -90,30 +97,31 @@ impl DnsChecker {
         let only = if domain.is_empty() { None } else { Some(checked_name(domain)?) };
         let domains = only.clone().map_or_else(|| site.domains(), |domain| vec![domain]);
         let configuration = Arc::clone(&self.configuration.borrow());
-        let listed = domains
-            .iter()
-            .filter(|it| !site.hosted.contains(*it) && configuration.knows_domain(it));
-        let listed = Vec::from_iter(listed.cloned());
-        site.hosted.extend(listed);
+        for domain in &domains {
+            if !site.hosted.contains(domain) && configuration.knows_domain(domain) {
+                site.hosted.insert(domain.clone());
+            }
+        }
+
         let checks: Vec<_> =
             domains.iter().map(|domain| self.check_domain(&site, domain).boxed()).collect();
         let mut findings = stream::iter(checks).buffered(DOMAINS_AT_ONCE).concat().await;
+
         let dns = &*self.dns;
-        let of_sources = site.sources.iter().chain(&site.private).flat_map(|source| {
+        let mut source_checks = Vec::new();
+        for source in site.sources.iter().chain(&site.private) {
             let name = only.as_deref().unwrap_or(&source.helo_name);
-            [
-                run(name, "ptr", sources::ptr(dns, &site, source)).boxed(),
-                run(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed(),
-            ]
-        });
-        findings.extend(join_all(Vec::from_iter(of_sources)).await.concat());
+            source_checks.push(run(name, "ptr", sources::ptr(dns, &site, source)).boxed());
+            source_checks.push(run(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed());
+        }
+        findings.extend(join_all(source_checks).await.concat());
+
         for node in &site.silent {
             let text = format!(
                 "Node {node} has not answered, so its addresses and certificates were not checked."
             );
-            findings.push(
-                Finding::warning(text).of(only.as_deref().unwrap_or(&site.main_domain), "spf"),
-            );
+            let domain = only.as_deref().unwrap_or(&site.main_domain);
+            findings.push(Finding::warning(text).into_proto(domain, "spf"));
         }
         Ok(findings)
     }
@@ -150,20 +158,21 @@ async fn run(
     check: &str,
     work: impl Future<Output = finding::Checked>,
 ) -> Vec<pb::DnsFinding> {
-    let unknown = |why: &dyn std::fmt::Display| {
-        vec![Finding::error(format!("This could not be checked: {why}."))]
-    };
     let findings = match timeout(CHECK_TIME_MAX, work).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(error)) => unknown(&error),
-        Err(_) => unknown(&"no answer came in time"),
+        Ok(Err(error)) => vec![not_checked(error)],
+        Err(_) => vec![not_checked("no answer came in time")],
     };
-    findings.into_iter().map(|finding| finding.of(domain, check)).collect()
+    findings.into_iter().map(|finding| finding.into_proto(domain, check)).collect()
+}
+
+fn not_checked(reason: impl std::fmt::Display) -> Finding {
+    Finding::error(format!("This could not be checked: {reason}."))
 }
 
 fn checked_name(domain: &str) -> Result<String, HookError> {
     let name = canonical(domain.trim_end_matches('.')).to_string();
-    if name.len() <= 253 && name.contains('.') && is_domain(&name) {
+    if name.len() <= NAME_BYTES_MAX && name.contains('.') && is_domain(&name) {
         return Ok(name);
     }
     Err(HookError::Invalid(format!("expected a domain such as example.org, found {domain:?}")))

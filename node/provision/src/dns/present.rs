@@ -1,4 +1,5 @@
-//! The records that a domain has already, which new ones must not replace unnoticed.
+//! Looks up the records that a domain already has, so that suggested ones can take them into
+//! account.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -8,11 +9,12 @@ use ppsw_policy::dns::{Dns, DnsError};
 use ppsw_signing::verify::Records;
 use tokio::time::timeout;
 
-use super::finding::{of_version, or_none, temporary};
+use super::finding::{or_empty, temporary, with_version};
 
-/// A person is waiting, perhaps at a machine that has no Internet.
+/// This is short, because an operator is waiting, perhaps on a machine without Internet access.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(8);
 
+/// The mail-related records that a domain publishes now.
 #[derive(Debug, Default)]
 pub struct PresentRecords {
     /// The MX hosts, the preferred one first. A null MX is `.`.
@@ -36,7 +38,7 @@ impl PresentRecords {
 
     async fn look_up(dns: &dyn Dns, domain: &str, hosts: &[String]) -> Result<Self, DnsError> {
         let mut found = Self::default();
-        for record in or_none(dns.mx(domain).await)? {
+        for record in or_empty(dns.mx(domain).await)? {
             found.mx.push(printable(if record.host.is_empty() { "." } else { &record.host }));
         }
         found.spf = texts(dns, domain, "v=spf1").await?;
@@ -47,12 +49,12 @@ impl PresentRecords {
             found.inherits_dmarc = inherited.map_err(temporary)?.is_some();
         }
         for host in hosts {
-            found.addresses.insert(host.clone(), or_none(dns.addresses(host).await)?);
+            found.addresses.insert(host.clone(), or_empty(dns.addresses(host).await)?);
         }
         Ok(found)
     }
 }
 
 async fn texts(dns: &dyn Dns, name: &str, version: &str) -> Result<Vec<String>, DnsError> {
-    Ok(of_version(or_none(dns.texts(name).await)?, version))
+    Ok(with_version(or_empty(dns.texts(name).await)?, version))
 }

@@ -6,7 +6,7 @@ use ppsw_dns::Resolver;
 use ppsw_policy::dns::{Dns, DnsError};
 
 use super::{
-    finding::{Checked, Finding, or_none},
+    finding::{Checked, Finding, or_empty},
     scope::is_internal,
     site::Site,
     sources::local_override,
@@ -24,85 +24,88 @@ pub(super) struct Host {
 /// Returns the MX hosts, the preferred one first.
 pub(super) async fn hosts(dns: &dyn Dns, domain: &str) -> Result<Vec<Host>, DnsError> {
     let mut hosts = Vec::new();
-    for record in or_none(dns.mx(domain).await)? {
+    for record in or_empty(dns.mx(domain).await)? {
         let addresses = if record.host.is_empty() {
             Vec::new()
         } else {
-            or_none(dns.addresses(&record.host).await)?
+            or_empty(dns.addresses(&record.host).await)?
         };
         hosts.push(Host { name: record.host, preference: record.preference, addresses });
     }
     Ok(hosts)
 }
 
+/// Checks that the MX records of a domain are valid, and that they lead to this cluster.
 pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
-    let (hosts, ours) = (hosts(dns, domain).await?, zone::mx(site, domain));
+    let hosts = hosts(dns, domain).await?;
+    let mx_records = zone::mx(site, domain);
     if hosts.iter().all(|host| host.name.is_empty()) {
         return Ok(vec![
             Finding::error("There is no MX host, so the domain gets neither mail nor bounces.")
-                .fix(ours),
+                .fix(mx_records),
         ]);
     }
+
     let mut findings = Vec::new();
     let mut names_a_node = false;
     for Host { name, addresses, .. } in &hosts {
         let own = site.exchangers.get(name);
-        let fix = || {
-            let public = own.into_iter().flatten().filter(|it| site.is_reachable(**it));
-            Vec::from_iter(public.map(|it| zone::address(name, *it))).join("\n")
-        };
         if name.is_empty() {
             findings.push(
                 Finding::error("A null MX stands beside other MX records. Remove it.")
-                    .fix(ours.clone()),
+                    .fix(mx_records.clone()),
             );
         } else if name.parse::<IpAddr>().is_ok() {
             let text = format!("An MX record has the address {name} instead of a name.");
-            findings.push(Finding::error(text).fix(ours.clone()));
+            findings.push(Finding::error(text).fix(mx_records.clone()));
         } else if addresses.is_empty() {
-            let fix = if own.is_some() { fix() } else { ours.clone() };
-            findings.push(Finding::error(format!("The MX host {name} has no address.")).fix(fix));
+            let text = format!("The MX host {name} has no address.");
+            let repair =
+                if own.is_some() { address_records(site, name) } else { mx_records.clone() };
+            findings.push(Finding::error(text).fix(repair));
         } else if dns.is_alias(name).await? {
             let text = format!(
                 "The MX host {name} is an alias (CNAME), which RFC 2181 forbids. Give it addresses, or name its target."
             );
-            findings.push(Finding::error(text).fix(if own.is_some() {
-                fix()
-            } else {
-                ours.clone()
-            }));
-        } else if let Some(source) = site.sources.iter().find(|it| it.helo_name == *name)
+            let repair =
+                if own.is_some() { address_records(site, name) } else { mx_records.clone() };
+            findings.push(Finding::error(text).fix(repair));
+        } else if let Some(source) = site.sources.iter().find(|source| source.helo_name == *name)
             && let Some(finding) = local_override(dns, source, name).await
         {
             names_a_node = true;
             findings.push(finding);
         } else if let Some(finding) = unreachable(site, name, addresses) {
-            findings.push(finding.fix(fix()));
+            findings.push(finding.fix(address_records(site, name)));
         } else if own.is_some_and(|own| !addresses.iter().any(|address| own.contains(address))) {
             let text = format!(
                 "{name} has no address of a node. That is right only if a load balancer has it. \
                  Behind NAT, set public_address in ppswd.toml."
             );
-            findings.push(Finding::warning(text).fix(fix()));
+            findings.push(Finding::warning(text).fix(address_records(site, name)));
         }
     }
     findings.extend(detours(site, &hosts));
+
     let names = Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ");
     let is_ours = hosts.iter().any(|host| site.exchanger(&host.name, &host.addresses).is_some());
     if !is_ours && !names_a_node && !site.exchangers.is_empty() {
         let text = format!("Mail goes to {names}, and not to this cluster.");
         // A domain may only be signed here, and have its mailboxes elsewhere.
-        let finding = if site.hosted.contains(domain) {
-            Finding::error(text)
-        } else {
-            Finding::warning(text)
-        };
-        findings.push(finding.fix(ours));
+        let finding = Finding::error(text).error_only_if(site.hosted.contains(domain));
+        findings.push(finding.fix(mx_records));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(format!("Mail goes to {names}.")));
     }
     Ok(findings)
+}
+
+/// Returns the A and AAAA records that one of our MX hosts should have. Empty for other hosts.
+fn address_records(site: &Site, name: &str) -> String {
+    let addresses = site.exchangers.get(name).into_iter().flatten();
+    let public = addresses.filter(|address| site.is_reachable(**address));
+    Vec::from_iter(public.map(|address| zone::address(name, *address))).join("\n")
 }
 
 /// Finds a host that only the site itself can reach. This is only a warning, because the zone may
@@ -113,20 +116,22 @@ pub(super) fn unreachable(site: &Site, name: &str, addresses: &[IpAddr]) -> Opti
             "Other servers cannot look up {name}. Use a public name."
         )));
     }
-    let address = addresses.iter().find(|it| !site.is_reachable(**it))?;
+    let address = addresses.iter().find(|address| !site.is_reachable(**address))?;
     Some(Finding::warning(format!(
         "{name} has the private address {address}, which other servers cannot reach. \
          Make sure that the public view of the zone has a public one."
     )))
 }
 
-/// Finds the ways by which mail can miss the nodes although an MX host is ours. These are only warnings, because load
-/// balancers, NAT and filtering services look the same.
+/// Finds the ways in which mail can miss the nodes although an MX host is ours. These are only
+/// warnings, because load balancers, NAT and filtering services look the same.
 fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
-    let is_ours = |host: &&Host| site.exchanger(&host.name, &host.addresses).is_some();
-    let Some(best) = hosts.iter().filter(is_ours).map(|host| host.preference).min() else {
+    let our_hosts =
+        hosts.iter().filter(|host| site.exchanger(&host.name, &host.addresses).is_some());
+    let Some(best) = our_hosts.map(|host| host.preference).min() else {
         return Vec::new();
     };
+
     let mut findings = Vec::new();
     for Host { name, preference, addresses } in hosts {
         let others = addresses.iter().filter(|address| !site.has_address(**address));

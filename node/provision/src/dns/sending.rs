@@ -1,4 +1,4 @@
-//! Checks the records by which other servers judge our mail.
+//! Checks the records by which other servers authenticate our mail: SPF, DKIM and DMARC.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,9 +13,9 @@ use ppsw_proto::control as pb;
 use ppsw_signing::verify::Records;
 
 use super::{
-    finding::{Checked, Finding, mailto_domain, of_version, or_none, tag, temporary},
+    finding::{Checked, Finding, mailto_domain, or_empty, tag, temporary, with_version},
     receiving::hosts,
-    site::{Site, Source},
+    site::Site,
     sources::{local_override, unknown_outside},
     zone,
 };
@@ -23,6 +23,7 @@ use super::{
 /// An address that nobody can send from (RFC 1112 §4).
 const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
+/// Checks that a domain has one valid SPF record, which allows all nodes but not everybody.
 pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let mut findings = spf_problems(dns, site, domain).await?;
     findings.extend(site.private.iter().map(unknown_outside));
@@ -37,9 +38,9 @@ pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 }
 
 async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
-    let texts = or_none(dns.texts(domain).await)?;
+    let texts = or_empty(dns.texts(domain).await)?;
     let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
-    let records = of_version(texts, "v=spf1");
+    let records = with_version(texts, "v=spf1");
     let Some(record) = records.first() else {
         let hint = if is_mistyped {
             " One TXT record looks like it, but does not begin with v=spf1 and a space."
@@ -50,18 +51,20 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             Finding::error(format!("There is no SPF record.{hint}")).fix(zone::spf(site, domain)),
         ]);
     };
+
     // A repair keeps the other senders of the domain.
     let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
-    let repaired = |ours: &[&Source], terms: &[&str]| zone::spf_with(domain, ours, terms);
-    let everybody = Vec::from_iter(&site.sources);
+    let all_sources = Vec::from_iter(&site.sources);
     if records.len() > 1 {
         let text = "There are several SPF records, so none counts. Merge them.";
-        return Ok(vec![Finding::error(text).fix(repaired(&everybody, &terms))]);
+        return Ok(vec![Finding::error(text).fix(zone::spf_with(domain, &all_sources, &terms))]);
     }
-    let (lookup, sender) = (Records(dns), format!("postmaster@{domain}"));
-    let check = |client| spf::check(&lookup, Query { client, helo: domain, sender: &sender });
+
+    let lookup = Records(dns);
+    let sender = format!("postmaster@{domain}");
     // A stranger's address makes the evaluation reach every term.
-    let stranger = check(NOBODY).await;
+    let stranger =
+        spf::check(&lookup, Query { client: NOBODY, helo: domain, sender: &sender }).await;
     match stranger.result {
         SpfResult::Pass => {
             let finding = Finding::error(
@@ -69,7 +72,7 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             );
             let is_own = terms.iter().any(|term| matches!(*term, "all" | "+all"));
             return Ok(vec![if is_own {
-                finding.fix(repaired(&everybody, &terms))
+                finding.fix(zone::spf_with(domain, &all_sources, &terms))
             } else {
                 finding
             }]);
@@ -84,13 +87,16 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         SpfResult::TempError => return Err(DnsError::Temporary(stranger.why)),
         _ => {}
     }
+
     let mut missing = Vec::new();
     for source in &site.sources {
-        if check(source.address).await.result != SpfResult::Pass {
+        let query = Query { client: source.address, helo: domain, sender: &sender };
+        if spf::check(&lookup, query).await.result != SpfResult::Pass {
             missing.push(source);
         }
     }
-    // A hosts file hides only the name of its own machine.
+    // `/etc/hosts` usually overrides only the name of its own machine, so it can be the cause only
+    // if all missing addresses belong to one node.
     if let [source, others @ ..] = missing.as_slice()
         && others.iter().all(|other| other.node == source.node)
         && allows_by_name(dns, domain, &terms, &source.helo_name).await
@@ -98,22 +104,24 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     {
         return Ok(vec![finding]);
     }
+
     let finding = if !missing.is_empty() {
-        let named =
-            Vec::from_iter(missing.iter().map(|it| format!("{} (node {})", it.address, it.node)));
+        let named = Vec::from_iter(
+            missing.iter().map(|source| format!("{} (node {})", source.address, source.node)),
+        );
         Finding::error(format!("The SPF record does not allow {}.", named.join(", ")))
-    } else if terms
-        .iter()
-        .copied()
-        .skip_while(|term| !zone::is_all(term))
-        .skip(1)
-        .any(|term| !term.contains('='))
-    {
+    } else if has_mechanism_after_all(&terms) {
         Finding::warning("The SPF record has terms after all, which are never read.")
     } else {
         return Ok(Vec::new());
     };
-    Ok(vec![finding.fix(repaired(&missing, &terms))])
+    Ok(vec![finding.fix(zone::spf_with(domain, &missing, &terms))])
+}
+
+/// Modifiers, which contain `=`, may follow `all`. Mechanisms after it are ignored.
+fn has_mechanism_after_all(terms: &[&str]) -> bool {
+    let mut after_all = terms.iter().skip_while(|term| !zone::is_all(term)).skip(1);
+    after_all.any(|term| !term.contains('='))
 }
 
 /// Whether the terms of an SPF record allow the addresses of `name`, with `a:NAME` or with `mx`.
@@ -124,9 +132,10 @@ async fn allows_by_name(dns: &dyn Dns, domain: &str, terms: &[&str], name: &str)
         allowing.push("mx".to_owned());
     }
     let mut mechanisms = terms.iter().map(|term| term.trim_start_matches('+'));
-    mechanisms.any(|mechanism| allowing.iter().any(|it| it.eq_ignore_ascii_case(mechanism)))
+    mechanisms.any(|mechanism| allowing.iter().any(|term| term.eq_ignore_ascii_case(mechanism)))
 }
 
+/// Checks that the keys which sign for a domain are published, and are aligned for DMARC.
 pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let keys = site.keys_of(domain);
     let Some(signer) = keys.iter().find(|key| key.retired_ms == 0).map(|key| &key.domain) else {
@@ -134,6 +143,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             "Mail is not signed. The postmaster can create a key with: ppswctl dkim add {domain}"
         ))]);
     };
+
     let any_signs = keys.iter().any(|key| key.signing_ms != 0);
     let mut findings = Vec::new();
     for key in &keys {
@@ -145,6 +155,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             "Few receivers verify Ed25519. Add an RSA key with: ppswctl dkim add {signer}"
         )));
     }
+
     let lookup = Records(dns);
     if signer != domain
         && let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)?
@@ -165,7 +176,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 
 async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
     let name = format!("{}._domainkey.{}", key.selector, key.domain);
-    let texts = or_none(dns.texts(&name).await)?;
+    let texts = or_empty(dns.texts(&name).await)?;
     let ours = texts.iter().find(|text| is_published(&key.value, std::slice::from_ref(*text)));
     let Some(record) = ours else {
         let problem = if texts.is_empty() {
@@ -183,7 +194,8 @@ async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsErro
         ))
     } else if tag(record, "v").is_some() && !record.trim_start().starts_with('v') {
         Finding::warning(format!("{name} does not begin with its v=, so receivers may ignore it."))
-    } else if tag(record, "t").is_some_and(|flags| flags.split(':').any(|it| it.trim() == "y")) {
+    } else if tag(record, "t").is_some_and(|flags| flags.split(':').any(|flag| flag.trim() == "y"))
+    {
         Finding::warning(format!(
             "{name} has t=y, which tells receivers to treat mail as unsigned."
         ))
@@ -193,24 +205,19 @@ async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsErro
     Ok(finding.fix(zone::dkim(key)))
 }
 
+/// Checks the DMARC record that applies to a domain, and its addresses for reports.
 pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
-    let records = of_version(or_none(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
+    let records = with_version(or_empty(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
     let first = records.first().map_or("", String::as_str);
-    let wrong = |text: &str| Ok(vec![Finding::error(text).fix(zone::dmarc_like(domain, first))]);
-    let is_invalid = |name| tag(first, name).is_some_and(|word| !zone::is_policy(word));
-    if records.len() > 1 {
-        return wrong("There are several DMARC records, so none counts.");
-    } else if !records.is_empty() && !first.starts_with("v=DMARC1") {
-        return wrong("The DMARC record must begin with v=DMARC1, in exactly this case.");
-    } else if !records.is_empty()
-        && (tag(first, "p").is_none() || is_invalid("p") || is_invalid("sp"))
-    {
-        return wrong("The policy in the DMARC record must be none, quarantine or reject.");
+    if let Some(error) = dmarc_syntax_error(&records) {
+        return Ok(vec![Finding::error(error).fix(zone::dmarc_like(domain, first))]);
     }
     let published = dmarc::published(&Records(dns), domain).await;
     let Some(published) = published.map_err(temporary)? else {
-        return wrong("There is no DMARC record, which the large providers require.");
+        let error = "There is no DMARC record, which the large providers require.";
+        return Ok(vec![Finding::error(error).fix(zone::dmarc_like(domain, first))]);
     };
+
     let policy =
         if published.domain == domain { published.policy } else { published.for_subdomains };
     let mut findings = vec![Finding::ok(match policy {
@@ -223,12 +230,13 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         }
         policy => format!("The policy is {}.", policy.word()),
     })];
-    findings.extend(first.split(';').filter(|it| is_faulty(it)).map(|faulty| {
+    findings.extend(first.split(';').filter(|tag| is_faulty(tag)).map(|faulty| {
         Finding::warning(format!(
             "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
             faulty.trim()
         ))
     }));
+
     let owner = &published.domain;
     for uri in &published.report_to {
         let Some(receiver) = mailto_domain(uri) else {
@@ -243,23 +251,44 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
             });
             continue;
         };
-        if dmarc::is_aligned(&Records(dns), owner, &receiver, false).await == Ok(true) {
-            continue;
-        }
-        let name = format!("{owner}._report._dmarc.{receiver}");
-        match or_none(dns.texts(&name).await) {
-            Ok(texts) if texts.iter().any(|text| text.starts_with("v=DMARC1")) => {}
-            Ok(_) => {
-                let text =
-                    format!("{receiver} has not agreed to get the reports, so none are sent.");
-                findings.push(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")));
-            }
-            Err(error) => findings.push(Finding::warning(format!(
-                "It could not be checked whether {receiver} has agreed to get the reports: {error}."
-            ))),
-        }
+        findings.extend(check_report_consent(dns, owner, &receiver).await);
     }
     Ok(findings)
+}
+
+/// Returns the error that makes a domain's own DMARC records invalid, if there is one.
+fn dmarc_syntax_error(records: &[String]) -> Option<&'static str> {
+    let record = records.first()?;
+    if records.len() > 1 {
+        return Some("There are several DMARC records, so none counts.");
+    }
+    if !record.starts_with("v=DMARC1") {
+        return Some("The DMARC record must begin with v=DMARC1, in exactly this case.");
+    }
+    let has_valid_policies = tag(record, "p").is_some_and(zone::is_policy)
+        && tag(record, "sp").is_none_or(zone::is_policy);
+    if !has_valid_policies {
+        return Some("The policy in the DMARC record must be none, quarantine or reject.");
+    }
+    None
+}
+
+/// Warns if `receiver` is another organisation that has not agreed to get the reports of `owner`.
+async fn check_report_consent(dns: &dyn Dns, owner: &str, receiver: &str) -> Option<Finding> {
+    if dmarc::is_aligned(&Records(dns), owner, receiver, false).await == Ok(true) {
+        return None;
+    }
+    let name = format!("{owner}._report._dmarc.{receiver}");
+    match or_empty(dns.texts(&name).await) {
+        Ok(texts) if texts.iter().any(|text| text.starts_with("v=DMARC1")) => None,
+        Ok(_) => {
+            let text = format!("{receiver} has not agreed to get the reports, so none are sent.");
+            Some(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")))
+        }
+        Err(error) => Some(Finding::warning(format!(
+            "It could not be checked whether {receiver} has agreed to get the reports: {error}."
+        ))),
+    }
 }
 
 /// Whether an optional tag of a DMARC record is malformed.

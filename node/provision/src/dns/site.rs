@@ -1,4 +1,7 @@
-//! Everything that the cluster knows about itself, and that the DNS has to agree with. Pure.
+//! Collects what the cluster knows about itself, which is what the DNS has to agree with.
+//!
+//! A *source* is an address from which a node sends mail. An *exchanger* is one of our host names
+//! that MX records should point to.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +18,9 @@ use super::{finding::Finding, scope::is_private};
 #[derive(Debug, Default)]
 pub(super) struct Site {
     pub(super) main_domain: String,
+    /// The domains whose mail this cluster should receive.
     pub(super) hosted: BTreeSet<String>,
-    /// Each public address once.
+    /// One source for each public address.
     pub(super) sources: Vec<Source>,
     /// Sources that greet with another name from one of these addresses, as behind one NAT gateway.
     pub(super) sharing: Vec<Source>,
@@ -26,10 +30,10 @@ pub(super) struct Site {
     pub(super) listeners: BTreeMap<u64, BTreeSet<IpAddr>>,
     /// The names for MX records, with their addresses on both sides of NAT.
     pub(super) exchangers: BTreeMap<String, BTreeSet<IpAddr>>,
-    pub(super) certificates: Vec<Shown>,
+    pub(super) certificates: Vec<NodeCertificate>,
     pub(super) keys: Vec<pb::DkimKey>,
     pub(super) blocklists: BTreeSet<String>,
-    /// Nodes that have not said what they look like.
+    /// The nodes that have not reported their addresses and certificates.
     pub(super) silent: Vec<u64>,
 }
 
@@ -42,10 +46,16 @@ pub(super) struct Source {
 
 /// The certificate that a node shows for a name.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct NodeCertificate {
     pub(super) node: u64,
     pub(super) name: String,
     pub(super) chain: Vec<CertificateDer<'static>>,
+}
+
+/// The two sides of a source address behind NAT. Without NAT, they are equal.
+struct Translation {
+    local: IpAddr,
+    public: IpAddr,
 }
 
 impl Site {
@@ -66,8 +76,9 @@ impl Site {
         site
     }
 
+    /// Adds the addresses and certificates that the nodes have reported.
     pub(super) fn add_nodes(&mut self, nodes: Appearances) {
-        let mut translations: Vec<[IpAddr; 2]> = Vec::new();
+        let mut translations = Vec::new();
         for (node, appearance) in nodes {
             let Some(appearance) = appearance else {
                 self.silent.push(node);
@@ -75,12 +86,14 @@ impl Site {
             };
             let is_witness = appearance == pb::NodeAppearance::default();
             if !is_witness {
-                let listeners = appearance.listeners.iter().filter_map(|it| it.parse().ok());
+                let listeners =
+                    appearance.listeners.iter().filter_map(|address| address.parse().ok());
                 self.listeners.insert(node, listeners.collect());
             }
             for pb::SourceAddress { address, helo_name, local_address } in appearance.sources {
                 let Ok(address) = address.parse::<IpAddr>() else { continue };
-                translations.push([local_address.parse().unwrap_or(address), address]);
+                let local = local_address.parse().unwrap_or(address);
+                translations.push(Translation { local, public: address });
                 self.add_source(Source {
                     node,
                     address,
@@ -89,14 +102,19 @@ impl Site {
             }
             self.certificates.extend(appearance.certificates.into_iter().map(|shown| {
                 let chain = shown.chain.iter().map(|der| der.to_vec().into()).collect();
-                Shown { node, name: shown.name, chain }
+                NodeCertificate { node, name: shown.name, chain }
             }));
         }
+        self.complete_exchangers(&translations);
+    }
+
+    /// Gives the listeners' addresses to exchangers that have none, and adds the other side of NAT.
+    fn complete_exchangers(&mut self, translations: &[Translation]) {
         for addresses in self.exchangers.values_mut() {
             if addresses.is_empty() {
                 addresses.extend(self.listeners.values().flatten());
             }
-            for [local, public] in &translations {
+            for Translation { local, public } in translations {
                 if addresses.contains(local) {
                     addresses.insert(*public);
                 } else if addresses.contains(public) && is_private(*local) {
@@ -110,14 +128,13 @@ impl Site {
     }
 
     fn add_source(&mut self, source: Source) {
-        let has_address = |known: &Source| known.address == source.address;
         let mut all = self.sources.iter().chain(&self.sharing).chain(&self.private);
-        if all.any(|known| has_address(known) && known.helo_name == source.helo_name) {
+        if all.any(|known| known.address == source.address && known.helo_name == source.helo_name) {
             return;
         }
         if is_private(source.address) {
             self.private.push(source);
-        } else if self.sources.iter().any(has_address) {
+        } else if self.sources.iter().any(|known| known.address == source.address) {
             self.sharing.push(source);
         } else {
             self.sources.push(source);
@@ -146,8 +163,9 @@ impl Site {
         keys.find(|keys| !keys.is_empty()).unwrap_or_default()
     }
 
-    /// Returns each node's certificate for a client that asks our exchanger `name` for `host` (SNI).
-    pub(super) fn shown(&self, host: &str, name: &str) -> Vec<&Shown> {
+    /// Returns the certificate that each node presents when a client connects to our exchanger
+    /// `name` and asks for `host` by SNI.
+    pub(super) fn shown(&self, host: &str, name: &str) -> Vec<&NodeCertificate> {
         let mut by_node = BTreeMap::new();
         for wanted in [name, host] {
             let named = self.certificates.iter().filter(|shown| shown.name == wanted);
@@ -170,12 +188,14 @@ impl Site {
 
     /// Returns our name for the host in an MX record, if it is ours.
     pub(super) fn exchanger(&self, host: &str, addresses: &[IpAddr]) -> Option<&str> {
-        let has_address =
-            |(_, own): &(&String, &BTreeSet<IpAddr>)| addresses.iter().any(|it| own.contains(it));
-        let found = self
-            .exchangers
-            .get_key_value(host)
-            .or_else(|| self.exchangers.iter().find(has_address));
-        found.map(|(name, _)| name.as_str())
+        if let Some((name, _)) = self.exchangers.get_key_value(host) {
+            return Some(name);
+        }
+        for (name, own_addresses) in &self.exchangers {
+            if addresses.iter().any(|address| own_addresses.contains(address)) {
+                return Some(name);
+            }
+        }
+        None
     }
 }

@@ -10,7 +10,7 @@ use ppsw_policy::dns::Dns;
 use tokio::time::timeout;
 
 use super::{
-    finding::{Checked, Finding, or_none},
+    finding::{Checked, Finding, or_empty},
     scope::{is_internal, is_private},
     site::{Site, Source},
     zone,
@@ -28,6 +28,10 @@ const TEST_ENTRY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Less than the time for the whole check, so that a silent list does not hide the others' answers.
 const LIST_TIME_MAX: Duration = Duration::from_secs(20);
 
+/// A first label of at least this length is taken for a subscriber's key.
+const ACCOUNT_KEY_BYTES_MIN: usize = 16;
+
+/// Warns that a source cannot be checked, because its public address is unknown.
 pub(super) fn unknown_outside(Source { node, address, .. }: &Source) -> Finding {
     Finding::warning(format!(
         "{address} (node {node}) is private, so the address that other servers see was not checked. \
@@ -35,8 +39,9 @@ pub(super) fn unknown_outside(Source { node, address, .. }: &Source) -> Finding 
     ))
 }
 
-/// Recognises an answer that comes from `/etc/hosts`. Debian gives the machine's own name a loopback address
-/// there, and systemd-resolved answers with that instead of asking the DNS, even for the other address family.
+/// Recognises an answer that comes from `/etc/hosts`. Debian gives the machine's own name a
+/// loopback address there, and systemd-resolved answers with that instead of asking the DNS, even
+/// for the other address family.
 pub(super) async fn local_override(dns: &dyn Dns, source: &Source, name: &str) -> Option<Finding> {
     // In a demo, loopback addresses stand in for public ones.
     if source.address.is_loopback() {
@@ -52,18 +57,20 @@ pub(super) async fn local_override(dns: &dyn Dns, source: &Source, name: &str) -
     )))
 }
 
+/// Checks that a source's PTR record leads back to its address, and matches its HELO name.
 pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
     if is_private(source.address) {
         return Ok(vec![unknown_outside(source)]);
     }
     let Source { node, address, helo_name } = source;
-    let names = or_none(dns.names(*address).await)?;
+    let names = or_empty(dns.names(*address).await)?;
     let Some(first) = names.first() else {
         let text = format!("{address} (node {node}) has no PTR record.");
         return Ok(vec![Finding::error(text).fix(zone::ptr(source))]);
     };
+
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(helo_name)).unwrap_or(first);
-    let found = or_none(dns.family(name, address.is_ipv6()).await)?;
+    let found = or_empty(dns.family(name, address.is_ipv6()).await)?;
     let finding = if let Some(finding) = local_override(dns, source, name).await {
         finding
     } else if !found.contains(address) {
@@ -87,8 +94,9 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
         );
         Finding::warning(text).fix(zone::ptr(source))
     };
+
     let mut findings = vec![finding];
-    for other in site.sharing.iter().filter(|it| it.address == *address) {
+    for other in site.sharing.iter().filter(|other| other.address == *address) {
         let Source { node, helo_name, .. } = other;
         if let Some(finding) = local_override(dns, other, helo_name).await {
             findings.push(finding);
@@ -105,14 +113,16 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
     Ok(findings)
 }
 
+/// Checks that a source is on none of the policy's block lists, nor on the most common one.
 pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
     let Source { node, address, .. } = *source;
     if is_private(address) {
         return Ok(vec![unknown_outside(source)]);
     }
+
     let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
     let has_common =
-        lists.iter().any(|it| *it == COMMON_BLOCKLIST || it.ends_with(SUBSCRIBED_BLOCKLIST));
+        lists.iter().any(|list| *list == COMMON_BLOCKLIST || list.ends_with(SUBSCRIBED_BLOCKLIST));
     if !address.is_loopback() && !has_common {
         lists.push(COMMON_BLOCKLIST);
     }
@@ -121,14 +131,13 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
             "{address} (node {node}) was not looked up, because the policy uses no DNSBL."
         ))]);
     }
+
     let asked =
         Vec::from_iter(lists.iter().map(|list| timeout(LIST_TIME_MAX, ask(dns, list, address))));
     let answers = join_all(asked).await;
     let mut findings = Vec::new();
     for (list, answer) in lists.iter().zip(answers) {
-        // The name of a zone can contain the key of an account, which managers must not see.
-        let shown =
-            list.split_once('.').filter(|(key, _)| key.len() >= 16).map_or(*list, |(_, rest)| rest);
+        let shown = without_account_key(list);
         match answer.unwrap_or(Listing::Unknown) {
             Listing::Absent => {}
             Listing::Present { why } => {
@@ -149,6 +158,18 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
     Ok(findings)
 }
 
+/// The name of a list can begin with the key of an account, which managers must not see.
+fn without_account_key(list: &str) -> &str {
+    match list.split_once('.') {
+        Some((key, rest)) if key.len() >= ACCOUNT_KEY_BYTES_MIN => rest,
+        _ => list,
+    }
+}
+
+fn query_name(list: &str, address: IpAddr) -> String {
+    format!("{}.{list}", zone::reversed(address))
+}
+
 enum Listing {
     Absent,
     Present { why: String },
@@ -158,17 +179,19 @@ enum Listing {
 /// A list that has closed, or that refuses this resolver, may deny every name. So an absence counts
 /// only if the test entry is present.
 async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
-    let name = |address: IpAddr| format!("{}.{list}", zone::reversed(address));
-    match or_none(dns.family(&name(address), false).await) {
+    let name = query_name(list, address);
+    match or_empty(dns.family(&name, false).await) {
         Ok(answers) if answers.is_empty() => {}
         Ok(answers) if answers.iter().any(is_listing) => {
-            let why = dns.texts(&name(address)).await.unwrap_or_default().join(" ");
+            let why = dns.texts(&name).await.unwrap_or_default().join(" ");
             return Listing::Present { why };
         }
         _ => return Listing::Unknown,
     }
+
     for entry in [IpAddr::V4(TEST_ENTRY), IpAddr::V6(TEST_ENTRY.to_ipv6_mapped())] {
-        if dns.family(&name(entry), false).await.is_ok_and(|it| it.iter().any(is_listing)) {
+        let answers = dns.family(&query_name(list, entry), false).await;
+        if answers.is_ok_and(|answers| answers.iter().any(is_listing)) {
             return Listing::Absent;
         }
     }

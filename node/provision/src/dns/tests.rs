@@ -14,7 +14,7 @@ use super::{
     present::PresentRecords,
     receiving::{self, Host},
     sending,
-    site::{Shown, Site},
+    site::{NodeCertificate, Site},
     sources, tls, zone,
 };
 
@@ -45,7 +45,7 @@ fn site(nodes: &[[&str; 3]]) -> Site {
 /// Asserts that one finding has this state and text, and that all others are good.
 #[track_caller]
 fn expect(checked: Checked, state: State, text: &str) {
-    let found = Vec::from_iter(checked.unwrap().into_iter().map(|it| it.of(DOMAIN, "")));
+    let found = Vec::from_iter(checked.unwrap().into_iter().map(|it| it.into_proto(DOMAIN, "")));
     let is_expected = |it: &pb::DnsFinding| it.state() == state && it.message.contains(text);
     assert!(found.iter().any(is_expected), "{text}: {found:?}");
     assert!(found.iter().all(|it| is_expected(it) || it.state() == State::Ok), "{found:?}");
@@ -222,7 +222,7 @@ fn certificates_are_verified_as_senders_do() {
     let mut site = site(&[[PUBLIC, PUBLIC, MX], ["203.0.113.26", "203.0.113.26", MX]]);
     expect(check(&site, MX, true, 50), State::Error, "have none");
     let chain = vec![certificate.der().clone()];
-    site.certificates.push(Shown { node: 1, name: MX.to_owned(), chain });
+    site.certificates.push(NodeCertificate { node: 1, name: MX.to_owned(), chain });
     assert!(check(&site, MX, true, 50).unwrap().is_empty(), "node 2 gets no mail");
     expect(check(&site, MX, false, 50), State::Error, "not trusted");
     expect(check(&site, "in.college.example", true, 50), State::Error, "lacks this name");

@@ -1,4 +1,5 @@
-//! Checks the records by which other servers protect the mail that they send us.
+//! Checks the records by which other servers protect the mail that they send us: MTA-STS, TLS
+//! reports and DANE.
 
 use std::{path::Path, time::Duration};
 
@@ -22,9 +23,9 @@ use rustls::{
 use x509_parser::parse_x509_certificate;
 
 use super::{
-    finding::{Checked, Finding, mailto_domain, of_version, or_none, tag},
+    finding::{Checked, Finding, mailto_domain, or_empty, tag, with_version},
     receiving::{Host, hosts, unreachable},
-    site::{Shown, Site},
+    site::{NodeCertificate, Site},
     zone,
 };
 
@@ -35,6 +36,7 @@ fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(SystemClock.now().0))
 }
 
+/// Checks that a domain's MTA-STS policy can be fetched, and that its MX hosts satisfy it.
 pub(super) async fn mta_sts(
     dns: &dyn Dns,
     sts: &StsPolicies,
@@ -43,7 +45,7 @@ pub(super) async fn mta_sts(
     site: &Site,
     domain: &str,
 ) -> Checked {
-    let records = or_none(dns.texts(&format!("_mta-sts.{domain}")).await)?;
+    let records = or_empty(dns.texts(&format!("_mta-sts.{domain}")).await)?;
     if !records.iter().any(|text| text.to_ascii_lowercase().contains("v=sts")) {
         return Ok(vec![Finding::ok("MTA-STS, which is optional, is not used.")]);
     }
@@ -61,6 +63,7 @@ pub(super) async fn mta_sts(
             ))]);
         }
     };
+
     let mut findings = Vec::new();
     if has_changed {
         findings.push(Finding::warning(format!(
@@ -68,7 +71,7 @@ pub(super) async fn mta_sts(
         )));
     }
     let web_server = format!("mta-sts.{domain}");
-    let addresses = or_none(dns.addresses(&web_server).await)?;
+    let addresses = or_empty(dns.addresses(&web_server).await)?;
     findings.extend(unreachable(site, &web_server, &addresses));
     if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
         findings.push(Finding::warning(format!(
@@ -76,6 +79,7 @@ pub(super) async fn mta_sts(
              Check the certificate of {web_server}."
         )));
     }
+
     let listed = if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
     let authorities = verifier(ca_file);
     for host in &listed {
@@ -90,25 +94,27 @@ pub(super) async fn mta_sts(
             Err(why) => vec![Finding::warning(format!("No certificate was checked: {why}."))],
         };
         let is_enforced = published.mode == Mode::Enforce;
-        findings.extend(problems.into_iter().map(|it| it.error_only_if(is_enforced)));
+        findings.extend(problems.into_iter().map(|problem| problem.error_only_if(is_enforced)));
     }
+
     if findings.is_empty() {
-        let trusted = if ca_file.is_some() { "a CA in sts_ca_file" } else { "a public CA" };
-        let good = |mode: &str| {
-            site.ok_for_all(&format!(
-            "The policy has the mode {mode}, and lists all MX hosts. They have valid certificates from {trusted}."
-        ))
-        };
         findings.push(match published.mode {
             Mode::None => Finding::ok("The policy has the mode none."),
             _ if listed.is_empty() => {
                 Finding::warning("There is no MX host to compare with the policy.")
             }
-            Mode::Enforce => good("enforce"),
-            Mode::Testing => good("testing"),
+            Mode::Enforce => policy_is_satisfied(site, "enforce", ca_file),
+            Mode::Testing => policy_is_satisfied(site, "testing", ca_file),
         });
     }
     Ok(findings)
+}
+
+fn policy_is_satisfied(site: &Site, mode: &str, ca_file: Option<&Path>) -> Finding {
+    let trusted = if ca_file.is_some() { "a CA in sts_ca_file" } else { "a public CA" };
+    site.ok_for_all(&format!(
+        "The policy has the mode {mode}, and lists all MX hosts. They have valid certificates from {trusted}."
+    ))
 }
 
 /// Verifies the certificates of an MX host as a sender does under MTA-STS (RFC 8461 §4.2).
@@ -139,7 +145,7 @@ pub(super) fn certificate_problems(
 }
 
 fn verify(
-    shown: &Shown,
+    shown: &NodeCertificate,
     host: &str,
     authorities: &dyn ServerCertVerifier,
     now: UnixTime,
@@ -150,18 +156,17 @@ fn verify(
 }
 
 fn explain(error: &Error) -> String {
-    use CertificateError as Fault;
     let text = match error {
         Error::InvalidCertificate(
-            Fault::NotValidForName | Fault::NotValidForNameContext { .. },
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "lacks this name. Add it.",
-        Error::InvalidCertificate(Fault::Expired | Fault::ExpiredContext { .. }) => {
-            "has expired. Renew it."
-        }
-        Error::InvalidCertificate(Fault::NotValidYet | Fault::NotValidYetContext { .. }) => {
-            "is not valid yet. Check the clock."
-        }
-        Error::InvalidCertificate(Fault::UnknownIssuer) => {
+        Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        ) => "has expired. Renew it.",
+        Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        ) => "is not valid yet. Check the clock.",
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "is not trusted. Install one from a public CA, with its intermediate certificates."
         }
         _ => return format!("is not trusted ({error}). Install one from a public CA."),
@@ -170,7 +175,7 @@ fn explain(error: &Error) -> String {
 }
 
 /// Short-lived certificates are always near their end, so only the last fifth of a lifetime counts.
-fn expires_soon(shown: &Shown, now: UnixTime) -> bool {
+fn expires_soon(shown: &NodeCertificate, now: UnixTime) -> bool {
     let own = shown.chain.first().and_then(|own| parse_x509_certificate(own).ok());
     own.is_some_and(|(_, own)| {
         let end = own.validity().not_after.timestamp();
@@ -183,11 +188,13 @@ fn expires_soon(shown: &Shown, now: UnixTime) -> bool {
 /// balancer, any node may get its mail.
 fn uncertified(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
     let shown = site.shown(&host.name, name);
-    let is_direct = site.listeners.values().flatten().any(|it| host.addresses.contains(it));
+    let is_direct =
+        site.listeners.values().flatten().any(|address| host.addresses.contains(address));
     let mut findings = Vec::new();
     for (node, listeners) in &site.listeners {
-        let is_reached = !is_direct || listeners.iter().any(|it| host.addresses.contains(it));
-        if is_reached && !shown.is_empty() && shown.iter().all(|it| it.node != *node) {
+        let is_reached =
+            !is_direct || listeners.iter().any(|address| host.addresses.contains(address));
+        if is_reached && !shown.is_empty() && shown.iter().all(|shown| shown.node != *node) {
             let text = format!("Node {node} has no certificate for {}. Install one.", host.name);
             findings.push(Finding::error(text).error_only_if(is_direct));
         }
@@ -201,13 +208,15 @@ fn foreign(Host { name, .. }: &Host) -> Finding {
     ))
 }
 
+fn is_report_uri(uri: &str) -> bool {
+    let is_web = uri.trim().strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
+    is_web || mailto_domain(uri).is_some()
+}
+
+/// Checks the record that requests TLS reports (RFC 8460).
 pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
     let records =
-        of_version(or_none(dns.texts(&format!("_smtp._tls.{domain}")).await)?, "v=TLSRPTv1");
-    let is_uri = |to: &str| {
-        let is_web = to.trim().strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
-        is_web || mailto_domain(to).is_some()
-    };
+        with_version(or_empty(dns.texts(&format!("_smtp._tls.{domain}")).await)?, "v=TLSRPTv1");
     let finding = match records.as_slice() {
         [] => Finding::warning(
             "There is no record for TLS reports, so nobody tells you when TLS fails.",
@@ -215,7 +224,7 @@ pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
         [record] if !record.starts_with("v=TLSRPTv1") => Finding::warning(
             "The record for TLS reports must begin with v=TLSRPTv1, in exactly this case.",
         ),
-        [record] if tag(record, "rua").is_some_and(|to| to.split(',').all(is_uri)) => {
+        [record] if tag(record, "rua").is_some_and(|uris| uris.split(',').all(is_report_uri)) => {
             return Ok(vec![Finding::ok("Other servers can report failures of TLS.")]);
         }
         _ => Finding::error(
@@ -225,6 +234,7 @@ pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
     Ok(vec![finding.fix(zone::tlsrpt(domain))])
 }
 
+/// Checks that the TLSA records of our MX hosts match the certificates of all nodes.
 pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let mut findings = Vec::new();
     for host in hosts(dns, domain).await? {
@@ -234,6 +244,7 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
             }
             continue;
         };
+
         let mut dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host.name, 25).await? };
         let is_validated = !dane.records.is_empty();
         if !is_validated {
@@ -247,9 +258,10 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
                 ))),
             }
         }
+
         let Some(compared) = compare(site, &dane, name, now()) else { continue };
         let all = std::iter::once(compared).chain(uncertified(site, &host, name));
-        findings.extend(all.map(|it| it.error_only_if(is_validated)));
+        findings.extend(all.map(|finding| finding.error_only_if(is_validated)));
         if !is_validated {
             findings.push(Finding::warning(format!(
                 "The TLSA records of {} are not validated. Sign the zone with DNSSEC, and run a \
@@ -266,12 +278,15 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
 
 /// Compares the TLSA records of a host with the certificates for our name `name`.
 fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
-    dane.records.first()?;
+    if dane.records.is_empty() {
+        return None;
+    }
+
     let host = &dane.base;
     let shown = site.shown(host, name);
     let refused = shown.iter().filter(|shown| !dane::accepts(dane, &shown.chain, now));
     let refused = Vec::from_iter(refused.map(|shown| shown.node.to_string())).join(", ");
-    let usable = dane.records.iter().filter(|it| dane::is_usable(it)).count();
+    let usable = dane.records.iter().filter(|record| dane::is_usable(record)).count();
     let finding = if shown.is_empty() {
         Finding::error(format!(
             "{host} has TLSA records but no certificate, so servers that use DANE send nothing."
@@ -307,7 +322,7 @@ mod tests {
         let name = "mx.example.org";
         let shown = |node| {
             let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-            Shown { node, name: name.to_owned(), chain: vec![made.cert.der().clone()] }
+            NodeCertificate { node, name: name.to_owned(), chain: vec![made.cert.der().clone()] }
         };
         let site = Site { certificates: vec![shown(1), shown(2)], ..Site::default() };
         let all = Vec::from_iter(
@@ -317,7 +332,7 @@ mod tests {
             let dane =
                 Dane { base: name.to_owned(), records: all[..count].to_vec(), domains: Vec::new() };
             let finding = compare(&site, &dane, name, UnixTime::since_unix_epoch(Duration::ZERO));
-            finding.map(|finding| finding.of("example.org", "tlsa"))
+            finding.map(|finding| finding.into_proto("example.org", "tlsa"))
         };
         assert_eq!(found(0), None);
         assert_eq!(found(2).unwrap().state(), State::Ok);

@@ -1,4 +1,4 @@
-//! The records that a domain should publish, as lines of a zone file. Pure.
+//! Formats the records that a domain should publish as lines of a zone file.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -15,48 +15,17 @@ use super::{
 
 /// Returns all records. Those that belong in another zone, or need preparation, are comments.
 pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String {
-    let is_inside = |name: &str| name == domain || name.ends_with(&format!(".{domain}"));
-    let receiving =
-        site.exchangers.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, *it)));
-    let sending = site.sources.iter().chain(&site.sharing).filter(|it| it.helo_name.contains('.'));
-    let hosts = BTreeSet::from_iter(receiving.chain(sending.map(|it| (&it.helo_name, it.address))));
-    let addresses = |inside: bool| {
-        let hosts =
-            hosts.iter().filter(|(name, it)| is_inside(name) == inside && site.is_reachable(*it));
-        lines(hosts.map(|(name, it)| address(name, *it)))
-    };
-    let comment = |text: String| lines(text.lines().map(|line| format!("; {line}")));
-    let keys = site.keys_of(domain);
-    let keys = match keys.first() {
-        None => format!(
-            "; There is no key yet: run `ppswctl dkim add {domain}`, and this command again."
-        ),
-        Some(key) if key.domain != domain => {
-            format!("; The keys of {} sign for this domain.", key.domain)
-        }
-        Some(_) => lines(keys.into_iter().map(dkim)),
-    };
-    let silent = site
-        .silent
-        .iter()
-        .map(|node| format!("; Node {node} has not answered: its addresses are missing."));
-    let private = site.private.iter().map(|Source { node, .. }| {
-        format!("; Node {node} sends from a private address: set public_address in its ppswd.toml.")
-    });
-    let unreachable =
-        site.exchangers.iter().filter(|(_, all)| all.iter().all(|it| !site.is_reachable(*it)));
-    let unreachable =
-        unreachable.map(|(name, _)| format!("; No public address of {name} is known."));
+    let (own_zone, other_zones) = address_records(site, domain);
     let sections = [
-        ("THESE RECORDS ARE INCOMPLETE", lines(silent.chain(private).chain(unreachable))),
+        ("THESE RECORDS ARE INCOMPLETE", missing_addresses(site)),
         ("THESE RECORDS MOVE THE DOMAIN'S MAIL", comment(moves(site, domain, present))),
         ("Incoming mail", mx(site, domain)),
         (
             "Addresses of the nodes. Behind a load balancer, the MX host has its address instead.",
-            addresses(true),
+            own_zone,
         ),
         spf_section(site, domain, present),
-        ("DKIM", keys),
+        ("DKIM", dkim_records(site, domain)),
         dmarc_section(domain, present),
         tlsrpt_section(domain, present),
         (
@@ -65,13 +34,74 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
         ),
         (
             "DANE is optional, and needs DNSSEC.",
-            comment(lines(site.exchangers.keys().map(|it| tlsa(site, it, it, &[])))),
+            comment(lines(site.exchangers.keys().map(|host| tlsa(site, host, host, &[])))),
         ),
-        ("These belong in the zones of the host names.", comment(addresses(false))),
+        ("These belong in the zones of the host names.", comment(other_zones)),
         ("Ask the owner of the addresses for these.", comment(lines(site.sources.iter().map(ptr)))),
     ];
     let filled = sections.into_iter().filter(|(_, records)| !records.is_empty());
     lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
+}
+
+/// Returns the A and AAAA records of our hosts: first those within `domain`, then the others.
+fn address_records(site: &Site, domain: &str) -> (String, String) {
+    let mut hosts = BTreeSet::new();
+    for (name, addresses) in &site.exchangers {
+        hosts.extend(addresses.iter().map(|ip| (name, *ip)));
+    }
+    for source in site.sources.iter().chain(&site.sharing) {
+        if source.helo_name.contains('.') {
+            hosts.insert((&source.helo_name, source.address));
+        }
+    }
+    hosts.retain(|(_, ip)| site.is_reachable(*ip));
+
+    let mut inside = Vec::new();
+    let mut outside = Vec::new();
+    for (name, ip) in hosts {
+        if name == domain || name.ends_with(&format!(".{domain}")) {
+            inside.push(address(name, ip));
+        } else {
+            outside.push(address(name, ip));
+        }
+    }
+    (inside.join("\n"), outside.join("\n"))
+}
+
+fn dkim_records(site: &Site, domain: &str) -> String {
+    let keys = site.keys_of(domain);
+    match keys.first() {
+        None => format!(
+            "; There is no key yet: run `ppswctl dkim add {domain}`, and this command again."
+        ),
+        Some(key) if key.domain != domain => {
+            format!("; The keys of {} sign for this domain.", key.domain)
+        }
+        Some(_) => lines(keys.into_iter().map(dkim)),
+    }
+}
+
+/// Returns a comment for each node or MX host whose public address is unknown.
+fn missing_addresses(site: &Site) -> String {
+    let mut notes = Vec::new();
+    for node in &site.silent {
+        notes.push(format!("; Node {node} has not answered: its addresses are missing."));
+    }
+    for Source { node, .. } in &site.private {
+        notes.push(format!(
+            "; Node {node} sends from a private address: set public_address in its ppswd.toml."
+        ));
+    }
+    for (name, addresses) in &site.exchangers {
+        if !addresses.iter().any(|ip| site.is_reachable(*ip)) {
+            notes.push(format!("; No public address of {name} is known."));
+        }
+    }
+    notes.join("\n")
+}
+
+fn comment(text: String) -> String {
+    lines(text.lines().map(|line| format!("; {line}")))
 }
 
 /// Names the present records that lead incoming mail to other servers.
@@ -84,7 +114,7 @@ fn moves(site: &Site, domain: &str, present: &PresentRecords) -> String {
     }
     for (host, addresses) in &present.addresses {
         // A loopback address comes from the hosts file of this machine.
-        for address in addresses.iter().filter(|it| !it.is_loopback() && !site.has_address(**it)) {
+        for address in addresses.iter().filter(|ip| !ip.is_loopback() && !site.has_address(**ip)) {
             notes.push(format!("{host} now leads to {address}, which is not a node."));
         }
     }
@@ -153,20 +183,25 @@ pub(super) fn spf(site: &Site, domain: &str) -> String {
 
 /// Returns an SPF record with these sources, and with the terms that the domain has already.
 pub(super) fn spf_with(domain: &str, sources: &[&Source], terms: &[&str]) -> String {
-    let ours = sources
-        .iter()
-        .map(|it| format!("ip{}:{}", if it.address.is_ipv4() { 4 } else { 6 }, it.address));
-    let mut all = Vec::from_iter(ours);
+    let mut merged = Vec::new();
+    for Source { address, .. } in sources {
+        let mechanism = if address.is_ipv4() { "ip4" } else { "ip6" };
+        merged.push(format!("{mechanism}:{address}"));
+    }
     for term in terms.iter().filter(|term| !is_all(term)) {
-        if !all.iter().any(|known| known == term) {
-            all.push((*term).to_owned());
+        if !merged.iter().any(|known| known == term) {
+            merged.push((*term).to_owned());
         }
     }
-    // `all` would disable a redirection.
+
     let redirects = terms.iter().any(|term| term.starts_with("redirect="));
-    let end = terms.iter().find(|term| is_all(term) && term.starts_with(['-', '~', '?']));
-    all.extend(end.copied().or_else(|| (!redirects).then_some("~all")).map(str::to_owned));
-    txt(domain, &format!("v=spf1 {}", all.join(" ")))
+    match terms.iter().find(|term| is_all(term) && term.starts_with(['-', '~', '?'])) {
+        Some(all) => merged.push((*all).to_owned()),
+        // Adding `all` would disable the redirection.
+        None if redirects => {}
+        None => merged.push("~all".to_owned()),
+    }
+    txt(domain, &format!("v=spf1 {}", merged.join(" ")))
 }
 
 pub(super) fn is_all(term: &str) -> bool {
@@ -182,27 +217,36 @@ pub(super) fn dmarc_like(domain: &str, record: &str) -> String {
     if record.is_empty() {
         return dmarc(domain);
     }
-    // Spaces may also surround the `=` of a tag, so only one before `NAME=` replaces a semicolon.
-    let names = ["p", "sp", "np", "rua", "ruf", "adkim", "aspf", "pct", "fo", "t"];
-    let record = &names.iter().fold(record.to_owned(), |record, name| {
-        record.replace(&format!(" {name}="), &format!(";{name}="))
-    });
-    let policy = tag(record, "p").filter(|word| is_policy(word)).unwrap_or("none");
+
+    // Restore forgotten semicolons. Spaces may also surround the `=` of a tag, so only a space
+    // before `NAME=` is replaced.
+    let mut record = record.to_owned();
+    for name in ["p", "sp", "np", "rua", "ruf", "adkim", "aspf", "pct", "fo", "t"] {
+        record = record.replace(&format!(" {name}="), &format!(";{name}="));
+    }
+
+    let policy = tag(&record, "p").filter(|word| is_policy(word)).unwrap_or("none");
     let mut tags = vec!["v=DMARC1".to_owned(), format!("p={policy}")];
     for (name, value) in record.split(';').filter_map(|tag| tag.split_once('=')) {
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
-        let uri =
-            |to: &str| format!("{}{}", if to.contains(':') { "" } else { "mailto:" }, to.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         match name.as_str() {
             "v" | "p" => {}
             "sp" if !is_policy(value) => {}
             "rua" => {
-                tags.push(format!("rua={}", Vec::from_iter(value.split(',').map(uri)).join(",")))
+                let uris = Vec::from_iter(value.split(',').map(report_uri));
+                tags.push(format!("rua={}", uris.join(",")));
             }
             _ => tags.push(format!("{name}={value}")),
         }
     }
     txt(&format!("_dmarc.{domain}"), &tags.join("; "))
+}
+
+/// Adds `mailto:` to a destination for reports that has no scheme.
+fn report_uri(destination: &str) -> String {
+    let scheme = if destination.contains(':') { "" } else { "mailto:" };
+    format!("{scheme}{}", destination.trim())
 }
 
 pub(super) fn dkim(key: &pb::DkimKey) -> String {
@@ -221,7 +265,8 @@ pub(super) fn mta_sts(domain: &str) -> String {
     txt(&format!("_mta-sts.{domain}"), "v=STSv1; id=1")
 }
 
-/// Returns a record of `host` for each key that a node has for our name `name`, to add to the `published` ones.
+/// Returns the TLSA records to add to the `published` ones of `host`: one for each key that the
+/// nodes present as our exchanger `name`.
 pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
     let shown = site.shown(host, name).into_iter();
     let records =

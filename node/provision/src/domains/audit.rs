@@ -61,12 +61,14 @@ pub(crate) async fn audit(
     let mut aliases: Vec<(&str, &str)> =
         tables.entries(&table).map(|(alias, value, _)| (alias, value)).collect();
     aliases.sort_unstable();
+
     let mut audit = Audit { aliases: aliases.len(), ..Audit::default() };
     for alias in REQUIRED {
         if tables.get(&table, alias).is_none() {
             audit.warnings.push(format!("{alias}: this alias is missing"));
         }
     }
+
     let checker = Checker { configuration, dns, domain };
     let work = async {
         let enabled = checker.is_enabled(&aliases).await;
@@ -75,10 +77,12 @@ pub(crate) async fn audit(
                 "no router uses the aliases of {domain} yet, so loops were not checked"
             ));
         }
+
         let mut findings = stream::iter(0..aliases.len())
-            .map(|number| checker.look(aliases[number], enabled))
+            .map(|number| checker.check_alias(aliases[number], enabled))
             .buffered(CHECK_CONCURRENT);
-        let (mut done, mut unknown) = (0_usize, 0_usize);
+        let mut done = 0_usize;
+        let mut unknown = 0_usize;
         while let Some(finding) = findings.next().await {
             done += 1;
             unknown += usize::from(finding.unknown);
@@ -141,19 +145,22 @@ impl Checker<'_> {
         routers.any(|router| router.lookups.iter().any(|lookup| lookup.starts_with(&table)))
     }
 
-    async fn look(&self, (alias, value): (&str, &str), enabled: bool) -> Finding {
+    /// Routes one alias. If no router uses the aliases yet (`enabled` is false), its targets are
+    /// routed directly.
+    async fn check_alias(&self, (alias, value): (&str, &str), enabled: bool) -> Finding {
         let mut finding = Finding { warnings: Vec::new(), unknown: false };
         if is_blackhole(value) {
             return finding;
         }
         // Accept `:fail:` here. Where it is not allowed, the router reports it.
         for fault in items(value).iter().filter_map(|item| item.fault(true)) {
-            finding.warnings.push(short(&format!("{alias}: {fault}")));
+            finding.warnings.push(one_line(&format!("{alias}: {fault}")));
         }
         if enabled && !finding.warnings.is_empty() {
             // Routers send the alias's mail nowhere then, so there is nothing to follow.
             return finding;
         }
+
         let own = format!("{alias}@{}", self.domain);
         let starts = if enabled { vec![own.as_str()] } else { addresses_of(value).collect() };
         for start in starts {
@@ -168,14 +175,15 @@ impl Checker<'_> {
         finding
     }
 
+    /// Adds a warning to `finding` if mail for this target of an alias cannot be delivered.
     fn judge(&self, alias: &str, target: &Target, finding: &mut Finding) {
         let address = &target.address;
         let why = match &target.result {
             // `Expand` does not occur, because `route` follows expansions to their end.
             RouteResult::Deliver(_) | RouteResult::Expand(_) => return,
             RouteResult::Fail(why) => {
-                if let Some(way) = self.way_back(target) {
-                    finding.warnings.push(short(&format!("{alias}: loops ({way})")));
+                if let Some(way) = self.find_loop(target) {
+                    finding.warnings.push(one_line(&format!("{alias}: loops ({way})")));
                     return;
                 }
                 why
@@ -188,12 +196,12 @@ impl Checker<'_> {
         };
         finding
             .warnings
-            .push(short(&format!("{alias}: mail for {address} cannot be routed: {why}")));
+            .push(one_line(&format!("{alias}: mail for {address} cannot be routed: {why}")));
     }
 
     /// Explains why an address failed although it is an alias: returns the loop that it is part of.
     /// No router redirects an address twice on the same way (docs/reference/routing.md).
-    fn way_back(&self, target: &Target) -> Option<String> {
+    fn find_loop(&self, target: &Target) -> Option<String> {
         let (local, domain) = AddrSpec::new(&target.address).parts()?;
         let value = self.configuration.tables().get(&table_name(domain), local)?;
         let mut way: Vec<&str> = target.parents.iter().map(String::as_str).collect();
@@ -206,9 +214,9 @@ impl Checker<'_> {
 }
 
 /// Puts a text on one line, and limits its length.
-fn short(text: &str) -> String {
-    let short = text.chars().take(CHECK_WARNING_CHARS_MAX);
-    short.map(|c| if c.is_control() { ' ' } else { c }).collect()
+fn one_line(text: &str) -> String {
+    let truncated: String = text.chars().take(CHECK_WARNING_CHARS_MAX).collect();
+    truncated.replace(char::is_control, " ")
 }
 
 #[cfg(test)]

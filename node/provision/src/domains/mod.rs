@@ -1,10 +1,10 @@
-//! Managed mail domains (docs/guides/managed-domains.md). Fetches the aliases of some from web servers,
-//! and checks any of them in detail.
+//! Fetches the aliases of managed mail domains from web servers, and checks any managed domain in
+//! detail (docs/guides/managed-domains.md).
 //!
-//! [`ppsw_client::https`] gets a file, [`ppsw_policy::aliases`] parses it, and [`review`] decides whether it may become the
-//! live copy, by which mail is routed. [`audit`] looks for possible improvements, and
-//! [`notification`] notifies the managers. [`schedule`] says when all this is due, and [`round`]
-//! does it on the leader of the control group.
+//! [`ppsw_client::https`] gets a file, [`ppsw_policy::aliases`] parses it, and [`review`] decides
+//! whether it may become the *live copy*, by which mail is routed. [`audit`] looks for possible
+//! improvements, and [`notification`] notifies the managers. [`schedule`] says when all this is
+//! due, and [`round`] does it on the leader of the control group.
 
 mod audit;
 mod node;
@@ -21,13 +21,13 @@ use std::{sync::Arc, time::Duration};
 use ppsw_base::{Clock, UnixMs};
 use ppsw_control::{https::Url, versions::BlobHash};
 use ppsw_mail::canonical;
-use ppsw_policy::{aliases::Size, dns::Dns};
+use ppsw_policy::{aliases::Size, dns::Dns, tables::Tables};
 use ppsw_proto::control::{self as pb, fetch_domain_reply, record_fetch};
 
 use audit::Audit;
 pub(crate) use notification::{Notification, Writer};
 use ppsw_client::https::{Fetch, Fetched, Source, Validators};
-use traits::{LiveCopies, Post, Registry};
+use traits::{DomainError, LiveCopies, Post, Registry};
 
 pub use node::DomainDeps;
 
@@ -51,7 +51,7 @@ pub struct Domains {
 }
 
 /// Result of a fetch.
-type Outcome = record_fetch::Result;
+type FetchResult = record_fetch::Result;
 
 impl Domains {
     /// Fetches domains and notifies managers while this node leads the control group. Never
@@ -72,25 +72,7 @@ impl Domains {
         names.dedup();
         let only = canonical(only);
         names.retain(|name| only.is_empty() || *name == only);
-        let info = |name: &str| {
-            let size = Size::live(tables, name);
-            let https = fetched.iter().find(|domain| domain.domain == name);
-            let shown = |domain: &Arc<pb::HttpsDomain>| pb::HttpsDomain {
-                sealed_password: Default::default(),
-                ca_pem: String::new(),
-                ..pb::HttpsDomain::clone(domain)
-            };
-            pb::DomainInfo {
-                domain: name.to_owned(),
-                live: size.is_some(),
-                aliases: size.map_or(0, |size| size.aliases as u64),
-                addresses: size.map_or(0, |size| size.addresses as u64),
-                managers: tables.len(&format!("domains/{name}/managers")) as u64,
-                https: https.map(shown),
-                own_ca: https.is_some_and(|domain| !domain.ca_pem.is_empty()),
-            }
-        };
-        names.into_iter().map(info).collect()
+        names.into_iter().map(|name| domain_info(name, tables, &fetched)).collect()
     }
 
     /// Fetches a domain now. With `force`, accepts a file that has shrunk.
@@ -103,10 +85,11 @@ impl Domains {
         let domain = self.fetched(name).ok_or_else(|| {
             format!("{name} is not fetched from a web server; see `ppswctl domains list`")
         })?;
-        let result = match self.fetch_and_record(&domain, force).await? {
-            Outcome::Live(live) => Reply::Live(live),
-            Outcome::NotModified(yes) => Reply::NotModified(yes),
-            Outcome::Problem(problem) => Reply::Problem(problem),
+        let fetched = self.fetch_and_record(&domain, force).await;
+        let result = match fetched.map_err(|error| error.to_string())? {
+            FetchResult::Live(live) => Reply::Live(live),
+            FetchResult::NotModified(yes) => Reply::NotModified(yes),
+            FetchResult::Problem(problem) => Reply::Problem(problem),
         };
         Ok(pb::FetchDomainReply { result: Some(result) })
     }
@@ -125,11 +108,16 @@ impl Domains {
                 return Err(format!("no managed domain {name}; see `ppswctl domains list`"));
             }
         };
+
         let notification = Notification::of_report(name, &audit, https.as_deref()).filter(|_| mail);
         let letter = match notification {
-            Some(notification) => self.post.send(&notification).await?.to_string(),
+            Some(notification) => {
+                let id = self.post.send(&notification).await.map_err(|error| error.to_string())?;
+                id.to_string()
+            }
             None => String::new(),
         };
+
         let mut warnings = audit.warnings;
         let live = https.as_ref().and_then(|domain| domain.live.as_ref());
         warnings.extend(live.map(|live| live.remarks.clone()).unwrap_or_default());
@@ -147,6 +135,7 @@ impl Domains {
         self.clock.now()
     }
 
+    /// Returns the settings and state of a domain, if its aliases are fetched from a web server.
     fn fetched(&self, name: &str) -> Option<Arc<pb::HttpsDomain>> {
         self.registry.domains().into_iter().find(|domain| domain.domain == name)
     }
@@ -162,31 +151,34 @@ impl Domains {
         &self,
         domain: &pb::HttpsDomain,
         may_shrink: bool,
-    ) -> Result<Outcome, String> {
-        let (began, begun) = (self.now(), self.clock.instant());
+    ) -> Result<FetchResult, DomainError> {
+        let began = self.now();
+        let started = self.clock.instant();
         let outcome = self.attempt(domain, may_shrink).await;
+
         let label = match &outcome {
-            Ok(Outcome::Live(live)) if live.changed => "changed",
-            Ok(Outcome::Live(_)) => "unchanged",
-            Ok(Outcome::NotModified(_)) => "not-modified",
-            Ok(Outcome::Problem(problem)) => problem_label(problem),
+            Ok(FetchResult::Live(live)) if live.changed => "changed",
+            Ok(FetchResult::Live(_)) => "unchanged",
+            Ok(FetchResult::NotModified(_)) => "not-modified",
+            Ok(FetchResult::Problem(problem)) => problem_label(problem),
             Err(_) => "internal",
         };
         metrics::counter!("ppsw_https_fetches_total", "result" => label).increment(1);
-        let took = self.clock.instant().saturating_duration_since(begun);
+        let took = self.clock.instant().saturating_duration_since(started);
         metrics::histogram!("ppsw_https_fetch_seconds").record(took.as_secs_f64());
+
         let outcome = outcome?;
         let name = &domain.domain;
         match &outcome {
-            Outcome::Live(live) if live.changed => {
+            FetchResult::Live(live) if live.changed => {
                 tracing::info!(domain = name, aliases = live.aliases, "fetched aliases are active");
             }
-            Outcome::Problem(problem) => {
-                let (kind, text) = (&problem.kind, &problem.text);
+            FetchResult::Problem(pb::Problem { kind, text, .. }) => {
                 tracing::warn!(domain = name, kind, text, "cannot fetch or use the aliases file");
             }
-            Outcome::Live(_) | Outcome::NotModified(_) => {}
+            FetchResult::Live(_) | FetchResult::NotModified(_) => {}
         }
+
         let record = pb::RecordFetch {
             domain: name.clone(),
             setting: domain.setting,
@@ -198,38 +190,36 @@ impl Domains {
         Ok(outcome)
     }
 
-    async fn attempt(&self, domain: &pb::HttpsDomain, may_shrink: bool) -> Result<Outcome, String> {
+    /// Fetches and reviews a domain's file, and makes it the live copy if it has changed.
+    async fn attempt(
+        &self,
+        domain: &pb::HttpsDomain,
+        may_shrink: bool,
+    ) -> Result<FetchResult, DomainError> {
         let name = &domain.domain;
         let source = Source {
-            url: Url::parse(&domain.url)?,
+            url: Url::parse(&domain.url).map_err(DomainError::InvalidUrl)?,
             user: domain.user.clone(),
             password: self.registry.password(domain)?,
             ca_pem: domain.ca_pem.clone(),
         };
         let copy = self.live.find(name).await?;
         let before = copy.map(|copy| copy.hash);
-        // Send validators only if the live copy is the file that was fetched last: somebody may
-        // have changed it since.
-        let known = domain.live.as_ref().filter(|live| {
-            before.is_some_and(|hash| live.table_hash == hash.to_bytes()) && !may_shrink
-        });
-        let known = known.map(|live| Validators {
-            etag: live.etag.clone(),
-            last_modified: live.last_modified.clone(),
-        });
-        let known = known.filter(|known| *known != Validators::default());
+
+        let known = if may_shrink { None } else { cache_validators(domain, before) };
         let (content, validators) = match self.fetcher.fetch(&source, known.as_ref()).await {
-            Ok(Fetched::NotModified) => return Ok(Outcome::NotModified(true)),
+            Ok(Fetched::NotModified) => return Ok(FetchResult::NotModified(true)),
             Ok(Fetched::File { content, validators }) => (content, validators),
-            Err(error) => return Ok(Outcome::Problem(review::unfetched(&error))),
+            Err(error) => return Ok(FetchResult::Problem(review::unfetched(&error))),
         };
+
         let size = copy.map(|copy| copy.size);
-        let reviewed =
-            match ppsw_sys::blocking::run(move || review::review(&content, size, may_shrink)).await
-            {
-                Ok(reviewed) => reviewed,
-                Err(problem) => return Ok(Outcome::Problem(problem)),
-            };
+        let review = ppsw_sys::blocking::run(move || review::review(&content, size, may_shrink));
+        let reviewed = match review.await {
+            Ok(reviewed) => reviewed,
+            Err(problem) => return Ok(FetchResult::Problem(problem)),
+        };
+
         let hash = BlobHash::of(reviewed.table.as_bytes());
         let changed = before != Some(hash);
         if changed {
@@ -237,7 +227,7 @@ impl Domains {
             // the same content again, which changes nothing.
             self.live.publish(name, reviewed.table, before).await?;
         }
-        Ok(Outcome::Live(pb::LiveFile {
+        Ok(FetchResult::Live(pb::LiveFile {
             etag: validators.etag,
             last_modified: validators.last_modified,
             table_hash: hash.to_bytes(),
@@ -252,6 +242,38 @@ impl Domains {
 impl std::fmt::Debug for Domains {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Domains").finish_non_exhaustive()
+    }
+}
+
+/// Returns the validators for a conditional request, but only if the live copy is still the file
+/// that was fetched last. Somebody may have changed it since.
+fn cache_validators(domain: &pb::HttpsDomain, live_hash: Option<BlobHash>) -> Option<Validators> {
+    let last = domain.live.as_ref()?;
+    if last.table_hash != live_hash?.to_bytes() {
+        return None;
+    }
+    let validators =
+        Validators { etag: last.etag.clone(), last_modified: last.last_modified.clone() };
+    if validators == Validators::default() { None } else { Some(validators) }
+}
+
+/// Describes a domain for operators, without its password and its CA file.
+fn domain_info(name: &str, tables: &Tables, fetched: &[Arc<pb::HttpsDomain>]) -> pb::DomainInfo {
+    let size = Size::live(tables, name);
+    let https = fetched.iter().find(|domain| domain.domain == name);
+    let redacted = https.map(|domain| pb::HttpsDomain {
+        sealed_password: Default::default(),
+        ca_pem: String::new(),
+        ..pb::HttpsDomain::clone(domain)
+    });
+    pb::DomainInfo {
+        domain: name.to_owned(),
+        live: size.is_some(),
+        aliases: size.map_or(0, |size| size.aliases as u64),
+        addresses: size.map_or(0, |size| size.addresses as u64),
+        managers: tables.len(&format!("domains/{name}/managers")) as u64,
+        https: redacted,
+        own_ca: https.is_some_and(|domain| !domain.ca_pem.is_empty()),
     }
 }
 

@@ -28,7 +28,7 @@ use tokio::{sync::watch, time::timeout};
 use super::{
     Domains, Periods,
     notification::{Notification, Writer},
-    traits::{LiveCopies, LiveCopy, Post, Registry},
+    traits::{DomainError, LiveCopies, LiveCopy, Post, Registry},
 };
 
 /// Parts of a node that the managed domains need.
@@ -81,31 +81,36 @@ impl Registry for Plane {
         self.https_domains()
     }
 
-    fn password(&self, domain: &pb::HttpsDomain) -> Result<Password, String> {
-        self.https_password(domain).map_err(|error| error.to_string())
+    fn password(&self, domain: &pb::HttpsDomain) -> Result<Password, DomainError> {
+        Ok(self.https_password(domain)?)
     }
 
-    async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), String> {
-        let (domain, setting, began_ms) = (record.domain.clone(), record.setting, record.began_ms);
+    async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), DomainError> {
+        let domain = record.domain.clone();
+        let pb::RecordFetch { setting, began_ms, .. } = record;
         let Err(error) = self.command(Change::RecordFetch(record)).await else { return Ok(()) };
-        // An operator's fetch can overlap with a periodic one. The result of the later one counts, and that is no error.
-        let is_overtaken = |state: &Arc<State>| {
-            let known = state.https_domains.get(&domain);
-            known.is_some_and(|known| known.setting == setting && known.fetched_ms > began_ms)
-        };
+
+        // An operator's fetch can overlap with a periodic one. The record of the earlier fetch is
+        // then refused, which is not an error.
         let mut states = self.watch_state();
+        let overtaken = states.wait_for(|state| has_later_fetch(state, &domain, setting, began_ms));
         if matches!(error, PlaneError::Refused(_))
-            && timeout(STATE_TIMEOUT, states.wait_for(is_overtaken)).await.is_ok()
+            && timeout(STATE_TIMEOUT, overtaken).await.is_ok()
         {
             return Ok(());
         }
-        Err(error.to_string())
+        Err(error.into())
     }
 
-    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
-        let done = self.command(Change::RecordLetter(record)).await;
-        done.map(|_| ()).map_err(|error| error.to_string())
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), DomainError> {
+        self.command(Change::RecordLetter(record)).await?;
+        Ok(())
     }
+}
+
+fn has_later_fetch(state: &State, domain: &str, setting: u64, began_ms: u64) -> bool {
+    let stored = state.https_domains.get(domain);
+    stored.is_some_and(|stored| stored.setting == setting && stored.fetched_ms > began_ms)
 }
 
 /// The active version of policy and tables, with the changes of single files made since.
@@ -120,18 +125,19 @@ impl LiveCopies for Active {
         self.configuration.borrow().clone()
     }
 
-    async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, String> {
+    async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, DomainError> {
         let path = table_name(domain);
-        let file = self.plane.file(&path).await.map_err(|error| error.to_string())?;
+        let file = self.plane.file(&path).await?;
         let Some(file) = file else { return Ok(None) };
-        let (content, domain) = (file.content, domain.to_owned());
+
+        let content = file.content;
+        let domain = domain.to_owned();
         let size = blocking::run(move || {
             let tables = Tables::from_files(&[(path, content.to_vec())].into());
             tables.map(|tables| Size::live(&tables, &domain).unwrap_or_default())
         });
         // Cannot fail, because the file compiled before it became active.
-        let size =
-            size.await.map_err(|errors| format!("cannot read the active aliases: {errors:?}"))?;
+        let size = size.await.map_err(DomainError::UnreadableAliases)?;
         Ok(Some(LiveCopy { hash: file.hash, size }))
     }
 
@@ -140,7 +146,7 @@ impl LiveCopies for Active {
         domain: &str,
         table: String,
         before: Option<BlobHash>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DomainError> {
         let content = NewContent {
             path: table_name(domain),
             content: Some(table.into()),
@@ -155,7 +161,8 @@ impl LiveCopies for Active {
             // Our own checks are as strict, and an operator may have overruled them.
             force: true,
         };
-        self.plane.change(new).await.map(|_| ()).map_err(|error| error.to_string())
+        self.plane.change(new).await?;
+        Ok(())
     }
 }
 
@@ -168,11 +175,14 @@ struct Mail {
 
 #[async_trait]
 impl Post for Mail {
-    async fn send(&self, notification: &Notification) -> Result<MessageId, String> {
+    async fn send(&self, notification: &Notification) -> Result<MessageId, DomainError> {
         let configuration = self.configuration.borrow().clone();
-        let (options, host_name) = (configuration.options(), &*self.host_name);
-        let write = |id, now| notification.to_message(&Writer { options, host_name, id, now });
-        self.own.send(write).await
+        let options = configuration.options();
+        let host_name = &self.host_name;
+        self.own
+            .send(|id, now| notification.to_message(&Writer { options, host_name, id, now }))
+            .await
+            .map_err(DomainError::NotSent)
     }
 }
 

@@ -14,7 +14,7 @@ use super::audit::Audit;
 /// Name of the sender of notifications to managers.
 const FROM: &str = "Managed mail domains";
 
-/// A notification.
+/// A message to the postmaster of `domain`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notification {
     /// Name of the sender.
@@ -45,6 +45,7 @@ impl Notification {
             rfc5322_date(UnixMs(domain.fetched_ms)),
         );
         body.push_str(&indented(&problem.text));
+
         let live = match domain.succeeded_ms {
             0 => "No file has been fetched successfully yet.".to_owned(),
             succeeded => {
@@ -58,6 +59,7 @@ impl Notification {
             rfc5322_date(UnixMs(domain.next_due_ms))
         );
         let _ = write!(body, "\r\n{}\r\n{}", wrap(&rest, "", ""), wrap(&next, "", ""));
+
         Self {
             from: FROM,
             domain: name.clone(),
@@ -81,11 +83,14 @@ impl Notification {
         if audit.warnings.is_empty() && remarks.is_empty() && problem.is_none() {
             return None;
         }
+
         let mut body = format!(
             "This is a detailed check of the mail domain {name}, which has {} aliases.\r\n",
             audit.aliases
         );
-        if let (Some(problem), Some(domain)) = (problem, https) {
+        if let Some(problem) = problem
+            && let Some(domain) = https
+        {
             let _ = write!(
                 body,
                 "\r\nThe file at {} cannot be used:\r\n\r\n{}",
@@ -105,6 +110,7 @@ impl Notification {
             body.push_str("\r\nThe check is incomplete:\r\n\r\n");
             body.push_str(&indented(&audit.incomplete.join("\n")));
         }
+
         let why = "Mail is still delivered where possible. The managers of a domain whose aliases are fetched receive this report \
                    once a month, if there are warnings.";
         let _ = write!(body, "\r\n{}", wrap(why, "", ""));
@@ -122,10 +128,18 @@ impl Notification {
     /// bounce of that bounce goes to nobody, so nothing loops.
     pub(crate) fn to_message(&self, writer: &Writer<'_>) -> (Envelope, Bytes) {
         let Writer { options, host_name, id, now } = *writer;
-        let own = format!("postmaster@{}", options.qualify_domain);
-        let from = (self.from, options.errors_reply_to.as_deref().unwrap_or(&own));
-        let (to, subject) = (&format!("postmaster@{}", self.domain), &self.subject);
-        let message = OwnMessage { id, now, host_name, from, to, reply_to: None, subject };
+        let postmaster = format!("postmaster@{}", options.qualify_domain);
+        let from_address = options.errors_reply_to.as_deref().unwrap_or(&postmaster);
+        let message = OwnMessage {
+            id,
+            now,
+            host_name,
+            from: (self.from, from_address),
+            to: &format!("postmaster@{}", self.domain),
+            reply_to: None,
+            subject: &self.subject,
+        };
+
         let (envelope, content) = message.with_text(&self.body);
         let sender = options.errors_reply_to.clone().unwrap_or_default();
         (Envelope { sender, ..envelope }, Bytes::from(content))

@@ -38,6 +38,7 @@ pub(crate) fn review(
         );
         return Err(problem("incomplete", &missing, text));
     }
+
     let size = aliases.size();
     if let Some(live) = live.filter(|live| !may_shrink && shrinks_much(*live, size)) {
         let text = format!(
@@ -48,13 +49,17 @@ pub(crate) fn review(
         );
         return Err(problem("shrunk", "", text));
     }
+
     let remarks = aliases.duplicates.iter().map(ToString::to_string).collect();
     Ok(Reviewed { table: aliases.to_table(), size, remarks })
 }
 
 fn shrinks_much(live: Size, new: Size) -> bool {
-    let much = |old: usize, new: usize| removes_much(old as u64, old.saturating_sub(new) as u64);
-    much(live.aliases, new.aliases) || much(live.addresses, new.addresses)
+    drops_much(live.aliases, new.aliases) || drops_much(live.addresses, new.addresses)
+}
+
+fn drops_much(old: usize, new: usize) -> bool {
+    removes_much(old as u64, old.saturating_sub(new) as u64)
 }
 
 /// Describes a failed fetch for the managers.
@@ -62,9 +67,9 @@ pub(crate) fn unfetched(error: &FetchError) -> pb::Problem {
     problem(error.kind(), &error.stable_description(), error.to_string())
 }
 
-/// Creates a problem. `essence` is the part that stays the same when the problem occurs again. The
-/// text contains byte counts and server addresses, so it would make each hour's failure a new
-/// problem.
+/// Creates a problem, whose fingerprint tells a repeated failure from a new one. The fingerprint is
+/// made from `essence`, the part that stays the same. `text` is unsuitable for that, because it
+/// contains byte counts and server addresses.
 pub(crate) fn problem(kind: &str, essence: &str, text: String) -> pb::Problem {
     let fingerprint = Sha256::digest(format!("{kind}\0{essence}"));
     pb::Problem {

@@ -16,6 +16,7 @@ use super::{
     Domains,
     notification::Notification,
     schedule::{self, Notification as Due},
+    traits::DomainError,
 };
 
 /// Maximum number of fetches at the same time. Each holds a connection and a file of up to
@@ -23,7 +24,7 @@ use super::{
 pub(crate) const FETCHES_CONCURRENT: usize = 8;
 
 /// How often the leader looks for work that is due.
-const FETCH_LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause before work is tried again that failed for an internal reason, such as a full spool.
 const NOTIFICATION_RETRY: Duration = Duration::from_secs(60);
@@ -35,13 +36,19 @@ enum Work {
     Notification(String),
 }
 
+/// The result of a task.
+struct FinishedWork {
+    work: Work,
+    /// The version of the domain's settings (`HttpsDomain.setting`) with which the task began.
+    setting: u64,
+    result: Result<(), DomainError>,
+}
+
 /// The running work, and the work that has to pause.
 #[derive(Default)]
 pub(crate) struct Rounds {
     running: BTreeSet<Work>,
-    /// Each result includes the setting of the domain (`HttpsDomain.setting`) with which the task
-    /// began.
-    tasks: JoinSet<(Work, u64, Result<(), String>)>,
+    tasks: JoinSet<FinishedWork>,
     /// Work that failed for an internal reason.
     paused: BTreeMap<Work, Pause>,
 }
@@ -57,19 +64,19 @@ struct Pause {
 impl Rounds {
     /// Looks for work regularly. Never returns.
     pub(crate) async fn run(mut self, domains: Domains) {
-        let mut job = OnLeader::every(FETCH_LOOK, || domains.registry.leads()).starting_now();
+        let mut job = OnLeader::every(POLL_INTERVAL, || domains.registry.leads()).starting_now();
         loop {
             // A former leader still has results to collect, and metrics to withdraw.
-            job.turn_or(|| self.look(&domains)).await;
-            self.look(&domains);
+            job.turn_or(|| self.poll(&domains)).await;
+            self.poll(&domains);
         }
     }
 
     /// Starts work that is due, and collects the results of finished work.
-    pub(crate) fn look(&mut self, domains: &Domains) {
+    pub(crate) fn poll(&mut self, domains: &Domains) {
         while let Some(ended) = self.tasks.try_join_next() {
             match ended {
-                Ok((work, setting, result)) => self.ended(work, setting, result, domains.now()),
+                Ok(finished) => self.finish(finished, domains.now()),
                 // The task panicked, and its thread has reported that. Its name is lost, so let all
                 // work start again.
                 Err(_) => self.running.clear(),
@@ -77,32 +84,36 @@ impl Rounds {
         }
         if !domains.registry.leads() {
             self.paused.clear();
-            watch(&[], domains.now());
+            update_metrics(&[], domains.now());
             return;
         }
+
         let now = domains.now();
         let all = domains.registry.domains();
-        watch(&all, now);
+        update_metrics(&all, now);
         for domain in all {
             let name = &domain.domain;
             if schedule::fetch_is_due(&domain, now, domains.periods.fetch)
                 && self.tasks.len() < FETCHES_CONCURRENT
-                && self.may_begin(Work::Fetch(name.clone()), domain.setting, now)
+                && self.try_begin(Work::Fetch(name.clone()), domain.setting, now)
             {
-                let (domains, domain) = (domains.clone(), Arc::clone(&domain));
+                let domains = domains.clone();
+                let domain = Arc::clone(&domain);
                 self.tasks.spawn(async move {
                     let result = domains.fetch_and_record(&domain, false).await;
-                    (Work::Fetch(domain.domain.clone()), domain.setting, result.map(|_| ()))
+                    let work = Work::Fetch(domain.domain.clone());
+                    FinishedWork { work, setting: domain.setting, result: result.map(drop) }
                 });
             }
             if let Some(due) = schedule::notification_due(&domain, now, domains.periods.report)
                 && self.tasks.len() < FETCHES_CONCURRENT
-                && self.may_begin(Work::Notification(name.clone()), domain.setting, now)
+                && self.try_begin(Work::Notification(name.clone()), domain.setting, now)
             {
                 let domains = domains.clone();
                 self.tasks.spawn(async move {
-                    let result = write(&domains, &domain, due).await;
-                    (Work::Notification(domain.domain.clone()), domain.setting, result)
+                    let result = notify(&domains, &domain, due).await;
+                    let work = Work::Notification(domain.domain.clone());
+                    FinishedWork { work, setting: domain.setting, result }
                 });
             }
         }
@@ -112,24 +123,26 @@ impl Rounds {
     #[cfg(test)]
     pub(crate) async fn settle(&mut self, domains: &Domains) {
         while let Some(ended) = self.tasks.join_next().await {
-            let (work, setting, result) = ended.unwrap();
-            self.ended(work, setting, result, domains.now());
+            self.finish(ended.unwrap(), domains.now());
         }
     }
 
-    fn may_begin(&mut self, work: Work, setting: u64, now: UnixMs) -> bool {
-        let paused = |pause: &Pause| pause.setting == setting && now < pause.until;
-        if self.paused.get(&work).is_some_and(paused) {
+    /// Marks work as running. Returns false if it is paused, or is running already.
+    fn try_begin(&mut self, work: Work, setting: u64, now: UnixMs) -> bool {
+        if let Some(pause) = self.paused.get(&work)
+            && pause.setting == setting
+            && now < pause.until
+        {
             return false;
         }
         self.paused.remove(&work);
         self.running.insert(work)
     }
 
-    fn ended(&mut self, work: Work, setting: u64, result: Result<(), String>, now: UnixMs) {
+    fn finish(&mut self, FinishedWork { work, setting, result }: FinishedWork, now: UnixMs) {
         self.running.remove(&work);
-        if let Err(why) = result {
-            tracing::warn!(?work, why, "failed; retrying soon");
+        if let Err(error) = result {
+            tracing::warn!(?work, why = error.to_string(), "failed; retrying soon");
             self.paused.insert(work, Pause { setting, until: now.plus(NOTIFICATION_RETRY) });
         }
     }
@@ -137,7 +150,7 @@ impl Rounds {
 
 /// Sends the notification that is due, and then records it. If the leader fails in between,
 /// managers may get it twice, but it is never lost.
-async fn write(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<(), String> {
+async fn notify(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<(), DomainError> {
     let (notification, about) = match due {
         Due::Problem => {
             let Some(problem) = &domain.problem else { return Ok(()) };
@@ -151,12 +164,14 @@ async fn write(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<
             (notification, About::Report(sent))
         }
     };
+
     if let Some(notification) = notification {
         let id = domains.post.send(&notification).await?;
         let about = if due == Due::Problem { "problem" } else { "report" };
         tracing::info!(domain = domain.domain, %id, about, "managers notified");
         metrics::counter!("ppsw_https_letters_total", "about" => about).increment(1);
     }
+
     let record = pb::RecordLetter {
         domain: domain.domain.clone(),
         setting: domain.setting,
@@ -167,7 +182,7 @@ async fn write(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<
 }
 
 /// Updates the metrics about all domains.
-fn watch(domains: &[Arc<pb::HttpsDomain>], now: UnixMs) {
+fn update_metrics(domains: &[Arc<pb::HttpsDomain>], now: UnixMs) {
     let failing = domains.iter().filter(|domain| domain.problem.is_some()).count();
     let oldest = domains.iter().map(|domain| UnixMs(domain.succeeded_ms.max(domain.at_ms)));
     let age = oldest.min().map_or(Duration::ZERO, |oldest| now.since(oldest));

@@ -23,9 +23,9 @@ pub(crate) enum Notification {
 /// the period, so that fetches are spread over it.
 pub(crate) fn next_fetch(domain: &str, after: UnixMs, period: Duration) -> UnixMs {
     let period = millis(period).max(1);
-    let moment = moment(domain) % period;
-    let begun = after.0 - after.0 % period;
-    let next = begun.saturating_add(moment);
+    let offset = name_hash(domain) % period;
+    let period_start = after.0 - after.0 % period;
+    let next = period_start.saturating_add(offset);
     UnixMs(if next > after.0 { next } else { next.saturating_add(period) })
 }
 
@@ -44,17 +44,19 @@ pub(crate) fn notification_due(
     report_period: Duration,
 ) -> Option<Notification> {
     if let Some(problem) = &domain.problem {
-        let told = domain.told_fingerprint == problem.fingerprint;
-        let again = UnixMs(domain.told_ms).plus(PROBLEM_NOTIFICATION_PERIOD);
-        if !told || now >= again {
+        let is_new = domain.told_fingerprint != problem.fingerprint;
+        let reminder_due = UnixMs(domain.told_ms).plus(PROBLEM_NOTIFICATION_PERIOD);
+        if is_new || now >= reminder_due {
             return Some(Notification::Problem);
         }
     }
-    (now >= UnixMs(domain.reported_ms).plus(report_period)).then_some(Notification::Report)
+
+    let report_due = UnixMs(domain.reported_ms).plus(report_period);
+    if now >= report_due { Some(Notification::Report) } else { None }
 }
 
 /// Returns a number that depends only on the name.
-fn moment(domain: &str) -> u64 {
+fn name_hash(domain: &str) -> u64 {
     let hash = Sha256::digest(domain.as_bytes());
     hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -1,34 +1,36 @@
-//! Turns the output of a source into the content of its table. Pure.
+//! Turns the output of a source's command into the content of its table.
 
 use ppsw_config::TableSourceConfig;
 use ppsw_policy::{Configuration, tables::line};
 
-use super::{ldif, sift, skipped::Skipped, templates};
+use super::{error::OutputError, ldif, sift, skipped::Skipped, templates};
 
 /// Returns the path of a source's table.
 pub(super) fn path(source: &TableSourceConfig) -> String {
-    match source.table.contains('/') {
-        true => source.table.clone(),
-        false => format!("tables/{}", source.table),
+    if source.table.contains('/') {
+        source.table.clone()
+    } else {
+        format!("tables/{}", source.table)
     }
 }
 
-/// Returns the new content, which is empty only if the source allows that, and the rows that it
-/// lacks.
+/// Returns the new content and the rows that were left out of it. The content is empty only if the
+/// source has `allow_empty`.
 ///
 /// # Errors
 /// The output cannot be used as a whole.
-pub(super) fn of(
+pub(super) fn from_output(
     source: &TableSourceConfig,
     output: &[u8],
     running: &Configuration,
-) -> Result<(String, Skipped), String> {
+) -> Result<(String, Skipped), OutputError> {
     let output = String::from_utf8_lossy(output);
     let (text, mut skipped) = match (&source.entries, &source.ldif_key) {
         (Some(entries), _) => templates::table(&output, entries, source.key_domains.as_deref())?,
         (None, Some(key)) => ldif::table(&output, key, source.ldif_value.as_deref())?,
         (None, None) => (output.to_string(), Skipped::default()),
     };
+
     let content = sift::usable(running, &path(source), &text, &mut skipped)?;
     if rows(&content).next().is_some() {
         if skipped.count == 0 {
@@ -36,21 +38,22 @@ pub(super) fn of(
         }
         return Ok((content, skipped));
     }
+
     if skipped.count > 0 {
-        return Err(skipped.explain("expected usable rows, found only these:".to_owned()));
+        return Err(OutputError::NoUsableRows(skipped));
     }
     if !source.allow_empty {
-        return Err("the command has printed no entries. If the table may be empty, set \
-                    `allow_empty = true` in its [[table_source]]"
-            .to_owned());
+        return Err(OutputError::Empty);
     }
-    // Without `-LLL`, ldapsearch prints these lines even if it finds nothing.
-    let is_framing =
-        |row: &&str| ["version:", "search:", "result:"].iter().any(|it| row.starts_with(it));
-    if rows(&output).any(|row| !is_framing(&row)) {
-        return Err("expected entries or an empty output, found only other text".to_owned());
+    if !rows(&output).all(is_ldap_framing) {
+        return Err(OutputError::OnlyOtherText);
     }
     Ok((String::new(), skipped))
+}
+
+/// Without `-LLL`, ldapsearch prints these lines even if it finds nothing.
+fn is_ldap_framing(row: &str) -> bool {
+    ["version:", "search:", "result:"].iter().any(|prefix| row.starts_with(prefix))
 }
 
 fn rows(text: &str) -> impl Iterator<Item = &str> {
@@ -63,16 +66,13 @@ fn check_some_key_stays(
     source: &TableSourceConfig,
     content: &str,
     running: &Configuration,
-) -> Result<(), String> {
+) -> Result<(), OutputError> {
     let tables = running.tables();
     let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
     let present = tables.entries(name).count();
-    let stays = |row: &str| tables.get(name, line::split(row).0).is_some();
-    if rows(content).count() < present && !rows(content).any(stays) {
-        return Err(format!(
-            "expected some of the {present} present keys, found none. If this is intended, write \
-             the output to a file, and use `ppswctl tables set {name} FILE --force`"
-        ));
+    let mut keys = rows(content).map(|row| line::split(row).0);
+    if rows(content).count() < present && !keys.any(|key| tables.get(name, key).is_some()) {
+        return Err(OutputError::NoKeyStays { present, table: name.to_owned() });
     }
     Ok(())
 }
@@ -100,12 +100,12 @@ mod tests {
     const LDIF_ENTRIES: &str = "entries = ['{uid} {mail}']";
 
     /// Returns the sorted entries of the new table, and the number of skipped rows.
-    fn load(table: &str, settings: &str, output: &[u8]) -> Result<(String, usize), String> {
+    fn load(table: &str, settings: &str, output: &[u8]) -> Result<(String, usize), OutputError> {
         let settings = format!("table = '{table}'\ncommand = []\nevery = '1m'\n{settings}");
         let source: TableSourceConfig = toml::from_str(&settings).unwrap();
         let files = ACTIVE.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
         let running = Configuration::from_files(&files.into()).unwrap();
-        let (content, skipped) = of(&source, output, &running)?;
+        let (content, skipped) = from_output(&source, output, &running)?;
         let tables = Tables::from_files(&[(path(&source), content.into_bytes())].into()).unwrap();
         let entries = tables.entries(table).map(|(key, value, _)| format!("{key}={value}"));
         let mut entries: Vec<String> = entries.collect();
@@ -180,10 +180,15 @@ mod tests {
 
     #[test]
     fn error_message_neither_replaces_nor_empties_a_table() {
-        assert!(load("virtual", "", b"Error: timeout\n").unwrap_err().contains("present keys"));
+        assert!(
+            load("virtual", "", b"Error: timeout\n")
+                .unwrap_err()
+                .to_string()
+                .contains("present keys")
+        );
         for (settings, output) in [(LDIF, "ldap_bind: no server\n"), (ROWS, "kept\t\\N\n")] {
             let settings = format!("allow_empty = true\n{settings}");
-            let why = load("virtual", &settings, output.as_bytes()).unwrap_err();
+            let why = load("virtual", &settings, output.as_bytes()).unwrap_err().to_string();
             assert!(why.contains("other text"), "{why}");
         }
     }
@@ -196,13 +201,18 @@ mod tests {
             bad.chain(["new a@x\n".to_owned()]).collect::<String>()
         };
         assert_eq!(load("virtual", "", output(500).as_bytes()), Ok(("new=a@x".to_owned(), 500)));
-        assert!(load("virtual", "", output(10_001).as_bytes()).unwrap_err().contains("query"));
+        assert!(
+            load("virtual", "", output(10_001).as_bytes())
+                .unwrap_err()
+                .to_string()
+                .contains("query")
+        );
     }
 
     #[test]
     fn table_becomes_empty_only_if_that_is_allowed_and_meant() {
         for output in [&b""[..], b"# no rows\n"] {
-            assert!(load("virtual", "", output).unwrap_err().contains("allow_empty"));
+            assert!(load("virtual", "", output).unwrap_err().to_string().contains("allow_empty"));
             assert_eq!(load("virtual", "allow_empty = true", output), Ok((String::new(), 0)));
         }
         for (entry, output, expected) in [
@@ -212,7 +222,7 @@ mod tests {
             ("{uid} {email}", "dn: a\nuid: a\nmail: b@x\n", "email, found only dn, mail, uid"),
         ] {
             let settings = format!("allow_empty = true\nentries = ['{entry}']");
-            let why = load("virtual", &settings, output.as_bytes()).unwrap_err();
+            let why = load("virtual", &settings, output.as_bytes()).unwrap_err().to_string();
             assert!(why.contains(expected), "{why}");
         }
     }

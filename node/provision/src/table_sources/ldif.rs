@@ -1,13 +1,13 @@
-//! Builds a table from LDIF (RFC 2849), as `ldapsearch -LLL` prints it. Pure.
+//! Builds a table from LDIF (RFC 2849), as `ldapsearch -LLL` prints it.
 
 use std::collections::BTreeSet;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_policy::limits::TABLE_KEY_BYTES_MAX;
 
-use super::skipped::Skipped;
+use super::{error::OutputError, skipped::Skipped};
 
-/// Attributes of Active Directory whose values begin with the kind of address, as in `SMTP:a@example.org`.
+/// Attributes of Active Directory whose values begin with a type, as in `SMTP:a@example.org`.
 const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];
 
 /// Standard attributes with two names (RFC 4519, RFC 4524). A server answers with the first,
@@ -26,8 +26,8 @@ const SYNONYMS: [[&str; 2]; 8] = [
 /// Attributes that an error names as examples.
 const NAMES_MAX: usize = 20;
 
-/// Returns one line for each value of the attribute `key`, with all values of the attribute `value`. The lines are sorted,
-/// because servers give entries in any order.
+/// Returns one line for each value of the attribute `key`, with all values of the attribute
+/// `value`. The lines are sorted, because servers return entries in any order.
 ///
 /// # Errors
 /// The answer is incomplete, or none of its entries can be used.
@@ -35,7 +35,7 @@ pub(super) fn table(
     text: &str,
     key: &str,
     value: Option<&str>,
-) -> Result<(String, Skipped), String> {
+) -> Result<(String, Skipped), OutputError> {
     let mut lines = Vec::new();
     let mut skipped = Skipped::default();
     let mut has_entries = false;
@@ -64,21 +64,25 @@ pub(super) fn table(
         }
         Ok(())
     })?;
+
     if has_entries && lines.is_empty() {
-        let (setting, attribute) =
-            value.filter(|_| has_keys).map_or(("ldif_key", key), |value| ("ldif_value", value));
-        let why = format!(
-            "expected entries with a usable attribute {attribute}, found only {}; \
-             check {setting}, and that the command requests this attribute",
-            attribute_names(text)
-        );
-        return Err(skipped.explain(why));
+        let (setting, attribute) = match value {
+            Some(value) if has_keys => ("ldif_value", value),
+            _ => ("ldif_key", key),
+        };
+        return Err(OutputError::MissingAttribute {
+            attribute: attribute.to_owned(),
+            setting,
+            found: attribute_names(text),
+            skipped,
+        });
     }
+
     lines.sort_unstable();
     Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
 }
 
-/// Lists the attributes of an answer, for somebody who has expected others.
+/// Lists the attributes that an answer contains, for the error about a missing one.
 pub(super) fn attribute_names(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with([' ', '#']));
     let mut names = BTreeSet::new();
@@ -90,11 +94,11 @@ pub(super) fn attribute_names(text: &str) -> String {
     Vec::from_iter(names).join(", ")
 }
 
-/// Passes on the name and the attributes of each entry.
+/// Calls `each` with the distinguished name and the attributes of every entry.
 pub(super) fn for_each_entry(
     text: &str,
-    mut each: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), String>,
-) -> Result<(), String> {
+    mut each: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), OutputError>,
+) -> Result<(), OutputError> {
     let text = text.replace("\r\n", "\n");
     // A line that begins with a space continues the one before it.
     let text = text.replace("\n ", "");
@@ -102,7 +106,7 @@ pub(super) fn for_each_entry(
         let attributes = entry.lines().filter(|line| !line.starts_with('#'));
         let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
         if let Some(result) = failure(&attributes) {
-            return Err(format!("expected a complete search, found the result {result:?}"));
+            return Err(OutputError::IncompleteSearch(result.to_owned()));
         }
         let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
         each(name.map(|(_, name)| name.trim()), &attributes)?;
@@ -110,7 +114,7 @@ pub(super) fn for_each_entry(
     Ok(())
 }
 
-/// Returns the result of a search that has failed. `ldapsearch` prints it unless it has the option `-L`.
+/// Returns the result line of a failed search, which `ldapsearch` prints unless it is given `-L`.
 fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
     let results = attributes.iter().filter(|(name, _)| *name == "result");
     results.map(|(_, result)| result.trim()).find(|result| {
@@ -133,9 +137,12 @@ fn distinct(mut texts: Vec<String>) -> Vec<String> {
 }
 
 fn is_same_attribute(one: &str, other: &str) -> bool {
-    let has = |names: &[&str; 2], name: &str| names.iter().any(|it| it.eq_ignore_ascii_case(name));
     one.eq_ignore_ascii_case(other)
-        || SYNONYMS.iter().any(|names| has(names, one) && has(names, other))
+        || SYNONYMS.iter().any(|names| has_name(names, one) && has_name(names, other))
+}
+
+fn has_name(names: &[&str], wanted: &str) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
 }
 
 /// Like [`values_of`], for an attribute that supplies no keys. If that is incomplete, only the keys
@@ -146,8 +153,8 @@ pub(super) fn usable_values(
     entry: &str,
     skipped: &mut Skipped,
 ) -> Vec<String> {
-    values_of(attributes, wanted, entry, skipped).unwrap_or_else(|why| {
-        skipped.note(&why);
+    values_of(attributes, wanted, entry, skipped).unwrap_or_else(|error| {
+        skipped.note(&error.to_string());
         Vec::new()
     })
 }
@@ -158,21 +165,24 @@ pub(super) fn values_of(
     wanted: &str,
     entry: &str,
     skipped: &mut Skipped,
-) -> Result<Vec<String>, String> {
-    let is_typed = TYPED_ADDRESSES.iter().any(|typed| typed.eq_ignore_ascii_case(wanted));
-    let (mut values, mut ranges) = (Vec::new(), BTreeSet::new());
+) -> Result<Vec<String>, OutputError> {
+    let is_typed = has_name(&TYPED_ADDRESSES, wanted);
+    let mut values = Vec::new();
+    let mut ranges = BTreeSet::new();
     for (attribute, content) in attributes {
         // Options such as `;lang-en` follow the name.
         let mut options = attribute.split(';');
         if !options.next().is_some_and(|name| is_same_attribute(name, wanted)) {
             continue;
         }
-        let options = options.filter_map(|option| option.split_once('='));
-        ranges.extend(options.filter(|(name, _)| name.eq_ignore_ascii_case("range")).map(|o| o.1));
+        for (name, range) in options.filter_map(|option| option.split_once('=')) {
+            if name.eq_ignore_ascii_case("range") {
+                ranges.insert(range);
+            }
+        }
+
         if content.starts_with('<') {
-            return Err(format!(
-                "{entry}: expected a value, found a URL; omit -t from the command"
-            ));
+            return Err(OutputError::UrlValue { entry: entry.to_owned() });
         }
         let Some(text) = decode(content) else {
             skipped.add(entry, "one line of text in UTF-8", content);
@@ -192,29 +202,37 @@ pub(super) fn values_of(
             None => values.push(text),
         }
     }
+
     if !ranges.is_empty() && !cover_everything(&ranges) {
         let ranges = Vec::from_iter(ranges).join(" and ");
-        return Err(format!(
-            "{entry}: expected all values of {wanted}, found only the range {ranges}; \
-             search for the members instead, for example with (memberOf=GROUP)"
-        ));
+        return Err(OutputError::PartialRange {
+            entry: entry.to_owned(),
+            attribute: wanted.to_owned(),
+            ranges,
+        });
     }
     Ok(distinct(values))
 }
 
-/// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most 1,500
-/// values at a time.
+/// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most
+/// 1,500 values at a time.
 fn cover_everything(ranges: &BTreeSet<&str>) -> bool {
-    let bounds = |range: &&str| {
-        let (first, last) = range.split_once('-')?;
-        let last = if last == "*" { u64::MAX } else { last.parse().ok()? };
-        Some((first.parse::<u64>().ok()?, last))
-    };
-    let sorted: BTreeSet<(u64, u64)> = ranges.iter().filter_map(bounds).collect();
-    let next = sorted.into_iter().try_fold(0, |next: u64, (first, last)| {
-        (first <= next).then(|| next.max(last.saturating_add(1)))
-    });
-    next == Some(u64::MAX)
+    let sorted: BTreeSet<(u64, u64)> = ranges.iter().copied().filter_map(parse_range).collect();
+    let mut next = 0;
+    for (first, last) in sorted {
+        if first > next {
+            return false;
+        }
+        next = next.max(last.saturating_add(1));
+    }
+    next == u64::MAX
+}
+
+/// Returns the first and the last index of a range. `*` becomes `u64::MAX`.
+fn parse_range(range: &str) -> Option<(u64, u64)> {
+    let (first, last) = range.split_once('-')?;
+    let last = if last == "*" { u64::MAX } else { last.parse().ok()? };
+    Some((first.parse().ok()?, last))
 }
 
 /// Returns a value if it is one line of text.
@@ -223,14 +241,14 @@ fn decode(content: &str) -> Option<String> {
         Some(encoded) => String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?,
         None => content.to_owned(),
     };
-    (!text.contains(char::is_control)).then(|| text.trim().to_owned())
+    if text.contains(char::is_control) { None } else { Some(text.trim().to_owned()) }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::table_sources::skipped::EXAMPLES_MAX;
 
-    fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+    fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, super::OutputError> {
         super::table(text, key, value).map(|(table, _)| table)
     }
 
@@ -294,13 +312,17 @@ mod tests {
         let ended =
             |result| table(&format!("{ANSWER}\nsearch: 2\nresult: {result}\n"), "uid", None);
         assert!(ended("0 Success").is_ok());
-        assert!(ended("4 Size limit exceeded").unwrap_err().contains("Size limit"));
+        assert!(ended("4 Size limit exceeded").unwrap_err().to_string().contains("Size limit"));
     }
 
     #[test]
     fn misspelt_attribute_is_named() {
-        assert!(table(ANSWER, "uid", Some("mailHots")).unwrap_err().contains("ldif_value"));
-        assert!(table(ANSWER, "udi", Some("mailHost")).unwrap_err().contains("ldif_key"));
+        assert!(
+            table(ANSWER, "uid", Some("mailHots")).unwrap_err().to_string().contains("ldif_value")
+        );
+        assert!(
+            table(ANSWER, "udi", Some("mailHost")).unwrap_err().to_string().contains("ldif_key")
+        );
     }
 
     #[test]
@@ -313,7 +335,10 @@ mod tests {
     fn answer_without_any_usable_value_is_an_error() {
         for entry in ["uid: a b", "uid: a:b", "uid:: //4=", "uid:: YQpi", "uid:: ?", "uid:<x"] {
             let found = table(&format!("dn: x=1\n{entry}\n"), "uid", None);
-            assert!(found.as_ref().is_err_and(|why| why.contains("x=1")), "{entry}: {found:?}");
+            assert!(
+                found.as_ref().is_err_and(|why| why.to_string().contains("x=1")),
+                "{entry}: {found:?}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the rows out of a table for which the whole table would be refused. Pure.
+//! Removes the invalid rows from a generated table, which would otherwise be refused as a whole.
 //!
 //! The key of such a row keeps the entry that it has now, because a typo must not make mail bounce.
 
@@ -12,7 +12,7 @@ use ppsw_policy::{
     tables::line::{self, Kind, folded},
 };
 
-use super::skipped::Skipped;
+use super::{error::OutputError, skipped::Skipped};
 
 /// Each check of the table finds up to 200 faults. With more than 10,000, the query is wrong.
 const CHECKS_MAX: usize = 50;
@@ -20,7 +20,7 @@ const CHECKS_MAX: usize = 50;
 /// An entry of the table, which may be continued in further lines.
 struct Row<'a> {
     text: Cow<'a, str>,
-    /// It is taken from the active table.
+    /// Whether the row was taken from the active table to stand in for an invalid one.
     is_old: bool,
 }
 
@@ -30,6 +30,7 @@ impl Row<'_> {
     }
 }
 
+/// The rows of a table while the invalid ones are being removed.
 struct Sieve<'a> {
     running: &'a Configuration,
     /// The name of the table.
@@ -41,44 +42,44 @@ struct Sieve<'a> {
 /// Returns the content that the file at `path` can have, and adds the other rows to `skipped`.
 ///
 /// # Errors
-/// The faults are not those of single rows.
+/// A fault cannot be traced to a single row, or too many rows are invalid.
 pub(super) fn usable(
     running: &Configuration,
     path: &str,
     text: &str,
     skipped: &mut Skipped,
-) -> Result<String, String> {
+) -> Result<String, OutputError> {
     // In a pattern table, each rule affects those after it, so none can be left out.
     let Some((name, kind)) = line::place(path) else {
-        return match text.contains(char::REPLACEMENT_CHARACTER) {
-            true => Err("expected UTF-8".to_owned()),
-            false => Ok(text.to_owned()),
-        };
+        if text.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(OutputError::NotUtf8);
+        }
+        return Ok(text.to_owned());
     };
+
     let mut sieve = Sieve { running, name, rows: rows(text, path, kind), skipped };
     sieve.keep_keys_without_values();
     let garbled = sieve.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
     let why = "expected text in UTF-8 without control characters";
     sieve.replace(&garbled.map(|(index, _)| (index, why.to_owned())).collect());
+
     for _ in 0..CHECKS_MAX {
         let content: String = sieve.rows.iter().flat_map(|row| [&*row.text, "\n"]).collect();
         let faults = running.table_faults(path, content.as_bytes());
         if faults.is_empty() {
             return Ok(content);
         }
+
         let row_of_line = sieve.row_of_each_line();
         let mut bad = BTreeMap::new();
         for fault in faults {
             let row = fault.line.checked_sub(1).and_then(|line| row_of_line.get(line));
-            let Some(row) = row else { return Err(fault.to_string()) };
+            let Some(row) = row else { return Err(OutputError::Table(fault)) };
             bad.entry(*row).or_insert(fault.what);
         }
         sieve.replace(&bad);
     }
-    let count = sieve.skipped.count;
-    Err(sieve
-        .skipped
-        .explain(format!("expected few bad rows, found over {count}; check the query")))
+    Err(OutputError::TooManyBadRows(std::mem::take(sieve.skipped)))
 }
 
 /// Splits a table into its entries. One that is repeated exactly counts once.
@@ -86,18 +87,22 @@ fn rows<'a>(text: &'a str, path: &str, kind: Kind) -> Vec<Row<'a>> {
     let mut rows: Vec<Cow<'a, str>> = Vec::new();
     for line in text.lines().filter(|line| line::content(line, kind) != Ok("")) {
         let may_continue = path.starts_with("tables/") && line.starts_with([' ', '\t']);
-        let is_open = |last: &str| {
-            let end = last.lines().next_back().unwrap_or_default().trim_start();
-            line::content(end, kind).is_ok_and(|content| content.ends_with(','))
-        };
         match rows.last_mut() {
-            Some(last) if may_continue && is_open(last) => last.to_mut().extend(["\n", line]),
+            Some(last) if may_continue && ends_with_comma(last, kind) => {
+                last.to_mut().extend(["\n", line])
+            }
             _ => rows.push(line.into()),
         }
     }
+
     let mut seen = HashSet::new();
     rows.retain(|row| seen.insert(row.clone()));
     rows.into_iter().map(|text| Row { text, is_old: false }).collect()
+}
+
+fn ends_with_comma(row: &str, kind: Kind) -> bool {
+    let last_line = row.lines().next_back().unwrap_or_default().trim_start();
+    line::content(last_line, kind).is_ok_and(|content| content.ends_with(','))
 }
 
 /// Whether a row was not UTF-8, or has a character that the table could read as a line break.
@@ -123,10 +128,13 @@ impl<'a> Sieve<'a> {
             let row = &self.rows[*index];
             self.skipped.note(&format!("{:?}: {why}", row.key()));
             // An old entry may not suit the present policy either.
-            if let Some(entry) = self.old_row(row.key()).filter(|_| !row.is_old) {
+            if !row.is_old
+                && let Some(entry) = self.old_row(row.key())
+            {
                 old.insert(folded(row.key()).into_owned(), entry);
             }
         }
+
         let rows = std::mem::take(&mut self.rows).into_iter().enumerate();
         let good = rows.filter(|(index, row)| {
             !bad.contains_key(index) && !old.contains_key(&*folded(row.key()))
@@ -137,7 +145,8 @@ impl<'a> Sieve<'a> {
 
     fn old_row(&self, key: &str) -> Option<Row<'a>> {
         let value = self.running.tables().get(self.name, key)?;
-        // The row may have been meant to withdraw the password. Without any entry, the user would leave.
+        // The invalid row may have been meant to withdraw a password, so `*` disables the old one.
+        // Dropping the entry instead would make the user count as having left.
         let value = if self.name == "users/passwd" { "*" } else { value };
         Some(Row { text: format!("{key} : {value}").into(), is_old: true })
     }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 pub(super) const EXAMPLES_MAX: usize = 10;
 const EXAMPLE_CHARS_MAX: usize = 300;
 
-/// The rows and values that are left out. One of them must not keep all other entries out of date.
-#[derive(Debug, Default)]
+/// The rows and values that are left out, so that one bad row does not block the whole update.
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Skipped {
     pub(super) count: usize,
     /// The first ones, each with its entry and the reason.
@@ -30,6 +30,11 @@ impl Skipped {
 
     /// Returns a summary with the examples below it.
     pub(super) fn explain(&self, summary: String) -> String {
-        self.examples.iter().fold(summary, |text, example| text + "\n" + example)
+        summary + &self.example_lines()
+    }
+
+    /// Returns the examples, each preceded by a line break.
+    pub(super) fn example_lines(&self) -> String {
+        self.examples.iter().flat_map(|example| ["\n", example]).collect()
     }
 }

@@ -1,4 +1,7 @@
-//! Builds a table by filling in the templates of `entries` for each record of a directory. Pure.
+//! Builds a table by filling in the templates of `entries` for each record that a command prints.
+//!
+//! A template such as `{mail} {mailHost}` gives a key and a value. Its fields are the names of LDIF
+//! attributes, or else the numbers of tab-separated columns.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +10,7 @@ use std::{
 
 use ppsw_mail::AddrSpec;
 
-use super::{ldif, skipped::Skipped};
+use super::{error::OutputError, ldif, skipped::Skipped};
 use crate::command::OUTPUT_BYTES_MAX;
 
 /// The ways in which PostgreSQL and MySQL print a column without a value.
@@ -16,7 +19,7 @@ const NULLS: [&str; 3] = ["", "\\N", "NULL"];
 /// Approximate memory of a text, apart from its characters.
 const TEXT_BYTES: usize = 32;
 
-/// A text in pieces, of which every second is the name of a field.
+/// A template split at its braces, so that literal text and field names alternate.
 type Template<'a> = Vec<&'a str>;
 
 /// The values of one record, by the names of their fields.
@@ -24,7 +27,9 @@ type Record<'a> = BTreeMap<&'a str, Vec<String>>;
 
 #[derive(Default)]
 struct Builder<'a> {
+    /// The templates for the key and for the value of each entry.
     templates: Vec<(Template<'a>, Template<'a>)>,
+    /// If this is set, only addresses in these domains become keys.
     domains: Option<&'a [String]>,
     /// Sorted, because servers give records in any order.
     table: BTreeMap<String, BTreeSet<String>>,
@@ -40,7 +45,7 @@ pub(super) fn table(
     text: &str,
     entries: &[String],
     domains: Option<&[String]>,
-) -> Result<(String, Skipped), String> {
+) -> Result<(String, Skipped), OutputError> {
     let mut builder = Builder { domains, ..Builder::default() };
     let mut fields = BTreeSet::new();
     for entry in entries {
@@ -48,21 +53,24 @@ pub(super) fn table(
         fields.extend(fields_of(&template(entry)?));
         builder.templates.push((template(key)?, template(value)?));
     }
+
     if fields.iter().all(|field| field.parse::<usize>().is_ok()) {
         builder.read_rows(text, &fields)?;
     } else {
         builder.read_ldif(text, &fields)?;
     }
-    let line = |(key, values): (String, BTreeSet<String>)| {
-        format!("{key} : {}\n", Vec::from_iter(values).join(", "))
-    };
-    Ok((builder.table.into_iter().map(line).collect(), builder.skipped))
+
+    let mut content = String::new();
+    for (key, values) in builder.table {
+        content += &format!("{key} : {}\n", Vec::from_iter(values).join(", "));
+    }
+    Ok((content, builder.skipped))
 }
 
-fn template(text: &str) -> Result<Template<'_>, String> {
+fn template(text: &str) -> Result<Template<'_>, OutputError> {
     let braces: String = text.matches(['{', '}']).collect();
     if !braces.trim_start_matches("{}").is_empty() {
-        return Err(format!("expected fields such as {{mail}} in `entries`, found {text:?}"));
+        return Err(OutputError::MalformedTemplate(text.to_owned()));
     }
     Ok(text.split(['{', '}']).collect())
 }
@@ -72,7 +80,7 @@ fn fields_of<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
 }
 
 impl Builder<'_> {
-    fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
+    fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         let in_keys = self.templates.iter().flat_map(|(key, _)| fields_of(key));
         let in_keys: BTreeSet<&str> = in_keys.collect();
         let mut missing = fields.clone();
@@ -84,9 +92,10 @@ impl Builder<'_> {
             let mut record = Record::new();
             for field in fields {
                 let skipped_before = self.skipped.count;
-                let values = match in_keys.contains(field) {
-                    true => ldif::values_of(attributes, field, name, &mut self.skipped)?,
-                    false => ldif::usable_values(attributes, field, name, &mut self.skipped),
+                let values = if in_keys.contains(field) {
+                    ldif::values_of(attributes, field, name, &mut self.skipped)?
+                } else {
+                    ldif::usable_values(attributes, field, name, &mut self.skipped)
                 };
                 if self.skipped.count > skipped_before {
                     damaged.insert(*field);
@@ -98,17 +107,21 @@ impl Builder<'_> {
             }
             self.add(name, &record, &damaged)
         })?;
-        match missing.first().filter(|_| has_entries && self.table.is_empty()) {
-            None => Ok(()),
-            Some(field) => Err(self.skipped.explain(format!(
-                "expected entries with a usable attribute {field}, found only {}; \
-                 use the server's name for it in `entries`",
-                ldif::attribute_names(text)
-            ))),
+
+        if has_entries
+            && self.table.is_empty()
+            && let Some(field) = missing.first()
+        {
+            return Err(OutputError::MissingField {
+                field: (*field).to_owned(),
+                found: ldif::attribute_names(text),
+                skipped: std::mem::take(&mut self.skipped),
+            });
         }
+        Ok(())
     }
 
-    fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
+    fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
             let mut damaged = BTreeSet::new();
@@ -146,30 +159,27 @@ impl Builder<'_> {
         name: &str,
         record: &Record<'_>,
         damaged: &BTreeSet<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), OutputError> {
         for (key, value) in &self.templates {
             let values = fill(value, record)?;
             let has_lost_values = fields_of(value).any(|field| damaged.contains(field));
             for key in fill(key, record)? {
-                let is_its = |domain: &String| {
-                    let address = AddrSpec::new(&key);
-                    !address.local().is_empty() && address.domain().eq_ignore_ascii_case(domain)
-                };
-                if self.domains.is_some_and(|domains| !domains.iter().any(is_its)) {
+                if self.domains.is_some_and(|domains| !is_address_in(&key, domains)) {
                     continue;
                 }
-                // A network would match addresses that a query for one address never found.
+                // A directory matches keys exactly, but in a table, a network would match all its
+                // addresses.
                 let is_network = key.parse::<ipnet::IpNet>().is_ok();
                 if is_network || !ldif::is_key(&key) && key.parse::<IpAddr>().is_err() {
                     self.skipped.add(name, "a name or a single address as the key", &key);
                     continue;
                 }
                 if has_lost_values {
-                    spend(&mut self.bytes, key.len())?;
+                    count_memory(&mut self.bytes, key.len())?;
                     self.skipped.keys.insert(key.to_lowercase());
                 }
                 for value in &values {
-                    spend(&mut self.bytes, key.len() + value.len())?;
+                    count_memory(&mut self.bytes, key.len() + value.len())?;
                     self.table.entry(key.to_lowercase()).or_default().insert(value.clone());
                 }
             }
@@ -178,8 +188,14 @@ impl Builder<'_> {
     }
 }
 
+fn is_address_in(key: &str, domains: &[String]) -> bool {
+    let address = AddrSpec::new(key);
+    !address.local().is_empty()
+        && domains.iter().any(|domain| address.domain().eq_ignore_ascii_case(domain))
+}
+
 /// Returns a text for each combination of the values of the template's fields.
-fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, String> {
+fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputError> {
     let mut texts = vec![String::new()];
     for (index, piece) in template.iter().enumerate() {
         if index.is_multiple_of(2) {
@@ -189,7 +205,7 @@ fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, String> {
         let mut bytes = 0;
         for text in std::mem::take(&mut texts) {
             for value in record.get(piece).into_iter().flatten() {
-                spend(&mut bytes, text.len() + value.len())?;
+                count_memory(&mut bytes, text.len() + value.len())?;
                 texts.push(format!("{text}{value}"));
             }
         }
@@ -197,14 +213,12 @@ fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, String> {
     Ok(texts)
 }
 
-/// Counts a text. Fields with many values multiply, so the limit on the output is not enough.
-fn spend(bytes: &mut usize, length: usize) -> Result<(), String> {
+/// Adds a text to the memory in use, and fails above the limit. Limiting the command's output is
+/// not enough, because fields with many values multiply.
+fn count_memory(bytes: &mut usize, length: usize) -> Result<(), OutputError> {
     *bytes += TEXT_BYTES + length;
     if *bytes as u64 > OUTPUT_BYTES_MAX {
-        return Err(format!(
-            "expected a table of less than {} MiB; narrow the query",
-            OUTPUT_BYTES_MAX >> 20
-        ));
+        return Err(OutputError::TooLarge);
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The cluster as the pages see it.
+//! Implements [`Cluster`], through which the web pages read and change the state of the cluster.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -41,9 +41,10 @@ const HELD_MAX: usize = 10_000;
 /// Time to count held messages. The start page is useful without their number.
 const COUNT_TIME: Duration = Duration::from_secs(2);
 
-/// Longest name in these records.
+/// The longest author name in the audit trail.
 const NAME_BYTES_MAX: usize = 200;
 
+/// The parts of this node that the web pages use.
 pub(super) struct Node {
     pub(super) plane: Plane,
     pub(super) front: Arc<FrontEnd>,
@@ -61,6 +62,17 @@ fn write_error(error: VersionError) -> WriteError {
         VersionError::Changed(_) => WriteError::Changed,
         VersionError::Refused { lines, .. } => WriteError::Refused(lines),
         error => WriteError::Unable(error.to_string()),
+    }
+}
+
+/// Describes a held message without `list_prefix`, the list's address at the start of the reason.
+fn held_message(item: pb::QueueItem, list_prefix: &str) -> Held {
+    Held {
+        reason: item.reason.strip_prefix(list_prefix).unwrap_or(&item.reason).to_owned(),
+        id: item.id,
+        received_ms: item.received_ms,
+        sender: item.sender,
+        size: item.size,
     }
 }
 
@@ -176,24 +188,19 @@ impl Cluster for Node {
         // During a handover, two nodes can list the same message.
         items.sort_by(|one, other| one.id.cmp(&other.id));
         items.dedup_by(|one, other| one.id == other.id);
-        let own = format!("{}: ", list.address());
-        let held = |item: pb::QueueItem| Held {
-            reason: item.reason.strip_prefix(&own).unwrap_or(&item.reason).to_owned(),
-            id: item.id,
-            received_ms: item.received_ms,
-            sender: item.sender,
-            size: item.size,
-        };
+
+        let list_prefix = format!("{}: ", list.address());
         let is_complete = was_complete && self.plane.are_all_partitions_led().await;
-        Waiting { messages: items.into_iter().map(held).collect(), is_complete, has_more }
+        let messages = items.into_iter().map(|item| held_message(item, &list_prefix)).collect();
+        Waiting { messages, is_complete, has_more }
     }
 
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize> {
         let items = timeout(COUNT_TIME, self.plane.held(format!("*@{domain}"), HELD_MAX)).await;
         let mut counts = BTreeMap::new();
         for item in items.unwrap_or_default() {
-            if let Some((list, _)) =
-                holder_in(&item.reason).filter(|(list, _)| list.domain == domain)
+            if let Some((list, _)) = holder_in(&item.reason)
+                && list.domain == domain
             {
                 *counts.entry(list.name.to_owned()).or_default() += 1;
             }

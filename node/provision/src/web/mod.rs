@@ -1,5 +1,5 @@
-//! The web pages (`/manage`, see [`ppsw_manage`]), and the endpoint that finds the mail store of a user
-//! (`/auth`), as parts of a node.
+//! Connects a node with the web pages (`/manage`, see [`ppsw_manage`]), and with the endpoint that
+//! finds the mail store of a user (`/auth`).
 
 mod cluster;
 mod provider;
@@ -59,7 +59,8 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Sends digests, and removes what has expired, while this node leads the control group. Never returns.
+    /// Sends digests and removes what has expired, while this node leads the control group. The
+    /// future never completes.
     pub fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
@@ -94,6 +95,7 @@ pub fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         }),
         _ => None,
     };
+
     let stores = Stores {
         front: Arc::clone(&front),
         configuration: configuration.clone(),
@@ -120,17 +122,20 @@ pub fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
     };
     let site =
         Site::new(ppsw_manage::SiteDeps { cluster: Arc::new(node), keys, settings, provider });
-    // Nearly every page reads or compares whole tables.
-    let elsewhere = from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
+
+    // Nearly every page reads or compares whole tables, so requests run on blocking threads.
+    let on_blocking_thread =
+        from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
     let router = ppsw_manage::router(site.clone())
-        .route_layer(elsewhere)
+        .route_layer(on_blocking_thread)
         .merge(stores::router(stores))
         .route("/manage/runbook/{entry}", get(runbook::serve))
         .route("/manage/manual/{*name}", get(runbook::serve_book));
     Ok(Pages { router, site })
 }
 
-/// Returns the domains in which users have an address by their name: those of the settings, or of the policy.
+/// Returns the domains in which a user's name is also their address. They come from the node's
+/// settings, or else from the policy.
 fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<String> {
     if !settings.is_empty() {
         return settings.to_vec();
@@ -145,7 +150,7 @@ fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<Strin
 
 /// Returns the ports for mail programs. A load balancer is assumed to use the standard ones.
 fn submission_ports(config: &NodeConfig) -> Vec<(u16, Service)> {
-    let has_submission = config.listener.iter().any(|it| it.service != Service::Smtp);
+    let has_submission = config.listener.iter().any(|listener| listener.service != Service::Smtp);
     let mut ports = Vec::new();
     for listener in &config.listener {
         let port = match listener.service {
@@ -162,12 +167,12 @@ fn submission_ports(config: &NodeConfig) -> Vec<(u16, Service)> {
     ports
 }
 
+/// Sets up the OpenID provider, if the settings name one.
 fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Provider>> {
-    let (Some(issuer), Some(client), Some(file)) =
-        (&manage.oidc_issuer, &manage.oidc_client_id, &manage.oidc_secret_file)
-    else {
-        return Ok(None);
-    };
+    let Some(issuer) = &manage.oidc_issuer else { return Ok(None) };
+    let Some(client) = &manage.oidc_client_id else { return Ok(None) };
+    let Some(file) = &manage.oidc_secret_file else { return Ok(None) };
+
     let ca_pem = match &manage.oidc_ca_file {
         Some(file) => String::from_utf8_lossy(&read(file, CA_BYTES_MAX)?).into_owned(),
         None => String::new(),

@@ -1,4 +1,4 @@
-//! Requests to the OpenID provider.
+//! Sends the web pages' requests to the OpenID provider with the node's HTTPS client.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ppsw_client::https::{Call as _, Fetch as _, FetchLimits, Fetched, HttpsFetch
 use ppsw_control::https::{Password, Url};
 use ppsw_manage::Web;
 
-/// Somebody waits for these answers, which are short.
+/// The limits are tight, because a user is waiting and the responses are small.
 const FETCH_LIMITS: FetchLimits = FetchLimits {
     connect_timeout: Duration::from_secs(10),
     total_timeout: Duration::from_secs(20),
@@ -46,11 +46,12 @@ impl Web for ProviderWeb {
         url: &str,
         authorization: Option<&str>,
     ) -> Result<Response<Vec<u8>>, String> {
-        // This follows no redirection, which could lead the token elsewhere.
+        // A request with a token follows no redirects, which could leak it to another host.
         if let Some(authorization) = authorization {
             let fields = [(header::AUTHORIZATION, authorization)];
             return self.call(Method::GET, url, &fields, Bytes::new()).await;
         }
+
         let source = Source {
             url: Url::parse(url)?,
             user: String::new(),

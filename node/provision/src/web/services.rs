@@ -33,8 +33,12 @@ impl Services for Node {
             }
             Ok(searched)
         };
-        let too_long = || Unavailable("The search took too long. Try a shorter period.".to_owned());
-        timeout(SEARCH_TIME, search).await.unwrap_or_else(|_| Err(too_long()))
+        match timeout(SEARCH_TIME, search).await {
+            Ok(result) => result,
+            Err(_) => {
+                Err(Unavailable("The search took too long. Try a shorter period.".to_owned()))
+            }
+        }
     }
 
     async fn quarantine(&self, request: pb::QuarantineRequest) -> (pb::QuarantineReply, bool) {
@@ -89,10 +93,10 @@ impl Services for Node {
             }
             (envelope, content.into())
         });
-        let failed = |why| {
+        sent.await.map_err(|why| {
             Unavailable(format!("Nothing has changed, because no mail can be sent now: {why}"))
-        };
-        sent.await.map(drop).map_err(failed)
+        })?;
+        Ok(())
     }
 
     async fn allows(&self, rate: Rate, key: &str) -> bool {

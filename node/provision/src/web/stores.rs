@@ -1,5 +1,6 @@
-//! `/auth`: tells nginx where the mailbox of a user is (`auth_http` of its mail module), and Dovecot's proxy where all
-//! of them are.
+//! `/auth`: tells IMAP and POP proxies which mail store has a user's mailbox.
+//!
+//! nginx asks at each login (`auth_http` of its mail module). Dovecot gets a file with all users.
 
 use std::{
     collections::BTreeSet,
@@ -28,11 +29,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::{sync::watch, time::timeout};
 use zeroize::Zeroizing;
 
-/// nginx waits for a minute.
+/// The time limit for finding a mail store. It must be below the minute that nginx waits.
 const ROUTE_TIME: Duration = Duration::from_secs(20);
 
 /// Tries over one connection, after which nginx closes it.
 const TRIES_MAX: u32 = 5;
+
+/// How long nginx makes a client wait after a wrong password.
+const RETRY_DELAY_SECONDS: u32 = 3;
 
 /// The table with the passwords of all users.
 const USERS: &str = "users/passwd";
@@ -45,7 +49,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    fn of(self, protocol: &str) -> Option<u16> {
+    fn for_protocol(self, protocol: &str) -> Option<u16> {
         match protocol {
             "imap" => Some(self.imap),
             "pop3" => Some(self.pop),
@@ -70,8 +74,9 @@ pub(super) struct Stores {
 
 /// Why a user has no mail store.
 enum NoStore {
-    /// A text for the user.
+    /// The user has none. The text explains that to them.
     Never(String),
+    /// Routing has failed temporarily.
     Later,
 }
 
@@ -85,7 +90,7 @@ pub(super) fn router(stores: Stores) -> Router {
 impl Stores {
     fn trusts(&self, headers: &HeaderMap) -> bool {
         match (&self.key, headers.get("x-auth-key")) {
-            // Compares in constant time.
+            // Comparing digests keeps the timing from revealing the key.
             (Some(key), Some(shown)) => Sha256::digest(shown) == Sha256::digest(key.as_bytes()),
             (Some(_), None) => false,
             (None, _) => !self.needs_key,
@@ -94,12 +99,11 @@ impl Stores {
 
     /// Finds the mail store of a user: where mail to this user is delivered by LMTP.
     async fn find(&self, configuration: &Configuration, user: &str) -> Result<IpAddr, NoStore> {
-        let address = match user.contains('@') {
-            true => user.to_owned(),
-            false => {
-                let domains = super::user_domains(&self.user_domains, configuration);
-                format!("{user}@{}", domains.first().map_or("", String::as_str))
-            }
+        let address = if user.contains('@') {
+            user.to_owned()
+        } else {
+            let domains = super::user_domains(&self.user_domains, configuration);
+            format!("{user}@{}", domains.first().map_or("", String::as_str))
         };
         store_of(configuration, &*self.dns, &address).await
     }
@@ -114,12 +118,16 @@ async fn store_of(
     let context = MessageContext::default();
     let targets = route::route_to_mailboxes(configuration.routes(), dns, &context, address);
     let Ok(mut targets) = timeout(ROUTE_TIME, targets).await else { return Err(NoStore::Later) };
-    // An alias may also copy the user's mail to colleagues.
-    if let Some(account) = configuration.owner_of(address).filter(|_| targets.len() > 1) {
-        targets.sort_by_cached_key(|it| {
-            !configuration.is_same_mailbox(account.address(), &it.address)
+
+    // An alias may also copy the user's mail to colleagues, so the user's own mailbox comes first.
+    if targets.len() > 1
+        && let Some(account) = configuration.owner_of(address)
+    {
+        targets.sort_by_cached_key(|target| {
+            !configuration.is_same_mailbox(account.address(), &target.address)
         });
     }
+
     let mut why = NoStore::Never("This account has no mailbox".to_owned());
     for target in targets {
         match target.result {
@@ -139,49 +147,56 @@ async fn store_of(
     Err(why)
 }
 
+/// Decodes a header field of nginx, which may be a password. A missing field is empty.
+fn field_bytes(headers: &HeaderMap, name: &str) -> Zeroizing<Vec<u8>> {
+    let value = headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+    Zeroizing::new(percent_decode(value).collect())
+}
+
+fn field_text(headers: &HeaderMap, name: &str) -> String {
+    String::from_utf8(field_bytes(headers, name).to_vec()).unwrap_or_default()
+}
+
 /// Answers nginx. The status is always 200: only the fields count.
 async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Response {
     if !stores.trusts(&headers) {
-        return refused();
+        return forbidden();
     }
-    let field = |name: &str| {
-        let value = headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-        Zeroizing::new(percent_decode(value).collect::<Vec<u8>>())
-    };
-    let text = |name: &str| String::from_utf8(field(name).to_vec()).unwrap_or_default();
-    let (service, port) = match text("auth-protocol").as_str() {
+
+    let (service, port) = match field_text(&headers, "auth-protocol").as_str() {
         "imap" => ("imap", stores.ports.imap),
         "pop3" => ("pop3", stores.ports.pop),
-        _ => return no("This service is only for IMAP and POP", None),
+        _ => return refuse_login("This service is only for IMAP and POP", None),
     };
-    if text("auth-method") != "plain" {
-        return no("Use plaintext authentication over TLS", None);
+    if field_text(&headers, "auth-method") != "plain" {
+        return refuse_login("Use plaintext authentication over TLS", None);
     }
-    let user = stores.configuration.borrow().canonical_login(&text("auth-user"));
-    let Ok(client) = text("client-ip").parse::<IpAddr>() else {
-        return no("Unknown client", None);
+    let user = stores.configuration.borrow().canonical_login(&field_text(&headers, "auth-user"));
+    let Ok(client) = field_text(&headers, "client-ip").parse::<IpAddr>() else {
+        return refuse_login("Unknown client", None);
     };
-    let login = check_password(
-        &stores.front,
-        service,
-        client.to_canonical(),
-        user.clone(),
-        field("auth-pass"),
-    )
-    .await;
+
+    let password = field_bytes(&headers, "auth-pass");
+    let login =
+        check_password(&stores.front, service, client.to_canonical(), user.clone(), password).await;
     super::count(service, login);
     match login {
         Login::Right => {}
         Login::Blocked => {
-            return no("Too many failed logins from your network, try again later", None);
+            return refuse_login("Too many failed logins from your network, try again later", None);
         }
-        Login::Unavailable => return no("Passwords cannot be checked now, try again later", None),
+        Login::Unavailable => {
+            return refuse_login("Passwords cannot be checked now, try again later", None);
+        }
         Login::Wrong => {
-            let again =
-                text("auth-login-attempt").parse().is_ok_and(|tries: u32| tries < TRIES_MAX);
-            return no("Wrong user name or password", again.then_some(3));
+            let wait = match field_text(&headers, "auth-login-attempt").parse::<u32>() {
+                Ok(tries) if tries < TRIES_MAX => Some(RETRY_DELAY_SECONDS),
+                _ => None,
+            };
+            return refuse_login("Wrong user name or password", wait);
         }
     }
+
     let configuration = stores.configuration.borrow().clone();
     match stores.find(&configuration, &user).await {
         Ok(address) => {
@@ -192,24 +207,27 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
                 ("auth-port", &port.to_string()),
             ])
         }
-        Err(NoStore::Never(why)) => no(&why, None),
-        Err(NoStore::Later) => no("Your mailbox cannot be found now, try again later", None),
+        Err(NoStore::Never(why)) => refuse_login(&why, None),
+        Err(NoStore::Later) => {
+            refuse_login("Your mailbox cannot be found now, try again later", None)
+        }
     }
 }
 
-/// Lists the mail stores as a passwd-file for Dovecot's proxy, which passes the passwords on. With the parameter
-/// `protocol`, the file also has the port and the other login names of each user.
+/// Lists the mail stores as a passwd-file for Dovecot's proxy, which passes the passwords on. With
+/// the parameter `protocol`, the file also has the port and the other login names of each user.
 async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri) -> Response {
     if !stores.trusts(&headers) {
-        return refused();
+        return forbidden();
     }
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let protocol = parameters.find_map(|parameter| parameter.strip_prefix("protocol="));
-    let port = protocol.map(|protocol| stores.ports.of(protocol));
+    let port = protocol.map(|protocol| stores.ports.for_protocol(protocol));
     if port == Some(None) {
         return (StatusCode::BAD_REQUEST, "expected protocol=imap or protocol=pop3\n")
             .into_response();
     }
+
     let configuration = stores.configuration.borrow().clone();
     let mut text = String::new();
     for user in logins(&configuration) {
@@ -233,12 +251,13 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
     text.into_response()
 }
 
-/// Returns the lines of a user in the passwd-file. The store gets the usual name, whichever one the user has typed.
+/// Returns the lines of a user in the passwd-file. The store always gets the user's main name,
+/// whichever one they have typed.
 fn lines_of(configuration: &Configuration, user: &str, host: IpAddr, port: Option<u16>) -> String {
     let fields = format!(":::::::proxy=y nopassword=y host={host}");
     let Some(port) = port else { return format!("{user}{fields}\n") };
     let mut lines = format!("{user}{fields} port={port}\n");
-    let Some(account) = configuration.account(user).filter(|it| it.name() == user) else {
+    let Some(account) = configuration.account(user).filter(|account| account.name() == user) else {
         return lines;
     };
     for name in configuration.login_names(&account) {
@@ -250,7 +269,8 @@ fn lines_of(configuration: &Configuration, user: &str, host: IpAddr, port: Optio
     lines
 }
 
-/// Returns the names that can log in. If a server checks the passwords, `users/passwd` lacks most of them.
+/// Returns the names that can log in. If another server checks the passwords, most of them are not
+/// in `users/passwd`, but only in the other user tables.
 fn logins(configuration: &Configuration) -> Vec<&str> {
     let tables = configuration.tables();
     let mut logins = Vec::from_iter(tables.entries(USERS).map(|(user, ..)| user));
@@ -266,16 +286,18 @@ fn logins(configuration: &Configuration) -> Vec<&str> {
     logins
 }
 
-fn refused() -> Response {
+fn forbidden() -> Response {
     let text = "expected an X-Auth-Key header with the key from auth_key_file (ppswd.toml)\n";
     (StatusCode::FORBIDDEN, text).into_response()
 }
 
-/// Refuses a login. The user may try again after some seconds, or else nginx closes the connection.
-fn no(why: &str, wait: Option<u32>) -> Response {
-    let wait = wait.map(|seconds| seconds.to_string());
-    let fields = [("auth-status", why), ("auth-wait", wait.as_deref().unwrap_or_default())];
-    answer(&fields[..1 + usize::from(wait.is_some())])
+/// Refuses a login. With `wait`, the user may try again after that many seconds. Without it, nginx
+/// closes the connection.
+fn refuse_login(why: &str, wait: Option<u32>) -> Response {
+    match wait {
+        Some(seconds) => answer(&[("auth-status", why), ("auth-wait", &seconds.to_string())]),
+        None => answer(&[("auth-status", why)]),
+    }
 }
 
 fn answer(fields: &[(&'static str, &str)]) -> Response {

@@ -1,4 +1,4 @@
-//! Has the operator's command publish the TXT records for `dns-01` (RFC 8555 §8.4).
+//! Publishes the TXT records for `dns-01` (RFC 8555 §8.4) by running `acme_dns_command`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::command;
 /// Time to remove all records of an order.
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// The records of one attempt.
+/// Tracks the records that one attempt has published, so that they can be removed afterwards.
 pub(super) struct DnsRecords<'a> {
     command: Option<&'a [String]>,
     published: Vec<Record>,
@@ -27,9 +27,10 @@ impl<'a> DnsRecords<'a> {
         Self { command, published: Vec::new() }
     }
 
+    /// Publishes the challenge record of `host`, unless this attempt has done so already.
     pub(super) async fn publish(&mut self, host: &str, value: String) -> Result<(), AcmeError> {
         let record = Record { name: format!("_acme-challenge.{host}."), value };
-        if self.published.iter().any(|it| it.name == record.name) {
+        if self.published.iter().any(|published| published.name == record.name) {
             return Ok(());
         }
         // A command that fails or is stopped may have added the record nevertheless.
@@ -37,7 +38,7 @@ impl<'a> DnsRecords<'a> {
         self.run("present", &record).await
     }
 
-    /// A record that stays behind does no harm, so this cannot make an order fail.
+    /// Removes the records. Failures are only logged, because a leftover record does no harm.
     pub(super) async fn clean_up(self) {
         let all = async {
             for record in &self.published {
@@ -54,6 +55,7 @@ impl<'a> DnsRecords<'a> {
     async fn run(&self, action: &str, record: &Record) -> Result<(), AcmeError> {
         let mut words = self.command.ok_or(AcmeError::NoDnsCommand)?.to_vec();
         words.extend([action.to_owned(), record.name.clone(), record.value.clone()]);
-        command::output(&words).await.map(drop).map_err(AcmeError::DnsCommand)
+        command::output(&words).await.map_err(AcmeError::DnsCommand)?;
+        Ok(())
     }
 }

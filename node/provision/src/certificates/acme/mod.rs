@@ -15,7 +15,7 @@ use instant_acme::{
 };
 use ppsw_proto::control as pb;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
-use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject as _};
 use tokio::time::timeout;
 
 pub(super) use self::renewal_info::{RenewalInfo, renewal_info};
@@ -26,13 +26,14 @@ use self::{
     registration::Registration,
     transport::{Busy, Transport, checked_url},
 };
+use crate::command::CommandError;
 
 /// Time to open an order, and then to complete it. Some CAs take minutes to issue.
 const ORDER_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(ORDER_TIME_MAX);
 
-/// Times that an order is resumed, because the library gives up after three refused nonces.
+/// How often an order is resumed. The library itself gives up after three refused nonces.
 const RESUMPTIONS_MAX: usize = 8;
 
 /// Longest common name (RFC 5280, appendix A).
@@ -58,7 +59,7 @@ pub(crate) enum AcmeError {
     #[error("dns-01 needs acme_dns_command in ppswd.toml: set it on every node, and restart them")]
     NoDnsCommand,
     #[error("acme_dns_command: {0}")]
-    DnsCommand(String),
+    DnsCommand(CommandError),
     #[error("the CA has not finished the order in time")]
     Timeout,
     #[error("expected an ACME response ({0}): check the URL of the CA's directory")]
@@ -87,19 +88,22 @@ impl AcmeError {
         matches!(self, Self::Timeout | Self::NoDnsCommand | Self::DnsCommand(_))
             || self.is_out_of_step()
             || self.cause::<Busy>().is_some()
-            || self.cause::<FetchError>().is_some_and(|it| !matches!(it, FetchError::Status(_)))
+            || self
+                .cause::<FetchError>()
+                .is_some_and(|error| !matches!(error, FetchError::Status(_)))
     }
 
     /// Whether the nonce or our copy of the order was outdated, as after a repeated request.
     fn is_out_of_step(&self) -> bool {
-        matches!(self, Self::Refused(it) if is(it, "badNonce") || is(it, "orderNotReady"))
+        let Self::Refused(problem) = self else { return false };
+        has_type(problem, "badNonce") || has_type(problem, "orderNotReady")
     }
 }
 
 impl From<Error> for AcmeError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Api(problem) if is(&problem, "externalAccountRequired") => {
+            Error::Api(problem) if has_type(&problem, "externalAccountRequired") => {
                 Self::NoBinding(problem)
             }
             Error::Api(problem) => Self::Refused(problem),
@@ -110,23 +114,24 @@ impl From<Error> for AcmeError {
     }
 }
 
-fn is(problem: &Problem, kind: &str) -> bool {
+fn has_type(problem: &Problem, kind: &str) -> bool {
     let urn = problem.r#type.as_deref().unwrap_or_default();
     urn.strip_prefix("urn:ietf:params:acme:error:") == Some(kind)
 }
 
-/// One attempt to get a certificate. The caller stores the order's URL between the two steps.
-pub(super) struct Attempt<'a> {
+/// One attempt to get a certificate. The caller stores the order's URL between [`Self::open`] and
+/// [`Self::complete`], so that a later attempt can resume the order.
+pub(super) struct OrderAttempt<'a> {
     pub(super) web: Arc<dyn Call>,
     pub(super) settings: &'a pb::AcmeSettings,
-    /// Its keys must be decrypted.
+    /// The state of the renewal, with its keys decrypted.
     pub(super) acme: &'a pb::AcmeRenewal,
     /// The certificate that is renewed, if the CA has given renewal information for it.
     pub(super) replaces: Option<&'a pb::IssuedCertificate>,
     pub(super) dns_command: Option<&'a [String]>,
 }
 
-impl Attempt<'_> {
+impl OrderAttempt<'_> {
     /// Returns the stored order if the CA can still complete it, or else a new one.
     pub(super) async fn open(&self) -> Result<Order, AcmeError> {
         let opened = async {
@@ -169,6 +174,7 @@ impl Attempt<'_> {
         {
             return Ok(order);
         }
+
         let names = Vec::from_iter(self.settings.names.iter().cloned().map(Identifier::Dns));
         if let Some(old) = self.replaces.and_then(renewal_info::identifier) {
             // The CA refuses this if an abandoned order has claimed the certificate, for example.
@@ -199,6 +205,7 @@ impl Attempt<'_> {
                 }
             }
         }
+
         if order.state().status == OrderStatus::Ready {
             let csr =
                 signing_request(&self.settings.names, &self.acme.key).ok_or(AcmeError::Key)?;
@@ -207,6 +214,7 @@ impl Attempt<'_> {
         Ok(order.poll_certificate(&POLLING).await?)
     }
 
+    /// Publishes a TXT record for each pending authorization of the order.
     async fn publish(
         &self,
         order: &mut Order,
@@ -257,7 +265,9 @@ impl Attempt<'_> {
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             let state = authorization.refresh().await?;
-            if let Some(problem) = state.challenges.iter().find_map(|it| it.error.clone()) {
+            if let Some(problem) =
+                state.challenges.iter().find_map(|challenge| challenge.error.clone())
+            {
                 let name = state.identifier().to_string();
                 return Err(AcmeError::NotValidated { name, needed, problem: Box::new(problem) });
             }
@@ -297,15 +307,23 @@ async fn sign_in(
     let directory = settings.directory.clone();
     checked_url(&directory)?;
     let der = PrivatePkcs8KeyDer::from_pem_slice(&acme.account_key).map_err(|_| AcmeError::Key)?;
-    let key = || Key::from_pkcs8_der(der.clone_key()).map(|key| (key, der.clone_key().into()));
+
     let builder = Account::builder_with_http(Box::new(transport.clone()));
-    match builder.from_key(key()?, directory.clone()).await {
-        Err(Error::Api(problem)) if is(&problem, "accountDoesNotExist") => {}
+    match builder.from_key(account_key(&der)?, directory.clone()).await {
+        Err(Error::Api(problem)) if has_type(&problem, "accountDoesNotExist") => {}
         // Some CAs want the binding even for the search. Registering again finds the account too.
-        Err(Error::Api(problem)) if is(&problem, "externalAccountRequired") => {}
+        Err(Error::Api(problem)) if has_type(&problem, "externalAccountRequired") => {}
         found => return Ok(found?.0),
     }
+
     transport.registration = Some(Arc::new(Registration::new(settings, &der, &acme.binding_key)?));
     let builder = Account::builder_with_http(Box::new(transport));
-    Ok(builder.create_from_key(key()?, directory).await?.0)
+    let (account, _credentials) = builder.create_from_key(account_key(&der)?, directory).await?;
+    Ok(account)
+}
+
+/// Returns the account key both parsed and encoded, as the library needs it.
+fn account_key(der: &PrivatePkcs8KeyDer<'_>) -> Result<(Key, PrivateKeyDer<'static>), Error> {
+    let key = Key::from_pkcs8_der(der.clone_key())?;
+    Ok((key, der.clone_key().into()))
 }

@@ -14,6 +14,7 @@ use ppsw_proto::control as pb;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Value, json};
 
+/// Rewrites the library's request for a new account, and signs it again.
 pub(super) struct Registration {
     settings: pb::AcmeSettings,
     account_key: EcdsaKeyPair,
@@ -58,6 +59,7 @@ impl Registration {
     }
 }
 
+/// Builds a JSON Web Signature in the flattened serialization (RFC 7515 §7.2.2).
 fn signed<S: AsRef<[u8]>>(
     header: &Value,
     payload: &Value,

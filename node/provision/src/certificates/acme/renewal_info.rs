@@ -11,6 +11,7 @@ use instant_acme::{CertificateIdentifier, Error};
 use jiff::Timestamp;
 use ppsw_client::https::Call;
 use ppsw_proto::control as pb;
+use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use super::{
@@ -20,17 +21,19 @@ use super::{
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RenewalInfo {
-    /// This range is never empty.
+    /// The period in which to renew, in Unix milliseconds. It is never empty.
     pub(crate) window_ms: Range<u64>,
     pub(crate) retry_after: Option<Duration>,
 }
 
+/// Identifies a certificate by its issuer's key identifier and its serial number.
 pub(super) fn identifier(issued: &pb::IssuedCertificate) -> Option<CertificateIdentifier<'static>> {
     let (_, fields) = X509Certificate::from_der(issued.chain.first()?).ok()?;
-    let authority = fields.iter_extensions().find_map(|it| match it.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
-        _ => None,
-    })?;
+    let authority =
+        fields.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        })?;
     Some(CertificateIdentifier::new(authority.0.into(), fields.raw_serial().into()))
 }
 
@@ -43,19 +46,24 @@ pub(crate) async fn renewal_info(
     let Some(id) = identifier(issued) else { return Ok(None) };
     let directory = content(&get(web, &settings.directory, &settings.ca_pem).await?)?;
     let Some(base) = directory["renewalInfo"].as_str() else { return Ok(None) };
+
     let url = format!("{}/{id}", base.trim_end_matches('/'));
     let response = get(web, &url, &settings.ca_pem).await?;
     let info = content(&response)?;
-    let time_ms = |name: &str| {
-        let time: Timestamp = info["suggestedWindow"][name].as_str()?.parse().ok()?;
-        Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
-    };
-    match (time_ms("start"), time_ms("end")) {
-        (Some(start), Some(end)) if start < end => {
-            Ok(Some(RenewalInfo { window_ms: start..end, retry_after: retry_after(&response) }))
-        }
-        _ => Err(Error::Str("a suggested window that starts before it ends").into()),
-    }
+    let window_ms = parse_window(&info["suggestedWindow"])
+        .ok_or(Error::Str("a suggested window that starts before it ends"))?;
+    Ok(Some(RenewalInfo { window_ms, retry_after: retry_after(&response) }))
+}
+
+fn parse_window(window: &Value) -> Option<Range<u64>> {
+    let start = parse_time_ms(&window["start"])?;
+    let end = parse_time_ms(&window["end"])?;
+    if start < end { Some(start..end) } else { None }
+}
+
+fn parse_time_ms(value: &Value) -> Option<u64> {
+    let time: Timestamp = value.as_str()?.parse().ok()?;
+    Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
 async fn get(web: &dyn Call, url: &str, ca_pem: &str) -> Result<Response<Vec<u8>>, Error> {

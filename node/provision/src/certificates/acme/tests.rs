@@ -102,7 +102,7 @@ impl Customer {
     }
 
     async fn order(&self) -> Result<(), AcmeError> {
-        let attempt = Attempt {
+        let attempt = OrderAttempt {
             web: self.ca.clone(),
             settings: &self.settings,
             acme: &self.acme,

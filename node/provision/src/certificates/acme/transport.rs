@@ -51,26 +51,32 @@ impl HttpClient for Transport {
 }
 
 impl Transport {
+    /// Sends a request, and repeats it a few times while the CA asks for a short pause.
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
         let (head, body) = request.into_parts();
         let url = checked_url(&head.uri.to_string())?;
         let Ok(body) = body.collect().await;
         let mut body = body.to_bytes();
-        if let Some(replacement) = self.registration.and_then(|it| it.replace(&body)) {
+        if let Some(replacement) =
+            self.registration.and_then(|registration| registration.replace(&body))
+        {
             body = replacement?.to_string().into();
         }
-        let field = (!body.is_empty()).then_some((header::CONTENT_TYPE, "application/jose+json"));
+        let fields: &[_] =
+            if body.is_empty() { &[] } else { &[(header::CONTENT_TYPE, "application/jose+json")] };
+
         let mut retries = 0;
         loop {
             let method = head.method.clone();
-            let sent = self.web.call(method, &url, field.as_slice(), body.clone(), &self.ca_pem);
+            let sent = self.web.call(method, &url, fields, body.clone(), &self.ca_pem);
             let response = sent.await.map_err(|error| Error::Other(error.into()))?;
             let pause = match response.status() {
                 StatusCode::SERVICE_UNAVAILABLE => Some(retry_after(&response).unwrap_or_default()),
                 StatusCode::TOO_MANY_REQUESTS => retry_after(&response),
                 _ => None,
             };
-            let Some(pause) = pause.filter(|it| *it <= PAUSE_MAX && retries < RETRIES_MAX) else {
+            let Some(pause) = pause.filter(|pause| *pause <= PAUSE_MAX && retries < RETRIES_MAX)
+            else {
                 return checked_response(&head.method, response).await;
             };
             // If the CA has used up the nonce, it refuses the copy, and the library signs again.
@@ -93,7 +99,7 @@ pub(super) fn content(response: &Response<Vec<u8>>) -> Result<Value, Error> {
     if status.is_success() {
         Ok(content)
     } else if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        let detail = content["detail"].as_str().map(|it| format!(": {it}")).unwrap_or_default();
+        let detail = content["detail"].as_str().map(|text| format!(": {text}")).unwrap_or_default();
         Err(Error::Other(Busy { status, detail, retry_after: retry_after(response) }.into()))
     } else if content["type"].is_string() {
         Err(Error::Api(serde_json::from_value(content)?))
@@ -102,6 +108,7 @@ pub(super) fn content(response: &Response<Vec<u8>>) -> Result<Value, Error> {
     }
 }
 
+/// Checks a response, and adapts it where the library would mishandle it.
 async fn checked_response(
     method: &Method,
     mut response: Response<Vec<u8>>,
@@ -131,10 +138,13 @@ async fn checked_response(
 /// Reads `Retry-After`, which has seconds or a date (RFC 9110 §10.2.3).
 pub(super) fn retry_after(response: &Response<Vec<u8>>) -> Option<Duration> {
     let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    let pause = text.parse().ok().map(Duration::from_secs).or_else(|| {
-        let date = DateTimeParser::new().parse_timestamp(text).ok()?;
-        let date_ms = u64::try_from(date.as_millisecond()).ok()?;
-        Some(Duration::from_millis(date_ms.saturating_sub(SystemClock.now().0)))
-    });
-    pause.map(|pause| pause.min(RETRY_AFTER_MAX))
+    let pause = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => {
+            let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+            let date_ms = u64::try_from(date.as_millisecond()).ok()?;
+            Duration::from_millis(date_ms.saturating_sub(SystemClock.now().0))
+        }
+    };
+    Some(pause.min(RETRY_AFTER_MAX))
 }

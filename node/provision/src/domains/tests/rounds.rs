@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use ppsw_base::{Clock, MessageId, SystemClock, UnixMs};
 use ppsw_client::https::{Fetch, FetchError, Fetched, Source, Validators};
 use ppsw_control::{
+    PlaneError,
     https::Password,
     state::{self, State},
     versions::BlobHash,
@@ -34,7 +35,7 @@ use super::super::{
     notification::Notification,
     round::Rounds,
     schedule,
-    traits::{LiveCopies, LiveCopy, Post, Registry},
+    traits::{DomainError, LiveCopies, LiveCopy, Post, Registry},
 };
 use crate::domains::tests::loaded_with;
 
@@ -118,24 +119,24 @@ impl Registry for FakeRegistry {
         self.state.lock().unwrap().https_domains.values().cloned().collect()
     }
 
-    fn password(&self, domain: &pb::HttpsDomain) -> Result<Password, String> {
+    fn password(&self, domain: &pb::HttpsDomain) -> Result<Password, DomainError> {
         assert_eq!(domain.sealed_password.as_ref(), b"sealed");
         Ok(Password::new("secret".to_owned()))
     }
 
-    async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), String> {
+    async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), DomainError> {
         self.apply(Change::RecordFetch(record))
     }
 
-    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), DomainError> {
         self.apply(Change::RecordLetter(record))
     }
 }
 
 impl FakeRegistry {
-    fn apply(&self, change: Change) -> Result<(), String> {
+    fn apply(&self, change: Change) -> Result<(), DomainError> {
         match self.state.lock().unwrap().apply(&state::encode_command(change)) {
-            Reply::Refused(why) => Err(why),
+            Reply::Refused(why) => Err(PlaneError::Refused(why).into()),
             _ => Ok(()),
         }
     }
@@ -150,7 +151,7 @@ impl LiveCopies for Copies {
         loaded_with(&files)
     }
 
-    async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, String> {
+    async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, DomainError> {
         let files = self.files.lock().unwrap();
         let Some(text) = files.get(&table_name(domain)) else { return Ok(None) };
         let tables = [(table_name(domain), text.clone().into_bytes())].into();
@@ -164,9 +165,9 @@ impl LiveCopies for Copies {
         domain: &str,
         table: String,
         before: Option<BlobHash>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DomainError> {
         if self.failing.load(Ordering::SeqCst) {
-            return Err("no majority".to_owned());
+            return Err(PlaneError::Refused("no majority".to_owned()).into());
         }
         let live = self.find(domain).await?;
         assert_eq!(live.map(|live| live.hash), before);
@@ -177,9 +178,9 @@ impl LiveCopies for Copies {
 
 #[async_trait]
 impl Post for Notifications {
-    async fn send(&self, notification: &Notification) -> Result<MessageId, String> {
+    async fn send(&self, notification: &Notification) -> Result<MessageId, DomainError> {
         if self.failing.load(Ordering::SeqCst) {
-            return Err("no space".to_owned());
+            return Err(DomainError::NotSent("no space".to_owned()));
         }
         self.sent.lock().unwrap().push_back(notification.clone());
         Ok(MessageId { second: 1, counter: 1, node: 1 })
@@ -243,9 +244,9 @@ impl World {
     }
 
     /// Looks several times, because the result of one look can make work due for the next.
-    async fn look(&self, rounds: &mut Rounds) {
+    async fn poll(&self, rounds: &mut Rounds) {
         for _ in 0..3 {
-            rounds.look(&self.domains);
+            rounds.poll(&self.domains);
             rounds.settle(&self.domains).await;
         }
     }
@@ -255,7 +256,7 @@ impl World {
         let end = self.clock.now().plus(time);
         while self.clock.now() < end {
             self.pass(Duration::from_secs(60));
-            self.look(rounds).await;
+            self.poll(rounds).await;
         }
     }
 
@@ -285,10 +286,10 @@ impl World {
 #[tokio::test]
 async fn domain_is_fetched_at_once_and_then_hourly() {
     let (world, mut rounds) = (World::new(), Rounds::default());
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     assert_eq!(world.fetches(), 0);
     world.set(D);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     assert_eq!(
         world.web.asked.lock().unwrap().as_slice(),
         [("https://www.botolph.cam.ac.uk/aliases".to_owned(), None)]
@@ -328,7 +329,7 @@ async fn domain_is_fetched_at_once_and_then_hourly() {
 async fn problem_is_reported_at_once_and_daily_and_the_live_copy_stays() {
     let (world, mut rounds) = (World::new(), Rounds::default());
     world.set(D);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     let live = world.live();
     let told = |kind: &str| format!("Mail domain {D}: the aliases file cannot be used ({kind})");
 
@@ -377,7 +378,7 @@ async fn shrunk_file_is_accepted_only_by_force() {
     };
     world.answer(file(&of(100), ""));
     world.set(D);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     world.answer(file(&of(74), ""));
     world.live_through(&mut rounds, HOUR).await;
     assert_eq!(world.live().unwrap().lines().count(), 100);
@@ -409,7 +410,7 @@ async fn next_leader_continues_where_the_last_one_stopped() {
     let world = World::new();
     let mut rounds = Rounds::default();
     world.set(D);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     world.answer(status("500 Internal Server Error"));
     world.live_through(&mut rounds, 90 * Duration::from_secs(60)).await;
     assert_eq!(world.subjects().len(), 1);
@@ -463,7 +464,7 @@ async fn internal_errors_are_retried_and_not_reported_to_managers() {
 async fn report_is_sent_monthly_unless_it_is_empty() {
     let (world, mut rounds) = (World::new(), Rounds::default());
     world.set(D);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     world.answer(Ok(Fetched::NotModified));
     let begin = |rounds: &mut Rounds| {
         *rounds = Rounds::default();
@@ -516,13 +517,13 @@ async fn concurrent_fetches_are_limited() {
         world.set(&format!("college-{n}.cam.ac.uk"));
     }
     for _ in 0..20 {
-        rounds.look(&world.domains);
+        rounds.poll(&world.domains);
         tokio::task::yield_now().await;
     }
     assert_eq!(world.web.asked.lock().unwrap().len(), super::super::round::FETCHES_CONCURRENT);
     gate.add_permits(1_000);
     for _ in 0..10 {
-        world.look(&mut rounds).await;
+        world.poll(&mut rounds).await;
     }
     assert_eq!(world.fetches(), 30, "each once");
 }
@@ -533,12 +534,12 @@ async fn new_setting_is_fetched_at_once_during_a_fetch_of_the_old_one() {
     let gate = Arc::new(Semaphore::new(0));
     *world.web.gate.lock().unwrap() = Some(gate.clone());
     world.set(D);
-    rounds.look(&world.domains);
+    rounds.poll(&world.domains);
     tokio::task::yield_now().await;
     assert_eq!(world.fetches(), 1);
     world.set(D);
     gate.add_permits(2);
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     assert_eq!(
         world.fetches(),
         1,
@@ -553,7 +554,7 @@ async fn lists_contain_no_secrets() {
     let (world, mut rounds) = (World::new(), Rounds::default());
     world.set(D);
     world.set("aa.cam.ac.uk");
-    world.look(&mut rounds).await;
+    world.poll(&mut rounds).await;
     let list = world.domains.list("");
     let names: Vec<&str> = list.iter().map(|info| info.domain.as_str()).collect();
     assert_eq!(names[..3], ["aa.cam.ac.uk", D, "cam.ac.uk"]);
