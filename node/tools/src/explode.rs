@@ -65,18 +65,25 @@ impl Ended {
     }
 }
 
+fn env_or_empty(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
 impl Posting {
     /// Reads the environment.
     pub fn from_environment() -> Result<Self, Ended> {
-        let get = |name: &str| std::env::var(name).unwrap_or_default();
-        let smtp = match get("PPSW_SMTP").as_str() {
+        let smtp = match env_or_empty("PPSW_SMTP").as_str() {
             "" => None,
             text => Some(text.parse().map_err(|_| {
                 Ended::new(EX_USAGE, format!("PPSW_SMTP={text}: expected ADDRESS:PORT"))
             })?),
         };
-        let posting =
-            Self { list: get("LOCAL_PART"), domain: get("DOMAIN"), sender: get("SENDER"), smtp };
+        let posting = Self {
+            list: env_or_empty("LOCAL_PART"),
+            domain: env_or_empty("DOMAIN"),
+            sender: env_or_empty("SENDER"),
+            smtp,
+        };
         if posting.list.is_empty() || posting.domain.is_empty() {
             let text =
                 "expected LOCAL_PART and DOMAIN in the environment: run it from a pipe transport";
@@ -104,22 +111,25 @@ impl Posting {
             let text = format!("this message has been through the list {list} already");
             return Ended::new(EX_UNAVAILABLE, text);
         }
+
         let field = format!("{LOOP_FIELD}: {}\n", self.address());
         let ahead = [field.as_bytes(), &head].concat();
         let eight_bit = !ahead.is_ascii();
         let mut body = Body { input, ahead: Some(ahead), after_cr: false };
+
         // The node accepts mail for `-outgoing` only from itself, so connect from the address that
         // it listens on.
         let connector = TcpConnector::from(smtp.ip());
-        let line = ConnectionKey::anonymous(smtp, Tls::Never);
+        let key = ConnectionKey::anonymous(smtp, Tls::Never);
         let tracer = Tracer::default();
         let remote =
-            RemoteServer { connection: &line, name: "localhost", token: None, tracer: &tracer };
+            RemoteServer { connection: &key, name: "localhost", token: None, tracer: &tracer };
         let opened = Session::open(&connector, remote, "localhost", CONNECT_TIMEOUT).await;
         let mut session = match opened {
             Ok(session) => session,
             Err(error) => return Ended::new(EX_TEMPFAIL, error.to_string()),
         };
+
         let mail = Mail { sender: self.sender.clone(), eight_bit, ..Mail::default() };
         let outgoing = format!("{}-outgoing@{}", self.list, self.domain);
         let recipient = Rcpt { address: outgoing, ..Rcpt::default() };
@@ -128,6 +138,7 @@ impl Posting {
             transaction::send(&mut session, &client, &mail, &[recipient], &mut body, &NoFence)
                 .await;
         session.quit().await;
+
         match outcome.answers.into_iter().next() {
             Some(RecipientResult::Delivered(_)) => Ended::new(0, ""),
             Some(RecipientResult::Failed(why)) => Ended::new(EX_UNAVAILABLE, &why.text),
@@ -152,7 +163,8 @@ pub fn standard_input() -> io::Result<tokio::fs::File> {
 
 /// Reads the header, up to and including the empty line, and perhaps a part of the body.
 async fn head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, Ended> {
-    let (mut head, mut scan) = (Vec::new(), HeaderScan::default());
+    let mut head = Vec::new();
+    let mut scan = HeaderScan::default();
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
         let length = input.read(&mut chunk).await;

@@ -10,7 +10,7 @@ use std::{
         fd::AsFd as _,
         unix::{fs::MetadataExt as _, net::UnixStream, process::ExitStatusExt as _},
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitStatus,
 };
 
@@ -38,7 +38,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The entries of `data` with mail, keys or password hashes. A dot and a suffix may follow, as in
 /// `log.aside-1`. The rest of `data` stays visible, because it is also the home of the node's user.
 ///
-/// Linux removes the cover of a file that is replaced, so such files belong in one of the directories.
+/// Linux drops a mount over a file when that file is replaced, so files that the node replaces must
+/// be inside one of the directories.
 const PRIVATE: [&str; 9] = [
     "identity",
     "log",
@@ -57,16 +58,38 @@ struct Account {
     groups: Vec<Gid>,
 }
 
+/// Why a program could not be run. The text is sent to the node.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error(transparent)]
+    Settings(#[from] ppsw_config::ConfigError),
+    #[error(
+        "the runner expected to be called by the node of {settings}, but the user {uid} does not own its `data`; \
+         if the node has other settings, name them in a drop-in for ppswd-runner@.service"
+    )]
+    WrongCaller { settings: PathBuf, uid: u32 },
+    /// The user does not exist, or the settings do not permit it.
+    #[error("{0}")]
+    User(String),
+    #[error("cannot find out the groups of the node")]
+    UnknownGroups,
+    #[error("cannot hide the queue from the program: {0}; give it a `user` of its own")]
+    CannotHide(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// Serves the connection on standard input.
 ///
 /// # Errors
-/// Standard input is no connection, or the node cannot be told of the result.
+/// Standard input is not a socket, or the result cannot be sent to the node.
 pub fn serve(settings: &Path) -> io::Result<()> {
     let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let node = socket_peercred(&stream).map_err(|error| {
         io::Error::other(format!("expected a connection of ppswd-runner.socket as input: {error}"))
     })?;
     stream.set_nonblocking(true)?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut connection = Connection::new(stream.try_into()?);
@@ -74,7 +97,7 @@ pub fn serve(settings: &Path) -> io::Result<()> {
         let reply = match run(&mut connection, &launch, settings, node).await {
             Ok(Some(status)) => Reply::Ended(status.into_raw()),
             Ok(None) => return Ok(()),
-            Err(why) => Reply::Refused(why),
+            Err(error) => Reply::Refused(error.to_string()),
         };
         match connection.send(&reply).await {
             // The node has stopped, and will try again.
@@ -90,76 +113,83 @@ async fn run(
     launch: &Launch,
     settings: &Path,
     node: UCred,
-) -> Result<Option<ExitStatus>, String> {
-    let config = NodeConfig::read(settings).map_err(|error| error.to_string())?;
+) -> Result<Option<ExitStatus>, RunError> {
+    let config = NodeConfig::read(settings)?;
     check_caller(&config, settings, node)?;
     let account = account(launch, &config, node)?;
     if account.user.uid == node.uid.as_raw() {
-        hide(&config.data).map_err(|error| {
-            format!("cannot hide the queue from the program: {error}; give it a `user` of its own")
-        })?;
+        hide(&config.data).map_err(RunError::CannotHide)?;
     }
-    let attend = async {
-        connection.send(&Reply::Ready).await?;
-        let Some(streams) = connection.streams().await? else { return Ok(None) };
-        hand_over(&streams, node, &account.user)?;
-        assume(&account)?;
-        let user = matches!(launch.purpose, Purpose::Pipe { .. }).then_some(&account.user);
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut process = launch.command(user).start(streams).await?;
-        tokio::select! {
-            status = process.wait() => status.map(Some),
-            () = connection.closed() => process.kill().await.map(Some),
-            // The node could not learn the result, and would run the program a second time.
-            _ = terminate.recv() => process.kill().await.map(Some),
-        }
+    Ok(supervise(connection, launch, node, &account).await?)
+}
+
+/// Receives the program's streams, gives up root, starts the program, and waits for its end.
+async fn supervise(
+    connection: &mut Connection,
+    launch: &Launch,
+    node: UCred,
+    account: &Account,
+) -> io::Result<Option<ExitStatus>> {
+    connection.send(&Reply::Ready).await?;
+    let Some(streams) = connection.streams().await? else { return Ok(None) };
+    chown_streams(&streams, node, &account.user)?;
+    drop_privileges(account)?;
+
+    let user = match launch.purpose {
+        Purpose::Pipe { .. } => Some(&account.user),
+        Purpose::Command => None,
     };
-    attend.await.map_err(|error: io::Error| error.to_string())
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut process = launch.command(user).start(streams).await?;
+    tokio::select! {
+        status = process.wait() => status.map(Some),
+        () = connection.closed() => process.kill().await.map(Some),
+        // If the program outlived us, the node could not learn its result, and would run it again.
+        _ = terminate.recv() => process.kill().await.map(Some),
+    }
 }
 
 /// Other members of the socket's group, such as readers of the mail log, may not start programs.
-fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(), String> {
+fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(), RunError> {
     let owner = identity::dir(&config.data).metadata().map(|found| found.uid());
     if owner.is_ok_and(|owner| owner == node.uid.as_raw()) && !node.uid.is_root() {
         return Ok(());
     }
-    Err(format!(
-        "the runner expected to be called by the node of {}, but the user {} does not own its `data`; \
-         if the node has other settings, name them in a drop-in for ppswd-runner@.service",
-        settings.display(),
-        node.uid.as_raw()
-    ))
+    Err(RunError::WrongCaller { settings: settings.to_owned(), uid: node.uid.as_raw() })
 }
 
-fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, String> {
+/// Chooses the user and groups of a program. A user other than the node's must be in `pipe_users`.
+fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, RunError> {
     let wanted = match &launch.purpose {
         Purpose::Command => None,
         Purpose::Pipe { user } => user.as_deref(),
     };
-    let user = User::find(wanted, node.uid.as_raw())?;
+    let user = User::find(wanted, node.uid.as_raw()).map_err(RunError::User)?;
     if user.uid != node.uid.as_raw() {
-        config.permit_pipe_user(wanted.unwrap_or_default())?;
+        config.permit_pipe_user(wanted.unwrap_or_default()).map_err(RunError::User)?;
         return Ok(Account { user, groups: Vec::new() });
     }
+
     // The program may need the node's groups, for example to read a password file.
     let user = User { gid: node.gid.as_raw(), ..user };
     let status = files::read_proc(&format!("{}/status", node.pid.as_raw_pid()));
-    let status = status.ok_or("cannot find out the groups of the node")?;
+    let status = status.ok_or(RunError::UnknownGroups)?;
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
     let groups = groups.split_whitespace().filter_map(|id| id.parse().ok());
     Ok(Account { user, groups: groups.map(Gid::from_raw).collect() })
 }
 
-/// Covers the private files and directories with empty ones, for this process and its children. File
-/// permissions keep other users out, but not the node's own.
+/// Mounts empty files and directories over the private ones, for this process and its children.
+/// File permissions keep other users out, but not the node's own.
 fn hide(data: &Path) -> io::Result<()> {
     #[allow(deprecated, reason = "it is unsound only with the flag for file descriptors")]
     rustix::thread::unshare(UnshareFlags::NEWNS)?;
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+
     for entry in data.read_dir()? {
         let path = entry?.path();
         let is_private =
-            path.file_prefix().is_some_and(|name| PRIVATE.iter().any(|it| name == *it));
+            path.file_prefix().is_some_and(|name| PRIVATE.iter().any(|private| name == *private));
         if !is_private {
             continue;
         }
@@ -178,7 +208,7 @@ fn hide(data: &Path) -> io::Result<()> {
 }
 
 /// Lets the program open its streams again, as `/dev/stdin` or `/dev/stderr`.
-fn hand_over(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
+fn chown_streams(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
     for stream in streams {
         let found = fstat(stream)?;
         let is_pipe = FileType::from_raw_mode(found.st_mode) == FileType::Fifo;
@@ -191,7 +221,7 @@ fn hand_over(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
 }
 
 /// Gives up root for good.
-fn assume(account: &Account) -> io::Result<()> {
+fn drop_privileges(account: &Account) -> io::Result<()> {
     let uid = Uid::from_raw(account.user.uid);
     let gid = Gid::from_raw(account.user.gid);
     set_thread_groups(&account.groups)?;

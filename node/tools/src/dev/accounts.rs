@@ -29,39 +29,24 @@ pub(super) fn built_in_users() -> Vec<String> {
 
 /// Gives users new passwords.
 pub(super) fn create(users: impl IntoIterator<Item = String>) -> Vec<Account> {
-    users
-        .into_iter()
-        .map(|user| Account {
-            user,
-            password: rand::rng()
-                .sample_iter(Alphanumeric)
-                .take(PASSWORD_LENGTH)
-                .map(char::from)
-                .collect(),
-        })
-        .collect()
+    users.into_iter().map(|user| Account { user, password: random_password() }).collect()
+}
+
+fn random_password() -> String {
+    rand::rng().sample_iter(Alphanumeric).take(PASSWORD_LENGTH).map(char::from).collect()
 }
 
 /// Returns the user name and the `$6$` hash (crypt(3), SHA-512) of each account.
 pub(super) fn hashes(accounts: &[Account]) -> io::Result<Vec<(String, String)>> {
-    accounts
-        .iter()
-        .map(|account| {
-            let salt: [u8; 12] = rand::random();
-            let hash = ShaCrypt::SHA512
-                .hash_password_customized(
-                    account.password.as_bytes(),
-                    &salt,
-                    None,
-                    None,
-                    Params::RECOMMENDED,
-                )
-                .map_err(|error| {
-                    io::Error::other(format!("password of {}: {error}", account.user))
-                })?;
-            Ok((account.user.clone(), hash.as_str().to_owned()))
-        })
-        .collect()
+    let mut hashes = Vec::new();
+    for Account { user, password } in accounts {
+        let salt: [u8; 12] = rand::random();
+        let hash = ShaCrypt::SHA512
+            .hash_password_customized(password.as_bytes(), &salt, None, None, Params::RECOMMENDED)
+            .map_err(|error| io::Error::other(format!("password of {user}: {error}")))?;
+        hashes.push((user.clone(), hash.as_str().to_owned()));
+    }
+    Ok(hashes)
 }
 
 /// Creates a self-signed certificate for the submission service. Returns it and its key in PEM.

@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
 };
 
 use ppsw_sys::limits::ACCEPT_BACK_OFF;
@@ -15,7 +15,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{listen, plan::Plan, site::Ends};
+use super::{listen, plan::Plan, site::Endpoints};
 
 /// Listens on the SMTP addresses of all nodes until the result is dropped.
 pub(super) async fn start(plan: &Plan) -> io::Result<JoinSet<()>> {
@@ -27,7 +27,7 @@ pub(super) async fn start(plan: &Plan) -> io::Result<JoinSet<()>> {
     Ok(tasks)
 }
 
-async fn accept(listener: TcpListener, node: SocketAddr, ends: Ends) {
+async fn accept(listener: TcpListener, node: SocketAddr, ends: Endpoints) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
@@ -46,7 +46,7 @@ async fn accept(listener: TcpListener, node: SocketAddr, ends: Ends) {
 }
 
 /// Copies a session in both directions. The node limits the number and the duration of sessions.
-async fn forward(mut client: TcpStream, node: SocketAddr, ends: Ends) -> io::Result<()> {
+async fn forward(mut client: TcpStream, node: SocketAddr, ends: Endpoints) -> io::Result<()> {
     let mut node = listen::connect(node).await?;
     node.set_nodelay(true)?;
     client.set_nodelay(true)?;
@@ -54,16 +54,20 @@ async fn forward(mut client: TcpStream, node: SocketAddr, ends: Ends) -> io::Res
     copy_bidirectional(&mut client, &mut node).await.map(drop)
 }
 
-fn header(Ends { client, server }: Ends, client_port: u16) -> String {
+/// Formats a header of the PROXY protocol, version 1.
+fn header(Endpoints { client, server }: Endpoints, client_port: u16) -> String {
     // Both addresses of a header must be of one family.
-    let as_v6 = |address| match address {
-        IpAddr::V4(address) => address.to_ipv6_mapped(),
-        IpAddr::V6(address) => address,
-    };
     let addresses = if client.is_ipv4() && server.is_ipv4() {
         format!("TCP4 {client} {}", server.ip())
     } else {
         format!("TCP6 {} {}", as_v6(client), as_v6(server.ip()))
     };
     format!("PROXY {addresses} {client_port} {}\r\n", server.port())
+}
+
+const fn as_v6(address: IpAddr) -> Ipv6Addr {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    }
 }

@@ -107,7 +107,7 @@ impl Child {
     }
 
     /// Waits until the process ends. Kills it if that takes too long.
-    pub(super) async fn gone(&mut self) {
+    pub(super) async fn wait_or_kill(&mut self) {
         if timeout(DEV_STOP_MAX, self.process.wait()).await.is_err() {
             tracing::warn!(role = ?self.role, pid = self.pid, "did not exit in time; killed");
             let _ = self.process.kill().await;

@@ -10,7 +10,7 @@ use super::{
     children::{Child, Program, Role},
     files,
     nameserver::NameServer,
-    operator::{ClusterStatus, Operator},
+    operator::{ClusterStatus, Operator, OperatorError},
     plan::{BASE_PORT_RANGE, CA_FILE, NodeEntry, Plan},
     probe, screen, sink,
     site::Policy,
@@ -56,11 +56,19 @@ impl Cluster {
                 );
             }
         }
+
         files::remove(&plan.path("cluster.json")).map_err(DevError::file("cluster.json"))?;
         let program = Program::current().map_err(DevError::file("this program's own file"))?;
         let sink_options = if args.no_smtputf8 { vec![(sink::NO_SMTPUTF8, "1")] } else { vec![] };
-        let (fresh, nodes, sink, names) = (!args.resume, vec![], None, None);
-        Ok(Self { plan, program, fresh, nodes, sink, names, sink_options })
+        Ok(Self {
+            plan,
+            program,
+            fresh: !args.resume,
+            nodes: Vec::new(),
+            sink: None,
+            names: None,
+            sink_options,
+        })
     }
 
     /// Starts everything, and watches it. Returns only with an error.
@@ -74,25 +82,29 @@ impl Cluster {
         self.names = Some(names);
         let _balancer = balancer::start(&self.plan).await.map_err(DevError::file("balancer"))?;
         self.start_sink()?;
+
         if self.fresh {
-            self.found().await?;
+            self.create_cluster().await?;
         } else {
             for node in 1..=self.plan.nodes {
                 self.start_node(node)?;
             }
         }
         self.wait_until_ready().await?;
+
         if self.fresh {
             // From now on, the nodes run what was pushed, and DIR/config is the copy that users
             // edit.
             // On a busy machine, a node that compiles the policy can miss a keep-alive, which
             // closes the connection. Pushing the same files again is harmless.
             if self.push_config().await.is_err() {
-                let failed = |reason| DevError::Control { what: "push DIR/config", reason };
-                self.push_config().await.map_err(failed)?;
+                self.push_config()
+                    .await
+                    .map_err(|error| control_error("push DIR/config", error))?;
             }
             self.wait_until_ready().await?;
         }
+
         self.publish()?;
         screen::ready(&self.plan, &self.entries(), args.traffic);
         let traffic = traffic::run(self.plan.clone());
@@ -102,7 +114,7 @@ impl Cluster {
         }
     }
 
-    async fn push_config(&self) -> Result<(), String> {
+    async fn push_config(&self) -> Result<(), OperatorError> {
         let operator = Operator::connect(self.plan.control(1), &self.plan.path("admin")).await?;
         operator.push(&self.plan.path("config")).await
     }
@@ -115,39 +127,36 @@ impl Cluster {
         for node in &self.nodes {
             node.terminate();
         }
-        join_all(self.nodes.iter_mut().map(Child::gone)).await;
+        join_all(self.nodes.iter_mut().map(Child::wait_or_kill)).await;
         if let Some(sink) = &mut self.sink {
             sink.terminate();
-            sink.gone().await;
+            sink.wait_or_kill().await;
         }
         self.names = None;
     }
 
     /// Sets up a new cluster: node 1 creates it, and the others join it.
-    async fn found(&mut self) -> Result<(), DevError> {
-        let (admin, viewer) = (self.plan.path("admin"), self.plan.path("viewer"));
-        ppsw_control::init(&self.data(1), self.plan.control(1), &admin, &viewer).await.map_err(
-            |error| DevError::Control { what: "make a cluster", reason: error.to_string() },
-        )?;
+    async fn create_cluster(&mut self) -> Result<(), DevError> {
+        let admin = self.plan.path("admin");
+        let viewer = self.plan.path("viewer");
+        ppsw_control::init(&self.data(1), self.plan.control(1), &admin, &viewer)
+            .await
+            .map_err(|error| control_error("make a cluster", error))?;
         self.start_node(1)?;
         if self.plan.nodes == 1 {
             return Ok(());
         }
+
         let token = self.token(&admin).await?;
         let peer = self.plan.control(1).to_string();
         for node in 2..=self.plan.nodes {
-            let refused = |reason| DevError::Control { what: "let a node join", reason };
-            let id = ppsw_control::join(
-                &self.data(node),
-                self.plan.control(node),
-                &token,
-                Some(&peer),
-                None,
-            )
-            .await
-            .map_err(|error| refused(error.to_string()))?;
+            let data = self.data(node);
+            let id = ppsw_control::join(&data, self.plan.control(node), &token, Some(&peer), None)
+                .await
+                .map_err(|error| control_error("let a node join", error))?;
             if id != u64::from(node) {
-                return Err(refused(format!("node {node} was numbered {id}")));
+                let reason = format!("node {node} was numbered {id}");
+                return Err(control_error("let a node join", reason));
             }
             self.start_node(node)?;
         }
@@ -162,9 +171,9 @@ impl Cluster {
             match Operator::connect(self.plan.control(1), admin).await {
                 Ok(operator) => match operator.create_token().await {
                     Ok(token) => return Ok(token),
-                    Err(reason) => last = reason,
+                    Err(error) => last = error.to_string(),
                 },
-                Err(reason) => last = reason,
+                Err(error) => last = error.to_string(),
             }
             tokio::time::sleep(POLL).await;
         }
@@ -200,8 +209,9 @@ impl Cluster {
         }
     }
 
-    async fn status(&self) -> Result<ClusterStatus, String> {
-        let mut last = "no node runs".to_owned();
+    /// Returns the status from the first running node that answers, or else the last error.
+    async fn status(&self) -> Result<ClusterStatus, OperatorError> {
+        let mut last = OperatorError::NoNode;
         for node in self.nodes.iter().filter(|node| node.alive()) {
             let Role::Node(number) = node.role else { continue };
             match Operator::connect(self.plan.control(number), &self.plan.path("viewer")).await {
@@ -221,7 +231,7 @@ impl Cluster {
         loop {
             tokio::time::sleep(WATCH).await;
             for role in self.newly_ended() {
-                if let (Role::Node(node), true) = (role, restart) {
+                if restart && let Role::Node(node) = role {
                     self.start_node(node)?;
                     self.publish()?;
                     screen::line(&format!("node {node} started again"));
@@ -281,7 +291,8 @@ impl Cluster {
     }
 
     fn start_sink(&mut self) -> Result<(), DevError> {
-        let (smtp, lmtp) = (self.plan.sink_smtp().to_string(), self.plan.sink_lmtp().to_string());
+        let smtp = self.plan.sink_smtp().to_string();
+        let lmtp = self.plan.sink_lmtp().to_string();
         let maildir = self.plan.path("sink");
         let arguments = [
             "sink".as_ref(),
@@ -300,6 +311,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Writes `cluster.json`, which tells other programs that the cluster is ready.
     fn publish(&self) -> Result<(), DevError> {
         let sink = self.sink.as_ref().map_or(0, |sink| sink.pid);
         let json = self.plan.cluster_file(&self.entries(), sink).map_err(|error| {
@@ -327,6 +339,11 @@ impl Cluster {
     }
 }
 
+fn control_error(what: &'static str, reason: impl ToString) -> DevError {
+    DevError::Control { what, reason: reason.to_string() }
+}
+
+/// Returns how often a starting cluster is checked before the start counts as failed.
 fn polls() -> u128 {
     DEV_START_MAX.as_millis() / POLL.as_millis()
 }
@@ -346,18 +363,19 @@ fn output(plan: &Plan, role: Role) -> std::path::PathBuf {
 }
 
 fn resume(dir: &Path) -> Result<Plan, DevError> {
-    let read = || -> io::Result<Plan> {
-        let text = files::read_text(&dir.join("dev.json"), FILE_BYTES_MAX)?;
-        let plan: Plan = serde_json::from_str(&text)?;
-        if plan.version != PLAN_VERSION {
-            return Err(io::Error::other(format!(
-                "dev.json has version {}, not {PLAN_VERSION}",
-                plan.version
-            )));
-        }
-        Ok(Plan { dir: dir.to_owned(), ..plan })
-    };
-    read().map_err(|source| DevError::NothingToResume { dir: dir.to_owned(), source })
+    read_plan(dir).map_err(|source| DevError::NothingToResume { dir: dir.to_owned(), source })
+}
+
+fn read_plan(dir: &Path) -> io::Result<Plan> {
+    let text = files::read_text(&dir.join("dev.json"), FILE_BYTES_MAX)?;
+    let plan: Plan = serde_json::from_str(&text)?;
+    if plan.version != PLAN_VERSION {
+        return Err(io::Error::other(format!(
+            "dev.json has version {}, not {PLAN_VERSION}",
+            plan.version
+        )));
+    }
+    Ok(Plan { dir: dir.to_owned(), ..plan })
 }
 
 fn check_traffic(plan: &Plan, args: &DevArgs) -> Result<(), DevError> {
@@ -373,6 +391,7 @@ async fn create(dir: &Path, args: &DevArgs) -> Result<Plan, DevError> {
     if !files::is_empty(dir).map_err(DevError::file(dir.display().to_string()))? {
         return Err(DevError::Occupied { dir: dir.to_owned() });
     }
+
     let site = match &policy {
         Some(policy) => Some(policy.site().await),
         None => None,
@@ -410,26 +429,8 @@ fn write_files(plan: &Plan, policy: Option<&Policy>, filters: &[(&str, &str)]) -
     for (zone, text) in plan.zone_files() {
         files::write_atomically(&plan.path("dns").join(format!("{zone}.zone")), text.as_bytes())?;
     }
-    let certificates = plan.path("certs");
-    let write = |name: &str, certificate: &str, key: &str| {
-        files::write_atomically(&certificates.join(format!("{name}.pem")), certificate.as_bytes())?;
-        files::write_secret(&certificates.join(format!("{name}.key")), key.as_bytes())
-    };
-    let names = if let Some(policy) = policy {
-        policy.host_names()
-    } else {
-        let (certificate, key) = accounts::certificate().map_err(io::Error::other)?;
-        write(accounts::SUBMISSION_NAME, &certificate, &key)?;
-        accounts::RELAY_NAMES.map(str::to_owned).into()
-    };
-    let authority = accounts::authority().map_err(io::Error::other)?;
-    files::write_atomically(&certificates.join(CA_FILE), authority.pem().as_bytes())?;
-    let key = authority.key().serialize_pem();
-    files::write_secret(&certificates.join("ca-key.pem"), key.as_bytes())?;
-    for name in &names {
-        let (certificate, key) = accounts::signed(name, &authority).map_err(io::Error::other)?;
-        write(name, &certificate, &key)?;
-    }
+    write_certificates(&plan.path("certs"), policy)?;
+
     for node in 1..=plan.nodes {
         let dir = plan.node_dir(node);
         files::create_dir(&dir.join("data"))?;
@@ -438,4 +439,30 @@ fn write_files(plan: &Plan, policy: Option<&Policy>, filters: &[(&str, &str)]) -
         files::write_atomically(&dir.join("ppswd.toml"), text.as_bytes())?;
     }
     files::write_secret(&plan.path("dev.json"), &serde_json::to_vec_pretty(plan)?)
+}
+
+/// Creates a CA, and a certificate for each host name of the policy.
+fn write_certificates(certificates: &Path, policy: Option<&Policy>) -> io::Result<()> {
+    let names = if let Some(policy) = policy {
+        policy.host_names()
+    } else {
+        let (certificate, key) = accounts::certificate().map_err(io::Error::other)?;
+        write_certificate(certificates, accounts::SUBMISSION_NAME, &certificate, &key)?;
+        accounts::RELAY_NAMES.map(str::to_owned).into()
+    };
+
+    let authority = accounts::authority().map_err(io::Error::other)?;
+    files::write_atomically(&certificates.join(CA_FILE), authority.pem().as_bytes())?;
+    let key = authority.key().serialize_pem();
+    files::write_secret(&certificates.join("ca-key.pem"), key.as_bytes())?;
+    for name in &names {
+        let (certificate, key) = accounts::signed(name, &authority).map_err(io::Error::other)?;
+        write_certificate(certificates, name, &certificate, &key)?;
+    }
+    Ok(())
+}
+
+fn write_certificate(dir: &Path, name: &str, certificate: &str, key: &str) -> io::Result<()> {
+    files::write_atomically(&dir.join(format!("{name}.pem")), certificate.as_bytes())?;
+    files::write_secret(&dir.join(format!("{name}.key")), key.as_bytes())
 }

@@ -10,7 +10,8 @@ use ppsw_sys::files;
 ///
 /// `sink` receives all remote mail, and `lmtp` replaces every message store. Node N, from 1 to
 /// `nodes`, has the addresses 127.10.N.1 (mx), 127.10.N.2 (smart) and 127.10.N.3 (submit).
-/// `accounts` are users and their crypt(3) hashes, `filters` kinds of content filters with their servers.
+/// `accounts` pairs users with their crypt(3) hashes, and `filters` pairs kinds of content filters
+/// with their servers.
 pub fn dev_configuration(
     dir: &Path,
     sink: SocketAddr,

@@ -1,5 +1,5 @@
-//! `ppswd dev`: a cluster of real node processes on loopback addresses, with a mail sink and a DNS server, so that
-//! nothing leaves the machine.
+//! `ppswd dev`: a cluster of real node processes on loopback addresses, with a mail sink and a DNS
+//! server, so that nothing leaves the machine.
 //!
 //! The DNS server runs in this process. The nodes and the sink are processes of their own, which
 //! end with this one. A node that ends stays down unless `--restart` is given, because `dev` is

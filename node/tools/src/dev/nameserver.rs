@@ -1,4 +1,4 @@
-//! The DNS server of `dev`: answers from [`Zones`], over UDP and TCP, and reads zone files again when they change.
+//! The DNS server of `dev`. It answers from [`Zones`] over UDP and TCP, and reloads changed files.
 
 use std::{
     io,
@@ -23,7 +23,7 @@ use ppsw_base::MutexExt as _;
 
 use super::{
     listen,
-    zones::{Answer, OtherNames, Zones},
+    zones::{OtherNames, ZoneAnswer, Zones},
 };
 
 /// Timeout for a client to send a question over TCP.
@@ -83,7 +83,8 @@ impl RequestHandler for Answerer {
         mut respond: R,
     ) -> ResponseInfo {
         let zones = self.zones();
-        let (code, answers, soa) = outcome(&zones, request);
+        let Resolution { code, answers, soa } = resolve(&zones, request);
+
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.authoritative = true;
         // Mail servers use this server as if it were a recursive one.
@@ -101,21 +102,37 @@ impl RequestHandler for Answerer {
     }
 }
 
-fn outcome(zones: &Zones, request: &Request) -> (ResponseCode, Vec<Record>, Vec<Record>) {
-    let nothing = |code| (code, vec![], vec![]);
-    if request.metadata.op_code != OpCode::Query {
-        return nothing(ResponseCode::NotImp);
+/// The content of a response.
+struct Resolution {
+    code: ResponseCode,
+    answers: Vec<Record>,
+    /// Lets resolvers cache a negative answer.
+    soa: Option<Record>,
+}
+
+impl Resolution {
+    const fn empty(code: ResponseCode) -> Self {
+        Self { code, answers: Vec::new(), soa: None }
     }
-    let Ok(info) = request.request_info() else { return nothing(ResponseCode::FormErr) };
+}
+
+fn resolve(zones: &Zones, request: &Request) -> Resolution {
+    if request.metadata.op_code != OpCode::Query {
+        return Resolution::empty(ResponseCode::NotImp);
+    }
+    let Ok(info) = request.request_info() else { return Resolution::empty(ResponseCode::FormErr) };
     let kind = info.query.query_type();
     if info.query.query_class() != DNSClass::IN || kind == RecordType::AXFR {
-        return nothing(ResponseCode::Refused);
+        return Resolution::empty(ResponseCode::Refused);
     }
+
     match zones.answer(info.query.name(), kind) {
-        Answer::Records(records) => (ResponseCode::NoError, records, vec![]),
-        Answer::NoRecord(soa) => (ResponseCode::NoError, vec![], soa.into_iter().collect()),
-        Answer::NoName(soa) => (ResponseCode::NXDomain, vec![], soa.into_iter().collect()),
-        Answer::Failure => nothing(ResponseCode::ServFail),
+        ZoneAnswer::Records(answers) => {
+            Resolution { code: ResponseCode::NoError, answers, soa: None }
+        }
+        ZoneAnswer::NoRecord(soa) => Resolution { soa, ..Resolution::empty(ResponseCode::NoError) },
+        ZoneAnswer::NoName(soa) => Resolution { soa, ..Resolution::empty(ResponseCode::NXDomain) },
+        ZoneAnswer::Failure => Resolution::empty(ResponseCode::ServFail),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
 use ppsw_control::client::{self, Credentials};
-use ppsw_proto::control::{GroupStatus, activate_reply::Result as Done};
+use ppsw_proto::control::activate_reply::Result as Done;
 use ppsw_sys::{files, limits::DEV_START_MAX};
 use tokio::time::timeout;
 
@@ -62,76 +62,95 @@ impl ClusterStatus {
     }
 }
 
-/// A connection to the control plane. Errors are texts for people.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OperatorError {
+    #[error("no node runs")]
+    NoNode,
+    #[error(transparent)]
+    Connect(#[from] client::ConnectError),
+    #[error("no answer within {} s", ANSWER_MAX.as_secs())]
+    Timeout,
+    #[error("no answer to a push")]
+    PushTimeout,
+    #[error("{}: {}", .0.code(), .0.message())]
+    Call(#[from] tonic::Status),
+    /// The directory cannot be read, or the cluster has refused it, for these reasons.
+    #[error("{}", .0.join("\n"))]
+    InvalidPolicy(Vec<String>),
+}
+
+/// A connection to the control plane.
 pub(super) struct Operator {
     client: client::Operator,
 }
 
 impl Operator {
-    pub(super) async fn connect(address: SocketAddr, credentials: &Path) -> Result<Self, String> {
-        let credentials = Credentials::load(credentials).map_err(|error| error.to_string())?;
+    pub(super) async fn connect(
+        address: SocketAddr,
+        credentials: &Path,
+    ) -> Result<Self, OperatorError> {
+        let credentials = Credentials::load(credentials)?;
         let address = address.to_string();
         let connect = client::Operator::connect(&address, &credentials);
-        let client = within(connect).await?.map_err(|error| error.to_string())?;
+        let client = with_timeout(connect).await??;
         Ok(Self { client })
     }
 
     /// Creates a token with which the other nodes of this cluster can join now.
-    pub(super) async fn create_token(&self) -> Result<String, String> {
-        within(self.client.create_token(DEV_START_MAX)).await?.map_err(|status| text(&status))
+    pub(super) async fn create_token(&self) -> Result<String, OperatorError> {
+        Ok(with_timeout(self.client.create_token(DEV_START_MAX)).await??)
     }
 
     /// Pushes a directory as the cluster's version of policy and tables. Does nothing if it is
     /// active already.
-    pub(super) async fn push(&self, dir: &Path) -> Result<(), String> {
+    pub(super) async fn push(&self, dir: &Path) -> Result<(), OperatorError> {
         let files = files::read_tree(dir).map_err(|errors| {
-            errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+            OperatorError::InvalidPolicy(errors.iter().map(ToString::to_string).collect())
         })?;
         let files: BTreeMap<_, _> =
             files.into_iter().map(|(path, content)| (path, content.into())).collect();
+
         let mut admin = self.client.admin();
         let push = async {
-            let mut tries = 1..PUSH_TRIES;
+            let mut tries = 1;
             loop {
-                let (files, reason) = (files.clone(), "ppswd dev".to_owned());
-                let version = client::NewVersion { files, reason, ..client::NewVersion::default() };
+                let version = client::NewVersion {
+                    files: files.clone(),
+                    reason: "ppswd dev".to_owned(),
+                    ..client::NewVersion::default()
+                };
                 match client::push(&mut admin, version).await {
-                    Err(_) if tries.next().is_some() => {}
+                    Err(_) if tries < PUSH_TRIES => tries += 1,
                     pushed => return pushed,
                 }
             }
         };
-        let pushed = timeout(DEV_START_MAX, push).await.map_err(|_| "no answer to a push")?;
-        match pushed.map_err(|status| text(&status))?.done {
-            Done::Refused(refusal) => Err(refusal.lines.join("\n")),
+        let pushed =
+            timeout(DEV_START_MAX, push).await.map_err(|_| OperatorError::PushTimeout)??;
+        match pushed.done {
+            Done::Refused(refusal) => Err(OperatorError::InvalidPolicy(refusal.lines)),
             Done::Activated(_) | Done::Unchanged(_) | Done::Unconfirmed(_) => Ok(()),
         }
     }
 
-    pub(super) async fn status(&self) -> Result<ClusterStatus, String> {
-        let reply = within(self.client.status()).await?.map_err(|status| text(&status))?;
-        let partition = |group: GroupStatus| PartitionStatus {
+    pub(super) async fn status(&self) -> Result<ClusterStatus, OperatorError> {
+        let reply = with_timeout(self.client.status()).await??;
+        let partitions = reply.partitions.into_iter().map(|group| PartitionStatus {
             id: u64::from(group.id),
             leader: group.leader,
             voters: group.voters,
-        };
+        });
         let reports = reply.nodes.iter().filter_map(|node| node.report.as_ref());
         let supported = reports.map(|report| report.feature_level).min();
         Ok(ClusterStatus {
             is_upgrading: reply.settings.map(|settings| settings.feature_level) < supported,
-            partitions: reply.partitions.into_iter().map(partition).collect(),
+            partitions: partitions.collect(),
         })
     }
 }
 
-async fn within<T>(call: impl Future<Output = T>) -> Result<T, String> {
-    timeout(ANSWER_MAX, call)
-        .await
-        .map_err(|_| format!("no answer within {} s", ANSWER_MAX.as_secs()))
-}
-
-fn text(status: &tonic::Status) -> String {
-    format!("{}: {}", status.code(), status.message())
+async fn with_timeout<T>(call: impl Future<Output = T>) -> Result<T, OperatorError> {
+    timeout(ANSWER_MAX, call).await.map_err(|_| OperatorError::Timeout)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use ppsw_client::sandbox::Sink;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    site::{Direction, Ends, ExampleMail, Site, is_plain},
+    site::{Direction, Endpoints, ExampleMail, Site, is_plain},
     zones::{BROKEN, internet},
 };
 
@@ -34,6 +34,12 @@ const PROXY_MX: u16 = 3525;
 const PROXY_SMART: u16 = 3526;
 const PROXY_SUBMISSION: u16 = 3587;
 const PROXY_SUBMISSIONS: u16 = 3465;
+
+/// The last octets of a node's addresses: one for each personality, and one for everything else.
+const MX_HOST: u8 = 1;
+const SMART_HOST: u8 = 2;
+const SUBMISSION_HOST: u8 = 3;
+const INTERNAL_HOST: u8 = 9;
 
 /// Address from which a load balancer connects to a `dev` cluster.
 const BALANCER: &str = "127.0.0.1/32";
@@ -99,7 +105,7 @@ pub(super) struct Frontend {
     service: &'static str,
     pub(super) address: SocketAddr,
     pub(super) backend: SocketAddr,
-    pub(super) ends: Ends,
+    pub(super) ends: Endpoints,
 }
 
 /// An address for each personality.
@@ -139,11 +145,11 @@ impl Plan {
     }
 
     pub(super) fn control(&self, node: u16) -> SocketAddr {
-        self.address(node, 9, CONTROL)
+        self.address(node, INTERNAL_HOST, CONTROL)
     }
 
     pub(super) fn http(&self, node: u16) -> SocketAddr {
-        self.address(node, 9, HTTP)
+        self.address(node, INTERNAL_HOST, HTTP)
     }
 
     pub(super) fn dns(&self) -> SocketAddr {
@@ -165,17 +171,17 @@ impl Plan {
             pid,
             control: self.control(node),
             http: self.http(node),
-            mx: self.address(node, 1, SMTP),
-            smart: self.address(node, 2, SMTP),
-            submission: self.address(node, 3, SUBMISSION),
-            submissions: self.address(node, 3, SUBMISSIONS),
-            local: self.address(node, 9, SMTP),
+            mx: self.address(node, MX_HOST, SMTP),
+            smart: self.address(node, SMART_HOST, SMTP),
+            submission: self.address(node, SUBMISSION_HOST, SUBMISSION),
+            submissions: self.address(node, SUBMISSION_HOST, SUBMISSIONS),
+            local: self.address(node, INTERNAL_HOST, SMTP),
             proxy: Service {
-                mx: self.address(node, 9, PROXY_MX),
-                smart: self.address(node, 9, PROXY_SMART),
-                submission: self.address(node, 9, PROXY_SUBMISSION),
+                mx: self.address(node, INTERNAL_HOST, PROXY_MX),
+                smart: self.address(node, INTERNAL_HOST, PROXY_SMART),
+                submission: self.address(node, INTERNAL_HOST, PROXY_SUBMISSION),
             },
-            agent: self.address(node, 9, AGENT),
+            agent: self.address(node, INTERNAL_HOST, AGENT),
         }
     }
 
@@ -240,21 +246,21 @@ impl Plan {
 
     fn listeners(&self, node: u16) -> Vec<Listener> {
         let entry = self.entry(node, 0);
-        let listener = |service, address| Listener { service, address, proxy_from: Vec::new() };
-        let proxied = |service, address| Listener { service, address, proxy_from: vec![BALANCER] };
         if self.site.is_some() {
-            let behind = self.frontends(node).into_iter().map(|it| proxied(it.service, it.backend));
-            return behind.chain([listener("smtp", entry.local)]).collect();
+            let frontends = self.frontends(node).into_iter();
+            let proxied =
+                frontends.map(|frontend| Listener::proxied(frontend.service, frontend.backend));
+            return proxied.chain([Listener::direct("smtp", entry.local)]).collect();
         }
         vec![
-            listener("smtp", entry.mx),
-            listener("smtp", entry.smart),
-            listener("submission", entry.submission),
-            listener("submissions", entry.submissions),
-            listener("smtp", entry.local),
-            proxied("smtp", entry.proxy.mx),
-            proxied("smtp", entry.proxy.smart),
-            proxied("submission", entry.proxy.submission),
+            Listener::direct("smtp", entry.mx),
+            Listener::direct("smtp", entry.smart),
+            Listener::direct("submission", entry.submission),
+            Listener::direct("submissions", entry.submissions),
+            Listener::direct("smtp", entry.local),
+            Listener::proxied("smtp", entry.proxy.mx),
+            Listener::proxied("smtp", entry.proxy.smart),
+            Listener::proxied("submission", entry.proxy.submission),
         ]
     }
 
@@ -269,7 +275,7 @@ impl Plan {
             ("submissions", "submissions", entry.submissions, PROXY_SUBMISSIONS, site.submissions),
         ];
         let served = all.into_iter().filter_map(|(name, service, address, port, ends)| {
-            let backend = self.address(node, 9, port);
+            let backend = self.address(node, INTERNAL_HOST, port);
             Some(Frontend { name, service, address, backend, ends: ends? })
         });
         served.collect()
@@ -295,17 +301,16 @@ impl Plan {
     /// Returns the first zone files of a new cluster: name of the zone and text.
     pub(super) fn zone_files(&self) -> Vec<(&str, String)> {
         let sink = self.sink_smtp().ip();
-        let list = |last: u8| -> String {
-            (1..=self.nodes)
-                .map(|node| format!(" A {}\n", self.address(node, last, SMTP).ip()))
-                .collect()
-        };
         let head = "$TTL 5\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 5\n@ NS ns.example.org.\n";
         if let Some(site) = &self.site {
+            if !is_plain(&site.domain) {
+                return Vec::new();
+            }
             let records = internet::apex_records();
             let text = format!("; Add records here, such as DKIM keys.\n{head}{records}");
-            return Vec::from_iter(is_plain(&site.domain).then_some((site.domain.as_str(), text)));
+            return vec![(&site.domain, text)];
         }
+
         vec![
             (
                 "example.org",
@@ -334,20 +339,30 @@ impl Plan {
                     "; The organisation. Servers of departments are all the sink.\n{head}\
                      @ MX 10 mx\nhermes MX 10 mx\nlists MX 10 mx\nbotolph MX 10 mx\nppsw MX 10 ppsw\n\
                      mx{}ppsw{}smtp.hermes{}*.csi A {sink}\n*.private A {sink}\n*.csi.private A {sink}\n",
-                    list(1),
-                    list(2),
-                    list(3),
+                    self.a_records(MX_HOST),
+                    self.a_records(SMART_HOST),
+                    self.a_records(SUBMISSION_HOST),
                 ),
             ),
         ]
     }
 
+    /// Returns an A record, without its owner name, for one address of each node.
+    fn a_records(&self, last: u8) -> String {
+        let mut records = String::new();
+        for node in 1..=self.nodes {
+            records += &format!(" A {}\n", self.address(node, last, SMTP).ip());
+        }
+        records
+    }
+
+    /// Returns `127.10.NODE.LAST`, with the port shifted to this cluster's base port.
     fn address(&self, node: u16, last: u8, port: u16) -> SocketAddr {
         let third = u8::try_from(node).unwrap_or(u8::MAX);
         SocketAddr::from((Ipv4Addr::new(127, 10, third, last), self.port(port)))
     }
 
-    /// Returns the port that stands for this one of a cluster with [`BASE_PORT`].
+    /// Shifts a port from [`BASE_PORT`] to this cluster's base port.
     fn port(&self, port: u16) -> u16 {
         self.base_port.wrapping_add(port).wrapping_sub(BASE_PORT)
     }
@@ -391,13 +406,23 @@ struct Listener {
     proxy_from: Vec<&'static str>,
 }
 
+impl Listener {
+    const fn direct(service: &'static str, address: SocketAddr) -> Self {
+        Self { service, address, proxy_from: Vec::new() }
+    }
+
+    fn proxied(service: &'static str, address: SocketAddr) -> Self {
+        Self { service, address, proxy_from: vec![BALANCER] }
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "a test\'s own files")]
 mod tests {
     use hickory_proto::rr::{LowerName, Name, RecordType};
 
     use super::*;
-    use crate::dev::zones::{Answer, Zones};
+    use crate::dev::zones::{ZoneAnswer, Zones};
 
     fn plan(base_port: u16) -> Plan {
         let accounts = vec![Account { user: "spqr1".to_owned(), password: "secret".to_owned() }];
@@ -445,6 +470,6 @@ mod tests {
         let (zones, faults) = Zones::load(dir.path()).unwrap();
         assert_eq!(faults, [""; 0]);
         let broken = LowerName::new(&Name::from_ascii("x.broken.example.org.").unwrap());
-        assert_eq!(zones.answer(&broken, RecordType::MX), Answer::Failure);
+        assert_eq!(zones.answer(&broken, RecordType::MX), ZoneAnswer::Failure);
     }
 }

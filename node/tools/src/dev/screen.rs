@@ -59,24 +59,24 @@ impl Commands {
         let ppswctl = if env::var_os("CARGO").is_some() {
             "cargo run --quiet --bin ppswctl --".to_owned()
         } else if ctl.exists() {
-            shown(&ctl, &directory)
+            shell_path(&ctl, &directory)
         } else {
             "ppswctl".to_owned()
         };
-        Self { ppswd: shown(&program, &directory), ppswctl, directory }
+        Self { ppswd: shell_path(&program, &directory), ppswctl, directory }
     }
 }
 
 /// A path as an argument of a shell command, as short as it can be.
-fn shown(path: &Path, directory: &Path) -> String {
+fn shell_path(path: &Path, directory: &Path) -> String {
     let path = path.strip_prefix(directory).unwrap_or(path).display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
-    if path.chars().all(plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c));
+    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Says how a cluster with `--policy` differs from a real one.
 fn stand_ins(plan: &Plan, site: &Site, directory: &Path) -> String {
-    let config = shown(&plan.path("config"), directory);
+    let config = shell_path(&plan.path("config"), directory);
     let mut text = format!(
         "
 The policy is copied to {config}. Nothing leaves this machine:
@@ -142,15 +142,16 @@ See a user's own page, and the help desk as spqr9:
 
 fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands, has_traffic: bool) -> String {
     let Commands { ppswd, ppswctl, directory } = commands;
-    let path = |below: &str| shown(&plan.path(below), directory);
     let Some(first) = nodes.first() else { return String::new() };
-    // The last node, so that the page and the smarthost of the first one stay there.
-    let victim = nodes.last().unwrap_or(first);
-    let sending = sending(plan, first, &path("sink"), has_traffic);
+    // Suggest killing the last node, because the other examples use the first one.
+    let NodeEntry { id, pid, .. } = nodes.last().unwrap_or(first);
+
+    let sink = shell_path(&plan.path("sink"), directory);
+    let sending = sending(plan, first, &sink, has_traffic);
     let signing_in = signing_in(plan, first);
-    let cluster = path("cluster.json");
-    let config = path(&format!("node-{}/ppswd.toml", victim.id));
-    let (id, pid, http) = (victim.id, victim.pid, first.http);
+    let cluster = shell_path(&plan.path("cluster.json"), directory);
+    let config = shell_path(&plan.path(&format!("node-{id}/ppswd.toml")), directory);
+    let http = first.http;
     format!(
         r#"
 The cluster runs: {count} on this machine. Ctrl-C stops it.

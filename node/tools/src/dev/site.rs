@@ -28,10 +28,10 @@ const PASSWORDS: &str = "users/passwd";
 pub(super) struct Site {
     pub(super) domain: String,
     /// Each of these four is `None` if the policy does not serve such clients.
-    pub(super) mx: Option<Ends>,
-    pub(super) smart: Option<Ends>,
-    pub(super) submission: Option<Ends>,
-    pub(super) submissions: Option<Ends>,
+    pub(super) mx: Option<Endpoints>,
+    pub(super) smart: Option<Endpoints>,
+    pub(super) submission: Option<Endpoints>,
+    pub(super) submissions: Option<Endpoints>,
     /// Mail that the policy accepts.
     pub(super) examples: Vec<ExampleMail>,
     /// Sentences about the parts of this policy that the demo cannot run.
@@ -40,13 +40,13 @@ pub(super) struct Site {
 
 /// The addresses of a connection, as the policy sees them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Ends {
+pub(super) struct Endpoints {
     pub(super) client: IpAddr,
     pub(super) server: SocketAddr,
 }
 
-impl Ends {
-    fn of(connection: &Connection) -> Self {
+impl Endpoints {
+    fn new(connection: &Connection) -> Self {
         Self { client: connection.client.ip(), server: connection.server }
     }
 }
@@ -84,13 +84,13 @@ impl Policy {
         let policy = files.and_then(|files| {
             Configuration::from_files(&files).map(|configuration| Self { files, configuration })
         });
-        let invalid = |errors| DevError::Policy { dir: PathBuf::from(dir), errors };
         let policy = policy.map_err(|reports| {
             let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
-            invalid(all.join("\n"))
+            DevError::Policy { dir: PathBuf::from(dir), errors: all.join("\n") }
         })?;
         if policy.configuration.is_placeholder() {
-            return Err(invalid("expected ACLs and routers in policy.kdl, found none".to_owned()));
+            let errors = "expected ACLs and routers in policy.kdl, found none".to_owned();
+            return Err(DevError::Policy { dir: PathBuf::from(dir), errors });
         }
         Ok(policy)
     }
@@ -115,6 +115,7 @@ impl Policy {
         for (name, content) in &self.files {
             files::write(&dir.join(name), content)?;
         }
+
         let Some(table) = self.files.get(PASSWORDS) else { return Ok(()) };
         let table = String::from_utf8_lossy(table);
         let mut lines: Vec<String> = table.split_inclusive('\n').map(str::to_owned).collect();
@@ -131,9 +132,9 @@ impl Policy {
     /// Simulates sessions to find the clients and the mail that the policy accepts.
     pub(super) async fn site(&self) -> Site {
         let policy = &self.configuration;
-        let from_outside = |service| policy.example_connection(STRANGER, service);
-        let mx = from_outside(Service::Smtp);
+        let mx = policy.example_connection(STRANGER, Service::Smtp);
         let addresses = self.own_addresses();
+
         let mut examples = Vec::new();
         let mut smart = None;
         for address in &addresses {
@@ -151,12 +152,15 @@ impl Policy {
                 break;
             }
         }
+
+        let submission = policy.example_connection(STRANGER, Service::Submission);
+        let submissions = policy.example_connection(STRANGER, Service::Submissions);
         Site {
             domain: policy.options().qualify_domain.clone(),
-            mx: mx.as_ref().map(Ends::of),
-            smart: smart.as_ref().map(Ends::of),
-            submission: from_outside(Service::Submission).as_ref().map(Ends::of),
-            submissions: from_outside(Service::Submissions).as_ref().map(Ends::of),
+            mx: mx.as_ref().map(Endpoints::new),
+            smart: smart.as_ref().map(Endpoints::new),
+            submission: submission.as_ref().map(Endpoints::new),
+            submissions: submissions.as_ref().map(Endpoints::new),
             examples,
             gaps: self.gaps(),
         }
@@ -165,12 +169,8 @@ impl Policy {
     /// Returns addresses that probably exist at the site.
     fn own_addresses(&self) -> Vec<String> {
         let domain = &self.configuration.options().qualify_domain;
-        let qualified = |user: String| match AddrSpec::new(&user).parts() {
-            Some(_) => user,
-            None => format!("{user}@{domain}"),
-        };
         let users = self.example_users().into_iter().take(1).chain(["postmaster".to_owned()]);
-        users.map(qualified).filter(|address| is_plain(address)).collect()
+        users.map(|user| qualify(user, domain)).filter(|address| is_plain(address)).collect()
     }
 
     fn gaps(&self) -> Vec<String> {
@@ -189,6 +189,10 @@ impl Policy {
         }
         gaps
     }
+}
+
+fn qualify(user: String, domain: &str) -> String {
+    if AddrSpec::new(&user).parts().is_some() { user } else { format!("{user}@{domain}") }
 }
 
 /// Whether a name or address from the policy is safe in a file name and in a printed command.

@@ -15,7 +15,7 @@ use ppsw_spool::queue::{Damage, QueuedMessage};
 
 pub(super) struct Maildir {
     dir: PathBuf,
-    /// Names without flags.
+    /// The names of the messages in `new` and `cur`, without their flags.
     known: BTreeSet<String>,
 }
 
@@ -52,7 +52,8 @@ impl Maildir {
         self.known.contains(name)
     }
 
-    /// Writes a message. If a piece is damaged, nothing remains of it.
+    /// Writes a message durably. If a chunk is damaged, the partial file is removed, and the damage
+    /// is returned as the inner error.
     pub(super) fn store(
         &self,
         name: &str,

@@ -67,7 +67,7 @@ struct Source {
 }
 
 /// Logs that were read together.
-struct Found {
+struct LogSet {
     history: History,
     /// Number of the node of each log; 0 if it is not known.
     nodes: Vec<NodeId>,
@@ -79,27 +79,29 @@ struct Found {
 /// A directory cannot be read, or the messages cannot be written.
 pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
     // Reads the whole logs, which blocks.
-    let (_locks, found) = tokio::task::spawn_blocking(move || {
-        let sources = args.data.iter().map(|data| sources(data));
-        let sources = sources.collect::<Result<Vec<_>, _>>()?;
-        let sources: Vec<Source> = sources.into_iter().flatten().collect();
-        read(&sources).map(|found| (sources, found))
+    let (_locks, logs) = tokio::task::spawn_blocking(move || {
+        let mut sources = Vec::new();
+        for data in &args.data {
+            sources.extend(find_sources(data)?);
+        }
+        read(&sources).map(|logs| (sources, logs))
     })
     .await??;
-    match (args.maildir, args.into.zip(args.credentials)) {
-        (Some(dir), _) => export(&found, &dir),
-        (None, Some((address, credentials))) => add(&found, &address, &credentials).await,
-        (None, None) => {
-            // Fails if standard output is closed early.
-            let _ = list(&found, args.json);
-            Ok(())
-        }
+
+    if let Some(dir) = args.maildir {
+        return export(&logs, &dir);
     }
+    if let Some((address, credentials)) = args.into.zip(args.credentials) {
+        return add(&logs, &address, &credentials).await;
+    }
+    // The error is ignored, because standard output may be closed early.
+    let _ = list(&logs, args.json);
+    Ok(())
 }
 
 /// Reads the logs. Those that share a history are merged, so that they fill each other's gaps. One
 /// that has diverged is read alone, because merging would keep only one of two histories.
-fn read(sources: &[Source]) -> Result<Vec<Found>, Failure> {
+fn read(sources: &[Source]) -> Result<Vec<LogSet>, Failure> {
     let (diverged, shared): (Vec<&Source>, Vec<&Source>) =
         sources.iter().partition(|source| source.diverged);
     let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
@@ -113,28 +115,33 @@ fn read(sources: &[Source]) -> Result<Vec<Found>, Failure> {
             diverged: set.iter().any(|source| source.diverged),
             salvage,
         };
-        let nodes = set.iter().map(|it| it.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
-        all.push(Found { history, nodes });
+        let nodes =
+            set.iter().map(|source| source.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
+        all.push(LogSet { history, nodes });
     }
     Ok(all)
 }
 
 /// Returns each waiting message once, with the logs that contain it.
-fn messages(all: &[Found]) -> impl Iterator<Item = (&Found, Salvaged)> {
+fn messages(all: &[LogSet]) -> impl Iterator<Item = (&LogSet, Salvaged)> {
     let mut seen = HashSet::new();
     all.iter()
-        .flat_map(|found| found.history.salvage.messages().map(move |salvaged| (found, salvaged)))
+        .flat_map(|logs| logs.history.salvage.messages().map(move |salvaged| (logs, salvaged)))
         .filter(move |(_, salvaged)| seen.insert(salvaged.message.id))
 }
 
-async fn add(all: &[Found], address: &str, credentials: &Path) -> Result<(), Failure> {
+/// Adds the waiting messages to the queue of the cluster at `address`.
+async fn add(all: &[LogSet], address: &str, credentials: &Path) -> Result<(), Failure> {
     let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
     let mut tally = Tally::default();
-    for found in all {
-        let added = tally.add(&found.history, &admin, report).await;
+    for logs in all {
+        let added = tally.add(&logs.history, &admin, report).await;
         added.map_err(|status| status.message().to_owned())?;
     }
-    let (added, known, refused) = (tally.added(), tally.known(), tally.refused);
+
+    let added = tally.added();
+    let known = tally.known();
+    let refused = tally.refused;
     say(&format!("{added} messages added, {known} were there already"));
     for partition in tally.silent.iter().filter(|_| added > 0) {
         report(&format!(
@@ -151,19 +158,21 @@ async fn add(all: &[Found], address: &str, credentials: &Path) -> Result<(), Fai
 }
 
 /// Returns the log of a data directory, and the kept copies in it that still have mail.
-fn sources(given: &Path) -> Result<Vec<Source>, Failure> {
-    let expected =
-        |error| format!("{}: expected a node's data directory: {error}", given.display());
-    given.metadata().map_err(expected)?;
+fn find_sources(given: &Path) -> Result<Vec<Source>, Failure> {
+    given.metadata().map_err(|error| {
+        format!("{}: expected a node's data directory: {error}", given.display())
+    })?;
+
     let is_data = given.join("log").is_dir();
     let log = if is_data { given.join("log") } else { given.to_owned() };
-    // A log can be given itself, also one that was moved aside or kept.
+    // The operator may also name a log directly, including a copy that was moved aside or kept.
     let is_in_data = given.ends_with("log") || kept::is_copy(given);
     let data = given.parent().filter(|_| !is_data && is_in_data).unwrap_or(given);
     let owner = identity::of_data(data);
     let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
     // A node does not change a kept copy.
     let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
+
     let mut sources = vec![Source { log, owner: owner.clone(), diverged, _lock: lock }];
     for copy in kept::list(given)?.into_iter().filter(|copy| copy.has_mail) {
         let log = PathBuf::from(copy.path);
@@ -202,12 +211,12 @@ fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn list(all: &[Found], json: bool) -> io::Result<()> {
+fn list(all: &[LogSet], json: bool) -> io::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let now_ms = SystemClock.now().0;
     let mut separator = "[";
-    for (found, salvaged) in messages(all) {
-        let node = found.nodes.get(salvaged.log).copied().unwrap_or_default();
+    for (logs, salvaged) in messages(all) {
+        let node = logs.nodes.get(salvaged.log).copied().unwrap_or_default();
         let item = listing::item(&salvaged.message, salvaged.partition, node, None);
         if json {
             write!(out, "{separator}{}", listing::item_json(&item))?;
@@ -222,11 +231,13 @@ fn list(all: &[Found], json: bool) -> io::Result<()> {
     out.flush()
 }
 
-fn export(all: &[Found], dir: &Path) -> Result<(), Failure> {
+/// Writes the waiting messages into a Maildir, except those that are there already.
+fn export(all: &[LogSet], dir: &Path) -> Result<(), Failure> {
     let maildir = Maildir::open(dir)?;
-    let (mut written, mut known) = (0, 0);
-    for (found, salvaged) in messages(all) {
-        let History { salvage, cluster, .. } = &found.history;
+    let mut written = 0;
+    let mut known = 0;
+    for (logs, salvaged) in messages(all) {
+        let History { salvage, cluster, .. } = &logs.history;
         let message = &salvaged.message;
         let name = format!("{}.{}.{cluster}", message.id.second, message.id);
         if maildir.has(&name) {

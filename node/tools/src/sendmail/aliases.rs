@@ -1,4 +1,4 @@
-//! Reads `/etc/aliases`, which says where the mail of this machine's users goes. Pure.
+//! Parses `/etc/aliases`, which says where the mail of this machine's users goes.
 
 use std::{collections::BTreeMap, io};
 
@@ -11,7 +11,7 @@ const INCLUDES_MAX: usize = 1_000;
 /// A destination of an alias.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    /// It may lack a domain.
+    /// An address, which may lack a domain.
     Address(String),
     /// A program, a file, or a list that does not exist.
     Undeliverable(String),
@@ -21,7 +21,7 @@ pub(super) enum Target {
 
 /// An error in an aliases file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct AliasError {
     pub(super) line: usize,
     /// The alias that the line is about, in lower case.
     pub(super) name: String,
@@ -33,8 +33,8 @@ pub(super) struct Fault {
 pub(super) struct Aliases {
     /// Keyed by the name in lower case. An entry without targets discards mail.
     entries: BTreeMap<String, Vec<Target>>,
-    /// The other lines still apply.
-    pub(super) faults: Vec<Fault>,
+    /// The errors in the file. The lines without errors still apply.
+    pub(super) faults: Vec<AliasError>,
 }
 
 /// Reads the file of an `:include:`.
@@ -63,8 +63,9 @@ impl Aliases {
                 }
             }
             let name = AddrSpec::new(&name).parts_or("").0;
-            let fault = |why| Fault { line: number, name: name.to_owned(), why };
-            aliases.faults.extend(reader.faults.drain(..).map(fault));
+            for why in reader.faults.drain(..) {
+                aliases.faults.push(AliasError { line: number, name: name.to_owned(), why });
+            }
         }
         aliases
     }
@@ -74,7 +75,7 @@ impl Aliases {
     }
 }
 
-/// Returns the first word of a line, which may be in quotes, and the rest if a colon follows that word.
+/// Splits `name: value`, where the name may be quoted. Without the colon, there is no value.
 fn name_and_value(line: &str) -> (&str, Option<&str>) {
     let line = line.trim_start();
     let quoted = line.strip_prefix('"').and_then(|rest| rest.split_once('"'));
@@ -87,9 +88,7 @@ fn name_and_value(line: &str) -> (&str, Option<&str>) {
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines: Vec<(usize, String)> = Vec::new();
     for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let begins_comment = |at: &usize| *at == 0 || line[..*at].ends_with([' ', '\t']);
-        let comment = line.match_indices('#').map(|(at, _)| at).find(begins_comment);
-        let line = &line[..comment.unwrap_or(line.len())];
+        let line = without_comment(line);
         match lines.last_mut() {
             _ if line.trim().is_empty() => {}
             Some((_, last)) if line.starts_with([' ', '\t']) => last.push_str(line),
@@ -97,6 +96,17 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
         }
     }
     lines
+}
+
+/// A comment begins with a `#` at the start of the line, or after white space.
+fn without_comment(line: &str) -> &str {
+    for (position, _) in line.match_indices('#') {
+        let before = &line[..position];
+        if before.is_empty() || before.ends_with([' ', '\t']) {
+            return before;
+        }
+    }
+    line
 }
 
 /// Splits a value at the commas outside of quotes.
@@ -124,7 +134,8 @@ impl TargetReader<'_> {
             if let Some(path) = bare.strip_prefix(":include:") {
                 targets.extend(self.included(path.trim(), depth));
             } else if !bare.starts_with(['|', '/', ':']) {
-                // A backslash stops further aliasing in Sendmail, which an alias of itself does here.
+                // In Sendmail, `\name` stops further aliasing. It is not needed here, because an
+                // alias that names itself is not expanded again.
                 let addresses = listed_addresses(item.trim_start_matches('\\').as_bytes());
                 self.faults.extend(addresses.iter().filter_map(|address| fault(address)));
                 targets.extend(addresses.into_iter().map(Target::Address));
@@ -141,9 +152,10 @@ impl TargetReader<'_> {
     fn included(&mut self, path: &str, depth: usize) -> Vec<Target> {
         self.includes += 1;
         let is_allowed = depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX;
-        let text = match is_allowed {
-            true => (self.include)(path),
-            false => Err(io::Error::other("there are too many includes, or they form a loop")),
+        let text = if is_allowed {
+            (self.include)(path)
+        } else {
+            Err(io::Error::other("there are too many includes, or they form a loop"))
         };
         match text {
             Ok(text) => {
@@ -153,9 +165,10 @@ impl TargetReader<'_> {
             Err(error) => {
                 let why = format!("cannot include {path}: {error}");
                 self.faults.push(why.clone());
-                match is_allowed && error.kind() != io::ErrorKind::NotFound {
-                    true => vec![Target::Unreadable(why)],
-                    false => vec![Target::Undeliverable(format!(":include:{path}"))],
+                if is_allowed && error.kind() != io::ErrorKind::NotFound {
+                    vec![Target::Unreadable(why)]
+                } else {
+                    vec![Target::Undeliverable(format!(":include:{path}"))]
                 }
             }
         }

@@ -57,6 +57,7 @@ impl Author<'_> {
         [&header[..], b"\r\n", body].concat()
     }
 
+    /// Qualifies the addresses in a header, and adds the required fields that it lacks.
     fn complete(&self, mut header: Vec<u8>) -> Vec<u8> {
         // A change would break the signature.
         if field_values(&header, "DKIM-Signature").next().is_none() {
@@ -87,12 +88,13 @@ impl Author<'_> {
 /// Returns an id that no other message of this machine has.
 pub(super) fn new_id(now: UnixMs) -> MessageId {
     static COUNT: AtomicU16 = AtomicU16::new(0);
+    // The node part of an id has two digits in base 62.
     let node = COUNT.fetch_add(1, Ordering::Relaxed) % (62 * 62);
     MessageId { second: now.0 / 1_000, counter: u64::from(std::process::id()), node }
 }
 
-/// Reads a message to the end, or to a line with a single dot, and ends its lines with CRLF. `None`: it
-/// has more than `bytes_max` bytes.
+/// Reads a message up to the end of the input or a line with a single dot, and ends its lines with
+/// CRLF. Returns `None` if it has more than `bytes_max` bytes.
 pub(super) fn read_message(
     input: impl BufRead,
     ignores_dots: bool,
@@ -103,7 +105,7 @@ pub(super) fn read_message(
     loop {
         let start = text.len();
         if input.read_until(b'\n', &mut text)? == 0 {
-            return Ok((input.limit() > 0 && text.len() <= bytes_max).then_some(text));
+            break;
         }
         // Programs that convert line ends once too often write CR CR LF.
         while text.len() > start && matches!(text.last(), Some(b'\n' | b'\r')) {
@@ -111,10 +113,15 @@ pub(super) fn read_message(
         }
         if !ignores_dots && text[start..] == *b"." && input.limit() > 0 {
             text.truncate(start);
-            return Ok((text.len() <= bytes_max).then_some(text));
+            break;
         }
         text.extend_from_slice(b"\r\n");
     }
+
+    if input.limit() == 0 || text.len() > bytes_max {
+        return Ok(None);
+    }
+    Ok(Some(text))
 }
 
 /// Skips the `From ` line with which a message begins in a mailbox file, also if it is quoted.
@@ -137,12 +144,15 @@ pub(super) fn header_of(text: &[u8]) -> &[u8] {
 
 /// Returns the recipients in a header: those in the `Resent-*` fields, if there are any.
 pub(super) fn named_recipients(header: &[u8]) -> Vec<String> {
-    let values = |names: [&'static str; 3]| -> Vec<&[u8]> {
-        names.into_iter().flat_map(|name| field_values(header, name)).collect()
-    };
-    let resent = values(["Resent-To", "Resent-Cc", "Resent-Bcc"]);
-    let values = if resent.is_empty() { values(["To", "Cc", "Bcc"]) } else { resent };
+    let mut values = values_of_fields(header, ["Resent-To", "Resent-Cc", "Resent-Bcc"]);
+    if values.is_empty() {
+        values = values_of_fields(header, ["To", "Cc", "Bcc"]);
+    }
     values.into_iter().flat_map(listed_addresses).collect()
+}
+
+fn values_of_fields<'a>(header: &'a [u8], names: [&'static str; 3]) -> Vec<&'a [u8]> {
+    names.into_iter().flat_map(|name| field_values(header, name)).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! SMTP on standard input and output (`-bs`), as some mail programs send.
+//! Serves SMTP on standard input and output (`-bs`), which is how some programs submit mail.
 
 use std::io::{self, BufRead, Write};
 
@@ -28,13 +28,10 @@ pub(super) fn speak(
     bytes_max: usize,
     mut accept: impl FnMut(Dictated) -> String,
 ) -> io::Result<()> {
-    let mut say = |text: &str| {
-        output.write_all(text.as_bytes())?;
-        output.write_all(b"\r\n")?;
-        output.flush()
-    };
-    say(&format!("220 {name} ESMTP"))?;
-    let (mut sender, mut recipients) = (None, Vec::new());
+    write_reply(&mut output, &format!("220 {name} ESMTP"))?;
+
+    let mut sender = None;
+    let mut recipients = Vec::new();
     while let Some(line) = read_line(&mut input)? {
         // This domain stands for the users of this machine.
         let reply = match parse_qualifying(&line, true, Some("localhost")) {
@@ -50,30 +47,37 @@ pub(super) fn speak(
                 "250 2.1.5 OK".to_owned()
             }
             Ok(Command::Data) if !recipients.is_empty() => {
-                say("354 End with a dot on a line by itself")?;
+                write_reply(&mut output, "354 End with a dot on a line by itself")?;
                 let content = read_content(&mut input, bytes_max)?;
-                let (sender, recipients) =
-                    (sender.take().unwrap_or_default(), std::mem::take(&mut recipients));
+                let sender = sender.take().unwrap_or_default();
+                let recipients = std::mem::take(&mut recipients);
                 match content {
                     Some(content) => accept(Dictated { sender, recipients, content }),
                     None => "552 5.3.4 Message is too large".to_owned(),
                 }
             }
             Ok(Command::Rset) => {
-                (sender, recipients) = (None, Vec::new());
+                sender = None;
+                recipients = Vec::new();
                 "250 2.0.0 OK".to_owned()
             }
             Ok(Command::Noop) => "250 2.0.0 OK".to_owned(),
-            Ok(Command::Quit) => return say("221 2.0.0 Bye"),
+            Ok(Command::Quit) => return write_reply(&mut output, "221 2.0.0 Bye"),
             Ok(Command::Rcpt { .. } | Command::Data) => {
                 "503 5.5.1 Sender must come first".to_owned()
             }
             Ok(_) => "502 5.5.1 Not supported here".to_owned(),
             Err(error) => error.reply().summary(),
         };
-        say(&reply)?;
+        write_reply(&mut output, &reply)?;
     }
     Ok(())
+}
+
+fn write_reply(output: &mut impl Write, text: &str) -> io::Result<()> {
+    output.write_all(text.as_bytes())?;
+    output.write_all(b"\r\n")?;
+    output.flush()
 }
 
 fn address(path: Path) -> String {
@@ -96,7 +100,7 @@ fn read_line(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(line))
 }
 
-/// Reads a message up to its dot. `None`: it is too large.
+/// Reads a message up to its final dot. Returns `None` if it is too large.
 fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let mut content = Vec::new();
     loop {
@@ -104,7 +108,7 @@ fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "message without an end"));
         };
         if line == b"." {
-            return Ok((content.len() <= bytes_max).then_some(content));
+            return Ok(if content.len() <= bytes_max { Some(content) } else { None });
         }
         if content.len() <= bytes_max {
             content.extend_from_slice(line.strip_prefix(b".").unwrap_or(&line));

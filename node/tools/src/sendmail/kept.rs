@@ -1,7 +1,7 @@
 //! The local queue: messages that wait on disk until a node accepts them.
 //!
-//! Everybody may put files into the directory, but only its owner can list it, and each file belongs to
-//! the user who sent the message. A locked file is being sent.
+//! Everybody may put files into the directory, but only its owner can list it. Each file belongs to
+//! the user who sent the message. A process locks a file while it is sending it.
 #![allow(clippy::disallowed_methods, reason = "owns the files of this program")]
 
 use std::{
@@ -28,7 +28,7 @@ const HELD: &str = "held";
 /// Lock file of the queue runner.
 const SERVICE: &str = "service";
 
-/// Flags that open only regular files.
+/// With these flags, opening neither follows a symbolic link nor waits for a pipe.
 const PLAIN: i32 = (OFlags::NOFOLLOW.bits() | OFlags::NONBLOCK.bits()) as i32;
 
 /// Largest file: a message with its envelope.
@@ -37,7 +37,7 @@ const FILE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 * 2;
 /// A larger message is not written again only because the reason for its delay has changed.
 const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 
-/// The first line of a file.
+/// The first line of a file, in JSON. The content of the message follows it.
 #[derive(Debug, Deserialize, Serialize)]
 struct Envelope {
     sender: String,
@@ -59,6 +59,27 @@ struct Envelope {
     deferred: String,
 }
 
+impl Envelope {
+    fn new(message: &Message, since: u64, state: &State, deferred: &str) -> Self {
+        let Notifications { notify, ret, envelope_id } = message.notifications.clone();
+        let held = match state {
+            State::Waiting => None,
+            State::Held(why) => Some(why.clone()),
+        };
+        Self {
+            sender: message.sender.clone(),
+            recipients: message.recipients.clone(),
+            since,
+            notify,
+            headers_only: ret == Some(Ret::Headers),
+            full: ret == Some(Ret::Full),
+            envelope_id,
+            held,
+            deferred: deferred.to_owned(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// The queue runner tries to send it.
@@ -77,7 +98,7 @@ pub(super) struct Stored {
 
 /// A message on disk, which this process has locked.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct LockedMessage {
     pub(super) path: PathBuf,
     pub(super) message: Message,
     pub(super) since: u64,
@@ -87,7 +108,7 @@ pub(super) struct Kept {
     _lock: File,
 }
 
-impl Kept {
+impl LockedMessage {
     /// Writes a new message. It survives a power failure when this returns.
     pub(super) fn create(
         dir: &Path,
@@ -103,16 +124,14 @@ impl Kept {
         Ok(Self { path, message, since, state, deferred: String::new(), _lock: lock })
     }
 
-    /// Opens a message. `None`: another process is sending it, or it is gone.
+    /// Opens and locks a message. Returns `None` if it is gone, or another process is sending it.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         let Some(file) = open_plain(path)? else { return Ok(None) };
         if file.try_lock().is_err() {
             return Ok(None);
         }
         // It may have been replaced before it was locked.
-        let is_same =
-            |there: fs::Metadata| Some(there.ino()) == file.metadata().ok().map(|m| m.ino());
-        if !fs::metadata(path).is_ok_and(is_same) {
+        if !is_still_at(&file, path) {
             return Ok(None);
         }
         let Stored { message, since, state, deferred } = Stored::read(&file)?;
@@ -139,9 +158,9 @@ impl Kept {
 }
 
 impl Stored {
-    /// Reads a message, even while another process is sending it. That is safe without the lock, because a
-    /// file is only ever replaced as a whole. `None`: it is gone.
-    pub(super) fn look_at(path: &Path) -> io::Result<Option<Self>> {
+    /// Reads a message, even while another process is sending it. That needs no lock, because a
+    /// file is only ever replaced as a whole. Returns `None` if the message is gone.
+    pub(super) fn read_unlocked(path: &Path) -> io::Result<Option<Self>> {
         open_plain(path)?.as_ref().map(Self::read).transpose()
     }
 
@@ -151,6 +170,7 @@ impl Stored {
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other("the file is too large for a message"));
         }
+
         let end = memchr::memchr(b'\n', &text).unwrap_or(text.len());
         let Envelope {
             sender,
@@ -172,15 +192,22 @@ impl Stored {
     }
 }
 
-/// Opens a regular file. Any user may have put it there, so do not follow a link, and do not wait for a pipe.
+fn is_still_at(file: &File, path: &Path) -> bool {
+    let Ok(named) = fs::metadata(path) else { return false };
+    file.metadata().is_ok_and(|opened| opened.ino() == named.ino())
+}
+
+/// Opens a regular file. Any user may have put a link or a pipe in its place, hence [`PLAIN`].
 fn open_plain(path: &Path) -> io::Result<Option<File>> {
     match File::options().read(true).custom_flags(PLAIN).open(path) {
-        Ok(file) => Ok(file.metadata()?.is_file().then_some(file)),
+        Ok(file) if file.metadata()?.is_file() => Ok(Some(file)),
+        Ok(_) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
+/// Creates or replaces a message atomically, and returns the open file that holds its lock.
 fn write(
     path: &Path,
     message: &Message,
@@ -190,42 +217,28 @@ fn write(
 ) -> io::Result<File> {
     let new = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-    let written = (|| {
-        file.try_lock()?;
-        let (sender, recipients) = (message.sender.clone(), message.recipients.clone());
-        let Notifications { notify, ret, envelope_id } = message.notifications.clone();
-        let held = match state {
-            State::Waiting => None,
-            State::Held(why) => Some(why.clone()),
-        };
-        let deferred = deferred.to_owned();
-        let envelope = Envelope {
-            sender,
-            recipients,
-            since,
-            notify,
-            headers_only: ret == Some(Ret::Headers),
-            full: ret == Some(Ret::Full),
-            envelope_id,
-            held,
-            deferred,
-        };
-        let mut line = serde_json::to_vec(&envelope)?;
-        line.push(b'\n');
-        file.write_all(&line)?;
-        file.write_all(&message.content)?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    })();
+    let envelope = Envelope::new(message, since, state, deferred);
+    let written =
+        lock_and_fill(&mut file, &envelope, &message.content).and_then(|()| fs::rename(&new, path));
     if let Err(error) = written {
-        // The error of the message says more.
+        // If the clean-up fails too, the first error is the more useful one.
         _ = fs::remove_file(&new);
         return Err(error);
     }
-    // Fails for users who may not list the directory. Then the file system writes the name within
-    // seconds.
+
+    // Syncing the directory fails for users who may not list it. The file system then writes the
+    // name within seconds.
     _ = path.parent().map(|dir| File::open(dir).and_then(|dir| dir.sync_all()));
     Ok(file)
+}
+
+fn lock_and_fill(file: &mut File, envelope: &Envelope, content: &[u8]) -> io::Result<()> {
+    file.try_lock()?;
+    let mut line = serde_json::to_vec(envelope)?;
+    line.push(b'\n');
+    file.write_all(&line)?;
+    file.write_all(content)?;
+    file.sync_all()
 }
 
 /// Returns the files of the waiting messages, oldest first.
@@ -264,12 +277,15 @@ pub(super) fn require_writable(dir: &Path) -> io::Result<()> {
     Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
 }
 
-/// Becomes the queue runner. `None`: one is already running.
+/// Takes the lock of the queue runner. Returns `None` if another runner has it.
 pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
     let mut options = File::options();
     options.create(true).append(true).mode(0o644).custom_flags(PLAIN);
     let file = options.open(dir.join(SERVICE))?;
-    Ok(file.try_lock().is_ok().then_some(file))
+    if file.try_lock().is_err() {
+        return Ok(None);
+    }
+    Ok(Some(file))
 }
 
 /// Checks if a queue runner is running.
@@ -287,7 +303,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("7-1-0.mail");
         fs::write(&path, "{\"sender\":\"a\",\"recipients\":[\"b\"],\"since\":7}\nx").unwrap();
-        let kept = Kept::open(&path).unwrap().unwrap();
+        let kept = LockedMessage::open(&path).unwrap().unwrap();
         assert_eq!((kept.state, &*kept.message.content), (State::Waiting, &b"x"[..]));
     }
 
@@ -297,23 +313,23 @@ mod tests {
         let recipients = vec!["a@b.example".to_owned(), "c@d.example".to_owned()];
         let content = b"A: b\r\n\r\nx\n".to_vec();
         let message = Message { sender: "x".into(), recipients, content, ..Message::default() };
-        let kept = Kept::create(dir.path(), message.clone(), 7, State::Waiting).unwrap();
+        let kept = LockedMessage::create(dir.path(), message.clone(), 7, State::Waiting).unwrap();
         let path = kept.path.clone();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(Kept::open(&path).unwrap().is_none());
+        assert!(LockedMessage::open(&path).unwrap().is_none());
         kept.keep_for(vec!["c@d.example".to_owned()], "first").unwrap();
-        let kept = Kept::open(&path).unwrap().unwrap();
+        let kept = LockedMessage::open(&path).unwrap().unwrap();
         assert_eq!(kept.deferred, "first");
         kept.keep_for(vec!["c@d.example".to_owned()], "second").unwrap();
-        let again = Kept::open(&path).unwrap().unwrap();
+        let again = LockedMessage::open(&path).unwrap().unwrap();
         assert_eq!((&again.message.content, again.since), (&message.content, 7));
         assert_eq!(again.message.recipients, ["c@d.example"]);
         assert_eq!(list(dir.path()).unwrap(), std::slice::from_ref(&path));
         assert_eq!(again.deferred, "second");
         again.remove().unwrap();
-        assert!(Kept::open(&path).unwrap().is_none());
+        assert!(LockedMessage::open(&path).unwrap().is_none());
         std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();
-        assert!(Kept::open(&path).is_err(), "somebody else's file");
+        assert!(LockedMessage::open(&path).is_err(), "somebody else's file");
 
         assert!(!is_served(dir.path()));
         let service = serve(dir.path()).unwrap();

@@ -1,9 +1,9 @@
-//! The sendmail program: `ppswd sendmail`, or a link to `ppswd` with that name. Cron, PHP and most other
-//! programs send their mail with it.
+//! The sendmail program: `ppswd sendmail`, or a link to `ppswd` with that name. Cron, PHP and most
+//! other programs send their mail with it.
 //!
-//! It writes each message to the disk, and hands it to a node. If none accepts it now, the message stays
-//! there, and a process in the background tries again. A service does that for all users; without one,
-//! each user has a process of their own.
+//! It writes each message to the disk, and hands it to a node. If none accepts it now, the message
+//! stays there, and a *queue runner* in the background tries again. A service does that for all
+//! users. Without the service, each user has a runner of their own.
 
 mod aliases;
 mod compose;
@@ -21,7 +21,7 @@ mod users;
 use std::{
     fmt::Write as _,
     io::{self, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use ppsw_base::{Clock as _, SystemClock, UnixMs};
@@ -52,8 +52,17 @@ const EX_TEMPFAIL: u8 = 75;
 const EX_NOPERM: u8 = 77;
 const EX_CONFIG: u8 = 78;
 
-/// Why the program ends: exit code and text.
-type Failure = (u8, String);
+/// Why the program has failed.
+struct Failure {
+    exit_code: u8,
+    text: String,
+}
+
+impl Failure {
+    fn new(exit_code: u8, reason: impl ToString) -> Self {
+        Self { exit_code, text: reason.to_string() }
+    }
+}
 
 /// The program with its settings.
 struct Program {
@@ -68,9 +77,9 @@ struct Program {
 pub fn run(name: &str, arguments: Vec<String>) -> u8 {
     match begin(name, arguments).and_then(|program| program.run()) {
         Ok(()) => EX_OK,
-        Err((code, text)) => {
+        Err(Failure { exit_code, text }) => {
             say(Priority::Error, &text);
-            code
+            exit_code
         }
     }
 }
@@ -86,10 +95,12 @@ fn say(priority: Priority, text: &str) {
 }
 
 fn begin(name: &str, arguments: Vec<String>) -> Result<Program, Failure> {
-    let options = Options::parse(name, arguments).map_err(|why| (EX_USAGE, why))?;
+    let options = Options::parse(name, arguments).map_err(|error| Failure::new(EX_USAGE, error))?;
     warn(&options.warnings.join("\n"));
-    let mut settings = Settings::load().map_err(|why| (EX_CONFIG, why))?;
-    if let (Task::CheckAliases, Some(aliases)) = (&options.task, &options.aliases) {
+    let mut settings = Settings::load().map_err(|error| Failure::new(EX_CONFIG, error))?;
+    if options.task == Task::CheckAliases
+        && let Some(aliases) = &options.aliases
+    {
         settings.aliases.clone_from(aliases);
     }
     let (user, full_name) = this_user();
@@ -98,57 +109,70 @@ fn begin(name: &str, arguments: Vec<String>) -> Result<Program, Failure> {
 
 impl Program {
     fn run(&self) -> Result<(), Failure> {
-        let dir = self.settings.spool.display();
-        let unread = |error: io::Error| (EX_NOPERM, format!("{dir}: {error}"));
         match self.options.task {
             Task::Send => self.send_input(),
             Task::Speak => self.speak(),
             Task::List => {
-                let text = self.list().map_err(unread)?;
+                let text = self.list().map_err(|error| self.spool_failure(&error))?;
                 let written = io::stdout().write_all(text.as_bytes());
-                written.map_err(|error| (EX_TEMPFAIL, error.to_string()))
+                written.map_err(|error| Failure::new(EX_TEMPFAIL, error))
             }
-            Task::Flush(None) => Outbox::new(&self.settings).flush().map_err(unread),
+            Task::Flush(None) => {
+                Outbox::new(&self.settings).flush().map_err(|error| self.spool_failure(&error))
+            }
             Task::Flush(Some(every)) => {
                 let named: Vec<_> = self.options.recipients.iter().map(PathBuf::from).collect();
                 let runner = Runner::new(self.settings.clone(), every);
-                if named.is_empty() { runner.serve() } else { runner.finish(named) }.map_err(unread)
+                let result = if named.is_empty() { runner.serve() } else { runner.finish(named) };
+                result.map_err(|error| self.spool_failure(&error))
             }
             Task::CheckAliases => {
                 let faults = self.settings.check_aliases();
-                if faults.is_empty() { Ok(()) } else { Err((EX_DATAERR, faults.join("\n"))) }
+                if faults.is_empty() {
+                    Ok(())
+                } else {
+                    Err(Failure::new(EX_DATAERR, faults.join("\n")))
+                }
             }
             Task::Nothing => Ok(()),
         }
+    }
+
+    fn spool_failure(&self, error: &io::Error) -> Failure {
+        Failure::new(EX_NOPERM, format!("{}: {error}", self.settings.spool.display()))
     }
 
     /// Sends the message on standard input.
     fn send_input(&self) -> Result<(), Failure> {
         let options = &self.options;
         let text = read_message(io::stdin().lock(), options.ignores_dots, MESSAGE_BYTES_MAX)
-            .map_err(|error| (EX_TEMPFAIL, format!("cannot read the message: {error}")))?
+            .map_err(|error| {
+                Failure::new(EX_TEMPFAIL, format!("cannot read the message: {error}"))
+            })?
             .ok_or_else(|| too_large("message", MESSAGE_BYTES_MAX))?;
+
         let lists = options.recipients.iter();
         let recipients = lists.flat_map(|list| listed_addresses(list.as_bytes())).collect();
-        let sender = options.sender.as_ref().map_or_else(
-            || self.user.clone(),
-            |sender| listed_addresses(sender.as_bytes()).into_iter().next().unwrap_or_default(),
-        );
+        let sender = match &options.sender {
+            Some(sender) => {
+                listed_addresses(sender.as_bytes()).into_iter().next().unwrap_or_default()
+            }
+            None => self.user.clone(),
+        };
         self.send(Dictated { sender, recipients, content: text }, options.reads_recipients)
     }
 
     fn speak(&self) -> Result<(), Failure> {
-        let accept = |message| match self.send(message, false) {
-            Ok(()) => "250 2.0.0 OK".to_owned(),
-            Err((EX_TEMPFAIL, why)) => format!("451 4.3.0 {}", plain(&why)),
-            Err((_, why)) => format!("550 5.0.0 {}", plain(&why)),
-        };
-        let (input, output) = (io::stdin().lock(), io::stdout().lock());
-        dialogue::speak(input, output, &self.settings.domain, MESSAGE_BYTES_MAX, accept)
-            .map_err(|error| (EX_TEMPFAIL, error.to_string()))
+        let input = io::stdin().lock();
+        let output = io::stdout().lock();
+        dialogue::speak(input, output, &self.settings.domain, MESSAGE_BYTES_MAX, |message| {
+            smtp_reply(self.send(message, false))
+        })
+        .map_err(|error| Failure::new(EX_TEMPFAIL, error))
     }
 
-    /// Completes a message, and sends or queues it. `reads_recipients`: its header names recipients, too.
+    /// Completes a message, and sends or queues it. With `reads_recipients`, it also goes to the
+    /// recipients in its header.
     fn send(&self, message: Dictated, reads_recipients: bool) -> Result<(), Failure> {
         let Dictated { sender, mut recipients, content } = message;
         let header = header_of(&content);
@@ -160,21 +184,23 @@ impl Program {
         }
         if recipients.is_empty() {
             let why = "expected recipients: name them as arguments, or in the header with -t";
-            return Err((EX_USAGE, why.to_owned()));
+            return Err(Failure::new(EX_USAGE, why));
         }
+
         let users = self.settings.users();
         let expanded = users.recipients(&recipients).map_err(|Unreadable(why)| {
-            (
+            Failure::new(
                 EX_TEMPFAIL,
                 format!("the message is not sent, because its aliases are unknown: {why}"),
             )
         })?;
-        // Programs that speak SMTP with us may take this for a reply.
+        // With `-bs`, the client could mistake a warning for an SMTP reply.
         if self.options.task == Task::Send {
             for fault in users.faults(&recipients) {
                 warn(&self.settings.describe(fault));
             }
         }
+
         let sender = if sender.is_empty() { sender } else { users.complete(&sender) };
         let author = Author {
             sender: &sender,
@@ -189,13 +215,16 @@ impl Program {
             notifications: self.options.notifications.clone(),
             sender,
         };
-        let sent = Outbox::new(&self.settings).send(&message);
-        self.conclude(&message, &sent.map_err(|error| (EX_TEMPFAIL, error.to_string()))?)
+        let sent = Outbox::new(&self.settings)
+            .send(&message)
+            .map_err(|error| Failure::new(EX_TEMPFAIL, error))?;
+        self.report_refusals(&message, &sent)
     }
 
-    /// Tells the caller about refusals. The program fails only if nobody gets the message, or nothing else
-    /// tells of them, because a caller that sends it again would cause duplicates.
-    fn conclude(
+    /// Tells the caller about refused recipients. This fails only if all were refused, or if the
+    /// message could be neither bounced nor held. After a failure, the caller may send the message
+    /// again, so the accepted recipients would get it twice.
+    fn report_refusals(
         &self,
         message: &Message,
         Sent { refused, remedy, .. }: &Sent,
@@ -212,8 +241,9 @@ impl Program {
             Remedy::Held(path) => write!(text, "the message is held in {}", path.display()),
             Remedy::None => write!(text, "the message can neither be returned nor held"),
         };
+
         if refused.len() == message.recipients.len() || *remedy == Remedy::None {
-            return Err((EX_UNAVAILABLE, text));
+            return Err(Failure::new(EX_UNAVAILABLE, text));
         }
         if self.options.task == Task::Send {
             warn(&text);
@@ -221,6 +251,7 @@ impl Program {
         Ok(())
     }
 
+    /// Returns the output of `mailq`.
     fn list(&self) -> io::Result<String> {
         let dir = &self.settings.spool;
         let all = match kept::list(dir) {
@@ -229,29 +260,13 @@ impl Program {
         };
         let mut text = String::new();
         for path in &all {
-            let kept = match Stored::look_at(path) {
-                Ok(Some(kept)) => kept,
-                Ok(None) => continue,
+            match Stored::read_unlocked(path) {
+                Ok(Some(stored)) => write_queue_entry(&mut text, path, &stored),
+                Ok(None) => {}
                 Err(error) => {
-                    _ = writeln!(
-                        text,
-                        "{}",
-                        plain(&format!("{} cannot be read: {error}", path.display()))
-                    );
-                    continue;
+                    let line = format!("{} cannot be read: {error}", path.display());
+                    _ = writeln!(text, "{}", plain(&line));
                 }
-            };
-            let Message { sender, recipients, content, .. } = &kept.message;
-            let since = rfc3339(UnixMs(kept.since));
-            _ = writeln!(text, "{since} {} bytes from <{}>", content.len(), plain(sender));
-            if let State::Held(why) = &kept.state {
-                let path = plain(&path.to_string_lossy());
-                _ = writeln!(text, "    held in {path}: {}", plain(why));
-            } else if !kept.deferred.is_empty() {
-                _ = writeln!(text, "    deferred: {}", plain(&kept.deferred));
-            }
-            for to in recipients {
-                _ = writeln!(text, "    {}", plain(to));
             }
         }
         if text.is_empty() {
@@ -261,6 +276,29 @@ impl Program {
     }
 }
 
+fn write_queue_entry(text: &mut String, path: &Path, stored: &Stored) {
+    let Message { sender, recipients, content, .. } = &stored.message;
+    let since = rfc3339(UnixMs(stored.since));
+    _ = writeln!(text, "{since} {} bytes from <{}>", content.len(), plain(sender));
+    if let State::Held(why) = &stored.state {
+        let path = plain(&path.to_string_lossy());
+        _ = writeln!(text, "    held in {path}: {}", plain(why));
+    } else if !stored.deferred.is_empty() {
+        _ = writeln!(text, "    deferred: {}", plain(&stored.deferred));
+    }
+    for recipient in recipients {
+        _ = writeln!(text, "    {}", plain(recipient));
+    }
+}
+
+fn smtp_reply(result: Result<(), Failure>) -> String {
+    match result {
+        Ok(()) => "250 2.0.0 OK".to_owned(),
+        Err(Failure { exit_code: EX_TEMPFAIL, text }) => format!("451 4.3.0 {}", plain(&text)),
+        Err(Failure { text, .. }) => format!("550 5.0.0 {}", plain(&text)),
+    }
+}
+
 fn too_large(what: &str, bytes_max: usize) -> Failure {
-    (EX_DATAERR, format!("the {what} has more than {bytes_max} bytes"))
+    Failure::new(EX_DATAERR, format!("the {what} has more than {bytes_max} bytes"))
 }

@@ -2,9 +2,10 @@
 
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
-use ppsw_base::units::{parse_duration, warn_of_months};
-
-use ppsw_base::Ret;
+use ppsw_base::{
+    Ret,
+    units::{parse_duration, warn_of_months},
+};
 
 use super::compose::Notifications;
 
@@ -54,6 +55,20 @@ pub(super) struct Options {
     pub(super) warnings: Vec<String>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum UsageError {
+    #[error("unknown option -{0}")]
+    UnknownOption(char),
+    #[error("-{0} needs a value")]
+    MissingValue(char),
+    #[error("-q{0}: expected a time like -q10s")]
+    InvalidInterval(String),
+    #[error("-bv is not supported: use `ppswctl route`")]
+    VerifyUnsupported,
+    #[error("-{letter}{value} is not supported")]
+    Unsupported { letter: char, value: String },
+}
+
 impl Options {
     /// Reads the arguments. `program` is the name by which the program was called.
     pub(super) fn parse(
@@ -71,7 +86,9 @@ impl Options {
             match argument.strip_prefix('-') {
                 Some("-") => options.recipients.extend(arguments.by_ref()),
                 Some("") | None => options.recipients.push(argument),
-                Some(letters) => options.read_letters(letters, &mut arguments)?,
+                Some(letters) => options
+                    .read_letters(letters, &mut arguments)
+                    .map_err(|error| error.to_string())?,
             }
         }
         Ok(options)
@@ -82,7 +99,7 @@ impl Options {
         &mut self,
         letters: &str,
         arguments: &mut impl Iterator<Item = String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UsageError> {
         let mut letters = letters.chars();
         while let Some(letter) = letters.next() {
             match letter {
@@ -94,30 +111,32 @@ impl Options {
                 // Verbosity, and options that only the original Sendmail needs.
                 'c' | 'm' | 'n' | 'U' | 'v' | 'x' => {}
                 _ if WITH_VALUE.contains(letter) => {
-                    let value = Some(letters.as_str().to_owned()).filter(|rest| !rest.is_empty());
-                    let value = value.or_else(|| arguments.next());
-                    let value = value.ok_or_else(|| format!("-{letter} needs a value"))?;
+                    let value = match letters.as_str() {
+                        "" => arguments.next().ok_or(UsageError::MissingValue(letter))?,
+                        rest => rest.to_owned(),
+                    };
                     return self.read_value(letter, value);
                 }
-                _ => return Err(format!("unknown option -{letter}")),
+                _ => return Err(UsageError::UnknownOption(letter)),
             }
         }
         Ok(())
     }
 
-    fn read_queue_run(&mut self, value: &str) -> Result<(), String> {
+    fn read_queue_run(&mut self, value: &str) -> Result<(), UsageError> {
         // `-qRsite` and `-qIid` select messages, but trying all of them does no harm.
         if value.is_empty() || value.starts_with(['R', 'I']) {
             self.task = Task::Flush(None);
             return Ok(());
         }
-        let time = parse_duration(value).inspect(|_| warn_of_months(value));
-        let time = time.map_err(|_| format!("-q{value}: expected a time like -q10s"))?;
+        let time =
+            parse_duration(value).map_err(|_| UsageError::InvalidInterval(value.to_owned()))?;
+        warn_of_months(value);
         self.task = Task::Flush(Some(time.max(Duration::from_secs(1))));
         Ok(())
     }
 
-    fn read_value(&mut self, letter: char, value: String) -> Result<(), String> {
+    fn read_value(&mut self, letter: char, value: String) -> Result<(), UsageError> {
         match (letter, value.chars().next()) {
             ('f' | 'r', _) => self.sender = Some(value),
             ('F', _) => self.name = Some(value),
@@ -128,28 +147,30 @@ impl Options {
             ('b', Some('p')) => self.task = Task::List,
             ('b', Some('i')) => self.task = Task::CheckAliases,
             ('b', Some('h' | 'H')) => self.task = Task::Nothing,
-            ('b', Some('v')) => return Err("-bv is not supported: use `ppswctl route`".to_owned()),
-            ('b' | 'X', _) => return Err(format!("-{letter}{value} is not supported")),
+            ('b', Some('v')) => return Err(UsageError::VerifyUnsupported),
+            ('b' | 'X', _) => return Err(UsageError::Unsupported { letter, value }),
             ('N' | 'R' | 'V', _) => {
                 if let Err(expected) = self.read_notification(letter, &value) {
                     let warning = format!("ignoring -{letter} {value:?}: expected {expected}");
                     self.warnings.push(warning);
                 }
             }
-            // They concern the configuration of other mail servers, or what the node finds out itself.
+            // The rest configure other mail servers, or say what the node finds out by itself.
             _ => {}
         }
         Ok(())
     }
 
-    /// Reads a request for delivery status notifications (RFC 3461). An error is the expected form.
+    /// Reads a request for delivery status notifications (RFC 3461). The error says what form the
+    /// value should have had.
     fn read_notification(&mut self, letter: char, value: &str) -> Result<(), &'static str> {
         let upper = value.to_ascii_uppercase();
         match letter {
             'N' => {
                 let words: Vec<_> = upper.split([',', ' ']).filter(|w| !w.is_empty()).collect();
-                let is_event = |word: &&str| ["SUCCESS", "FAILURE", "DELAY"].contains(word);
-                if words != ["NEVER"] && !words.iter().all(is_event) {
+                let are_events =
+                    words.iter().all(|word| matches!(*word, "SUCCESS" | "FAILURE" | "DELAY"));
+                if words != ["NEVER"] && !are_events {
                     return Err("never, or some of success, failure and delay");
                 }
                 self.notifications.notify = words.join(",");
@@ -159,13 +180,7 @@ impl Options {
             }
             'R' => return Err("hdrs or full"),
             _ => {
-                let mut id = String::new();
-                for byte in value.bytes() {
-                    match byte.is_ascii_graphic() && !b"+=".contains(&byte) {
-                        true => id.push(byte.into()),
-                        false => _ = write!(id, "+{byte:02X}"),
-                    }
-                }
+                let id = encode_xtext(value);
                 if id.len() > ENVELOPE_ID_BYTES_MAX {
                     return Err("at most 100 characters");
                 }
@@ -174,6 +189,19 @@ impl Options {
         }
         Ok(())
     }
+}
+
+/// Encodes the value of an SMTP parameter (RFC 3461 §4).
+fn encode_xtext(value: &str) -> String {
+    let mut encoded = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_graphic() && !b"+=".contains(&byte) {
+            encoded.push(byte.into());
+        } else {
+            _ = write!(encoded, "+{byte:02X}");
+        }
+    }
+    encoded
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Sends messages, and looks after those that no node accepts.
 //!
-//! A message leaves the disk only when each recipient was accepted by a node, or named in a bounce that
-//! is on its way. If no bounce is possible, the message is held until somebody runs `sendmail -q`.
+//! A message leaves the disk only when each recipient was accepted by a node, or is named in a
+//! bounce that is on its way. If no bounce is possible, the message is held until somebody runs
+//! `sendmail -q`.
 
 use std::{
     io,
@@ -18,10 +19,10 @@ use ppsw_sys::files;
 
 use super::{
     compose::Message,
-    kept::{self, Kept, State},
+    kept::{self, LockedMessage, State},
     report::{Refusal, bounce},
     settings::Settings,
-    submit::{Answers, Nodes, Patience},
+    submit::{Nodes, Patience, RecipientResults},
 };
 
 /// Retry interval of the queue runner.
@@ -49,6 +50,13 @@ pub(super) enum Retried {
     Failed(String),
 }
 
+impl Retried {
+    fn failed(path: &Path, what: &str, error: &io::Error, advice: &str) -> Self {
+        Self::Failed(plain(&format!("{}: {what}: {error}; {advice}", path.display())))
+    }
+}
+
+/// What was done about the refused recipients of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
     /// None was needed, or none was possible because the spool cannot be written.
@@ -78,17 +86,19 @@ impl<'a> Outbox<'a> {
         let dir = &self.settings.spool;
         let now = SystemClock.now();
         _ = kept::prepare(dir);
-        let sent = match Kept::create(dir, message.clone(), now.0, State::Waiting) {
-            Ok(kept) => self.attempt(kept, Patience::Brief),
+        let sent = match LockedMessage::create(dir, message.clone(), now.0, State::Waiting) {
+            Ok(queued) => self.attempt(queued, Patience::Brief),
             Err(error) => {
-                let Answers { waiting, why, refused } = self.nodes.ask(message, Patience::Long);
+                // Without a spool, the message is safe only if the nodes decide about it right now.
+                let RecipientResults { waiting, why, refused } =
+                    self.nodes.ask(message, Patience::Long);
                 if !waiting.is_empty() {
                     let dir = dir.display();
                     let why = format!("{why}; cannot queue the message in {dir}: {error}");
                     return Err(io::Error::other(why));
                 }
-                let is_told = self.bounce(message, &refused, now, Patience::Long);
-                let remedy = if is_told { Remedy::Bounced } else { Remedy::None };
+                let is_bounced = self.bounce(message, &refused, now, Patience::Long);
+                let remedy = if is_bounced { Remedy::Bounced } else { Remedy::None };
                 Ok(Sent { refused, remedy, deferred: None })
             }
         };
@@ -97,26 +107,34 @@ impl<'a> Outbox<'a> {
     }
 
     /// Tries to send a message that is on disk, and keeps it for the recipients that still wait.
-    fn attempt(&mut self, kept: Kept, patience: Patience) -> io::Result<Sent> {
-        let Answers { mut waiting, why, mut refused } = self.nodes.ask(&kept.message, patience);
-        if kept.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
+    fn attempt(&mut self, queued: LockedMessage, patience: Patience) -> io::Result<Sent> {
+        let RecipientResults { mut waiting, why, mut refused } =
+            self.nodes.ask(&queued.message, patience);
+        if queued.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
             let why = format!("No node has accepted the message in time: {why}");
             let why = Diagnostic::local(Status::EXPIRED, &why);
             refused.extend(waiting.drain(..).map(|address| Refusal { address, why: why.clone() }));
         }
-        self.waiting.push(kept.path.clone());
+        self.waiting.push(queued.path.clone());
+
         let remedy = if refused.is_empty() {
             Ok(Remedy::None)
-        } else if self.bounce(&kept.message, &refused, UnixMs(kept.since), patience) {
+        } else if self.bounce(&queued.message, &refused, UnixMs(queued.since), patience) {
             Ok(Remedy::Bounced)
         } else {
-            self.hold(&kept, &refused).map(Remedy::Held)
+            self.hold(&queued, &refused).map(Remedy::Held)
         };
         if remedy.is_err() {
             waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
         }
-        let deferred = (!waiting.is_empty()).then(|| why.clone());
-        if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting, &why) }?;
+
+        let deferred = if waiting.is_empty() {
+            queued.remove()?;
+            None
+        } else {
+            queued.keep_for(waiting, &why)?;
+            Some(why)
+        };
         Ok(Sent { refused, remedy: remedy?, deferred })
     }
 
@@ -130,27 +148,36 @@ impl<'a> Outbox<'a> {
     ) -> bool {
         let settings = self.settings;
         let now = SystemClock.now();
-        let content = (!refused.is_empty())
-            .then(|| bounce(message, refused, &settings.domain, since, now))
-            .flatten();
-        let Some(content) = content else { return false };
+        if refused.is_empty() {
+            return false;
+        }
+        let Some(content) = bounce(message, refused, &settings.domain, since, now) else {
+            return false;
+        };
         let sender = std::slice::from_ref(&message.sender);
         let Ok(recipients) = settings.users().completed_recipients(sender) else { return false };
+
         let mut report = Message { recipients, content, ..Message::default() };
-        let Answers { waiting, refused, .. } = self.nodes.ask(&report, patience);
+        let RecipientResults { waiting, refused, .. } = self.nodes.ask(&report, patience);
         if waiting.is_empty() {
             return refused.len() < report.recipients.len();
         }
         report.recipients = waiting;
-        let queued = Kept::create(&settings.spool, report, now.0, State::Waiting);
-        queued.map(|report| self.waiting.push(report.path)).is_ok()
+        let Ok(queued) = LockedMessage::create(&settings.spool, report, now.0, State::Waiting)
+        else {
+            return false;
+        };
+        self.waiting.push(queued.path);
+        true
     }
 
-    fn hold(&self, kept: &Kept, refused: &[Refusal]) -> io::Result<PathBuf> {
+    /// Stores a held copy of a message for its refused recipients, and returns its path.
+    fn hold(&self, queued: &LockedMessage, refused: &[Refusal]) -> io::Result<PathBuf> {
         let recipients = refused.iter().map(|refusal| refusal.address.clone()).collect();
         let why = refused.first().map(|refusal| refusal.why.text.clone()).unwrap_or_default();
-        let message = Message { recipients, ..kept.message.clone() };
-        Ok(Kept::create(&self.settings.spool, message, kept.since, State::Held(why))?.path)
+        let message = Message { recipients, ..queued.message.clone() };
+        Ok(LockedMessage::create(&self.settings.spool, message, queued.since, State::Held(why))?
+            .path)
     }
 
     /// Starts a queue runner for the files that still wait. It gets their names, because most users
@@ -161,6 +188,7 @@ impl<'a> Outbox<'a> {
         if waiting.is_empty() || kept::is_served(&self.settings.spool) {
             return;
         }
+
         let Ok(program) = std::env::current_exe() else { return };
         let mut command = Command::new(program);
         command.args(["sendmail", &format!("-q{}s", RETRY.as_secs())]);
@@ -175,15 +203,16 @@ impl<'a> Outbox<'a> {
         let settings = self.settings;
         let users = settings.users();
         for path in kept::list_held(&settings.spool)? {
-            let Ok(Some(held)) = Kept::open(&path) else { continue };
+            let Ok(Some(held)) = LockedMessage::open(&path) else { continue };
             // It stays held as long as its aliases cannot be read.
             let Ok(recipients) = users.completed_recipients(&held.message.recipients) else {
                 continue;
             };
             let message = Message { recipients, ..held.message.clone() };
-            Kept::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
+            LockedMessage::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
             held.remove()?;
         }
+
         for path in kept::list(&settings.spool)? {
             if let Retried::Failed(text) = self.retry(&path) {
                 super::warn(&text);
@@ -195,30 +224,31 @@ impl<'a> Outbox<'a> {
 
     /// Tries a waiting message again, and logs the recipients that are refused.
     pub(super) fn retry(&mut self, path: &Path) -> Retried {
-        let failed = |what: &str, error: io::Error, advice: &str| {
-            Retried::Failed(plain(&format!("{}: {what}: {error}; {advice}", path.display())))
-        };
-        let kept = match Kept::open(path) {
-            Ok(Some(kept)) => kept,
+        let queued = match LockedMessage::open(path) {
+            Ok(Some(queued)) => queued,
             Ok(None) => return Retried::Done,
             Err(error) => {
-                return failed(
-                    "expected a queued message, but cannot read it",
-                    error,
-                    "repair or delete the file",
-                );
+                let what = "expected a queued message, but cannot read it";
+                return Retried::failed(path, what, &error, "repair or delete the file");
             }
         };
-        let since = kept.since;
-        let sender = kept.message.sender.clone();
-        let Sent { refused, remedy, deferred } = match self.attempt(kept, Patience::Long) {
+
+        let since = queued.since;
+        let sender = queued.message.sender.clone();
+        let Sent { refused, remedy, deferred } = match self.attempt(queued, Patience::Long) {
             Ok(sent) => sent,
             Err(error) => {
                 let advice =
                     "it may be sent again, so check the space and the permissions of the spool";
-                return failed("cannot record the result of an attempt", error, advice);
+                return Retried::failed(
+                    path,
+                    "cannot record the result of an attempt",
+                    &error,
+                    advice,
+                );
             }
         };
+
         if let Some(Refusal { address, why }) = refused.first() {
             let end = match remedy {
                 Remedy::Held(path) => format!("held in {}", path.display()),

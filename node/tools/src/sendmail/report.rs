@@ -1,4 +1,4 @@
-//! Writes the bounce for recipients that no node has accepted. Pure.
+//! Composes the bounce for recipients that no node has accepted.
 
 use ppsw_base::{Envelope, UnixMs};
 use ppsw_client::diagnostic::Diagnostic;
@@ -10,8 +10,8 @@ use ppsw_mail::message::{
 
 use super::compose::{Message, new_id};
 
-/// Longest message that a bounce returns with its body. It is generous, because the output of a cron job
-/// exists nowhere else.
+/// The longest message that a bounce returns with its body. This is generous, because the output of
+/// a cron job exists nowhere else.
 const RETURNED_BYTES_MAX: usize = 1 << 20;
 
 /// A recipient that will never be accepted.
@@ -21,8 +21,23 @@ pub(super) struct Refusal {
     pub(super) why: Diagnostic,
 }
 
-/// Returns the content of a bounce, unless the sender cannot get one or wants none. `since`: when the
-/// message was sent.
+impl Refusal {
+    fn to_reported(&self) -> Reported {
+        Reported {
+            recipient: self.address.clone(),
+            original: String::new(),
+            forwarding: Forwarding::No,
+            text: self.why.text.clone(),
+            status: self.why.status.unwrap_or(Status::UNDEFINED),
+            remote: None,
+            reply: None,
+            output: String::new(),
+        }
+    }
+}
+
+/// Returns the content of a bounce, unless the sender cannot get one or wants none. `since` is the
+/// time at which the message was sent.
 pub(super) fn bounce(
     message: &Message,
     refused: &[Refusal],
@@ -30,31 +45,23 @@ pub(super) fn bounce(
     since: UnixMs,
     now: UnixMs,
 ) -> Option<Vec<u8>> {
-    let wishes = &message.notifications;
-    if !asks(&wishes.notify, Event::Failure) {
+    let notifications = &message.notifications;
+    if !asks(&notifications.notify, Event::Failure) {
         return None;
     }
-    let reported = |Refusal { address, why }: &Refusal| Reported {
-        recipient: address.clone(),
-        original: String::new(),
-        forwarding: Forwarding::No,
-        text: why.text.clone(),
-        status: why.status.unwrap_or(Status::UNDEFINED),
-        remote: None,
-        reply: None,
-        output: String::new(),
-    };
-    let header = header_and_body(&message.content).0;
+
+    let (header, _) = header_and_body(&message.content);
     let message_id = field_values(header, "Message-ID").next().unwrap_or_default();
     let envelope = Envelope {
         sender: message.sender.clone(),
         received: since,
-        ret: wishes.ret,
-        envelope_id: wishes.envelope_id.clone(),
+        ret: notifications.ret,
+        envelope_id: notifications.envelope_id.clone(),
         message_id_field: String::from_utf8_lossy(message_id).into_owned(),
         ..Envelope::default()
     };
     let extent = entitlement(Event::Failure, &envelope, ReturnPath::Plausible)?;
+
     let id = new_id(now);
     let report = Report {
         kind: Kind::Failed,
@@ -66,11 +73,12 @@ pub(super) fn bounce(
         wording: None,
         about: id,
         envelope: &envelope,
-        recipients: &refused.iter().map(reported).collect::<Vec<_>>(),
+        recipients: &refused.iter().map(Refusal::to_reported).collect::<Vec<_>>(),
         returned: &Returned::of(&message.content, true, extent, RETURNED_BYTES_MAX),
         now,
     };
-    Some(report.to_message().1.to_vec())
+    let (_, content) = report.to_message();
+    Some(content.to_vec())
 }
 
 #[cfg(test)]

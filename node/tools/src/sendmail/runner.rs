@@ -1,5 +1,6 @@
-//! The queue runner (`sendmail -q10s`): tries the waiting messages at intervals, and follows changes of the
-//! settings, because the package starts it before anybody has entered the nodes.
+//! The queue runner (`sendmail -q10s`), which retries the waiting messages at intervals.
+//!
+//! It reloads its settings in each run, because the package starts it before the nodes are entered.
 
 use std::{
     fs::File,
@@ -54,8 +55,9 @@ impl Runner {
                 // If this fails, so does the listing, which is reported.
                 _ = kept::prepare(&dir);
             }
-            // Two processes do no harm, because each message has a lock. So nobody can keep the service
-            // from its work.
+
+            // The service also runs without the lock, so that nobody can block it by taking that.
+            // Two runners do no harm, because each message has a lock of its own.
             lock = lock.or_else(|| kept::serve(&dir).ok().flatten());
             former.retain(|old| match kept::list(old) {
                 Ok(paths) => !paths.is_empty(),
@@ -76,6 +78,7 @@ impl Runner {
     pub(super) fn finish(mut self, mut named: Vec<PathBuf>) -> io::Result<()> {
         let dir = self.settings.spool.clone();
         if kept::list(&dir).is_err() {
+            // Most users cannot list the spool, so they retry only the files that were named.
             while !named.is_empty() {
                 self.follow_settings_in(&dir);
                 // An attempt may have queued a bounce.
@@ -88,7 +91,9 @@ impl Runner {
             }
             return Ok(());
         }
-        // A message that arrives while this process ends relies on it: look again without the lock.
+
+        // A sender that sees our lock starts no runner of its own. So after releasing the lock,
+        // check again for a message that has arrived in the meantime.
         while !kept::list(&dir)?.is_empty() {
             let Ok(Some(_lock)) = kept::serve(&dir) else { break };
             loop {
@@ -103,6 +108,7 @@ impl Runner {
         Ok(())
     }
 
+    /// Reloads the settings. If they are invalid, the previous ones stay in use.
     fn follow_settings(&mut self) {
         match Settings::load() {
             Ok(settings) if settings == self.settings => {}
@@ -116,7 +122,8 @@ impl Runner {
                 // Whoever has changed them wants to know at once if that has not helped.
                 self.troubles = Troubles::default();
             }
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 let text = format!(
                     "{}\nthe queue runner keeps its previous settings, but programs cannot send mail until you \
                      correct the file",
@@ -153,7 +160,8 @@ impl Runner {
         let mut outbox = Outbox::new(&self.settings);
         let mut overdue = Vec::new();
         for path in paths {
-            // A silent address costs minutes for each message, so a correction must not wait for all of them.
+            // A node that does not answer costs minutes per message, so start over as soon as the
+            // operator has changed the addresses.
             if Settings::load().is_ok_and(|now| now.nodes != self.settings.nodes) {
                 return outbox.into_waiting();
             }
@@ -167,6 +175,7 @@ impl Runner {
                 Retried::Done => {}
             }
         }
+
         if let Some(why) = overdue.first() {
             let text = format!(
                 "no node has accepted {} of the waiting messages for a minute or more: {why}; check `address` in {} \
@@ -174,7 +183,7 @@ impl Runner {
                 overdue.len(),
                 Settings::path().display()
             );
-            // The reason is not the subject, because a reply may differ each time.
+            // The subject is fixed, because the text of the reason may differ in every run.
             self.troubles.report("deferred", Priority::Warning, &text);
             self.is_behind = true;
         } else if paths.is_empty() && std::mem::take(&mut self.is_behind) {

@@ -12,7 +12,7 @@ use ppsw_sys::files;
 use serde::Deserialize;
 
 use super::{
-    aliases::{Aliases, Fault, Include},
+    aliases::{AliasError, Aliases, Include},
     users::{LOCALHOST, Users},
 };
 
@@ -23,6 +23,16 @@ const CONFIG_BYTES_MAX: u64 = 64 << 10;
 
 const ALIASES_FILE: &str = "/etc/aliases";
 const ALIASES_BYTES_MAX: u64 = 4 << 20;
+
+const PASSWD_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingsError {
+    #[error("{path}: {error}")]
+    Read { path: PathBuf, error: io::Error },
+    #[error("{path}: {error}")]
+    Parse { path: PathBuf, error: toml::de::Error },
+}
 
 /// `sendmail.toml`.
 #[derive(Deserialize)]
@@ -52,17 +62,14 @@ impl Settings {
         std::env::var_os(CONFIG).map_or_else(|| CONFIG_FILE.into(), PathBuf::from)
     }
 
-    /// # Errors
-    /// A text that names the file and its fault.
-    pub(super) fn load() -> Result<Self, String> {
+    /// Reads the file, and fills in the defaults from the names of this machine.
+    pub(super) fn load() -> Result<Self, SettingsError> {
         let path = Self::path();
-        let wrong = |why: String| format!("{}: {why}", path.display());
-        let text = read(&path, CONFIG_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
-        let file: File = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-        let first_line = |path: &str| {
-            let text = read(Path::new(path), CONFIG_BYTES_MAX).ok()?;
-            Some(text.lines().next()?.trim().to_owned()).filter(|line| !line.is_empty())
-        };
+        let text = read(&path, CONFIG_BYTES_MAX)
+            .map_err(|error| SettingsError::Read { path: path.clone(), error })?;
+        let file: File =
+            toml::from_str(&text).map_err(|error| SettingsError::Parse { path, error })?;
+
         let names = ["/etc/mailname", "/proc/sys/kernel/hostname"];
         let machine: Vec<String> = names.into_iter().filter_map(first_line).collect();
         let domain = file.domain.or_else(|| machine.first().cloned());
@@ -103,7 +110,7 @@ impl Settings {
         faults
     }
 
-    pub(super) fn describe(&self, fault: &Fault) -> String {
+    pub(super) fn describe(&self, fault: &AliasError) -> String {
         format!("{}:{}: {}", self.aliases.display(), fault.line, fault.why)
     }
 }
@@ -111,32 +118,44 @@ impl Settings {
 /// Says why not all users can read a file. The program runs with the rights of whoever sends mail.
 fn hidden_from_others(path: &Path) -> Option<String> {
     let real = path.canonicalize().ok()?;
-    real.ancestors().find_map(|part| {
+    for part in real.ancestors() {
+        // Others must be able to read the file, and to enter each directory above it.
         let (needed, right) = if part == real { (0o004, 'r') } else { (0o001, 'x') };
-        let mode = part.metadata().ok()?.mode() & 0o777;
-        let (file, part) = (path.display(), part.display());
-        (mode & needed == 0).then(|| {
-            format!(
+        let Ok(metadata) = part.metadata() else { continue };
+        let mode = metadata.mode() & 0o777;
+        if mode & needed == 0 {
+            let file = path.display();
+            let part = part.display();
+            return Some(format!(
                 "{file}: expected a file that all users can read, found mode {mode:04o}: \
                  run chmod o+{right} {part}"
-            )
-        })
-    })
+            ));
+        }
+    }
+    None
 }
 
 /// Returns name and full name of the user who runs this process.
 pub(super) fn this_user() -> (String, String) {
     let id = rustix::process::getuid().as_raw().to_string();
-    let users = read(Path::new("/etc/passwd"), 64 << 20).unwrap_or_default();
+    let users = read(Path::new("/etc/passwd"), PASSWD_BYTES_MAX).unwrap_or_default();
     let mut users = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let user = users.find(|user| user.get(2) == Some(&&*id));
+    let user = users.find(|fields| matches!(fields[..], [_, _, uid, ..] if uid == id));
     let (name, full_name) = match user.as_deref() {
-        Some([name, _, _, _, about, ..]) => {
-            ((*name).to_owned(), about.split(',').next().unwrap_or_default().to_owned())
+        Some([name, _, _, _, gecos, ..]) => {
+            let full_name = gecos.split(',').next().unwrap_or_default();
+            ((*name).to_owned(), full_name.to_owned())
         }
         _ => (std::env::var("LOGNAME").unwrap_or(id), String::new()),
     };
     (name, std::env::var("NAME").unwrap_or(full_name))
+}
+
+/// Returns the first line of a file, unless it is blank or cannot be read.
+fn first_line(path: &str) -> Option<String> {
+    let text = read(Path::new(path), CONFIG_BYTES_MAX).ok()?;
+    let line = text.lines().next()?.trim();
+    if line.is_empty() { None } else { Some(line.to_owned()) }
 }
 
 fn read(path: &Path, bytes_max: u64) -> io::Result<String> {

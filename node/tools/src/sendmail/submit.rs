@@ -23,18 +23,18 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{compose::Message, report::Refusal};
 
-/// Time for a node's greeting, and again for its answers to the envelope. It is short, because the nodes
-/// are nearby.
+/// The time for a node's greeting, and again for its replies to the envelope. It is short, because
+/// the nodes are nearby.
 const BRIEF: Duration = Duration::from_secs(5);
 
 /// The same for a second attempt. A node may be busy, or need minutes to verify addresses.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Each further second for a transaction allows for this much content.
+/// The slowest upload that is tolerated. The time limit grows with the size of the message.
 const BYTES_PER_SECOND: u64 = 100_000;
 
-/// Further time for which a caller waits for the reply to the content. The node may have the message
-/// by then, so giving up can cause a duplicate.
+/// How much longer a caller waits for the reply to the content. The node may have the message by
+/// then, so giving up can cause a duplicate.
 const CALLER_WAITS: Duration = Duration::from_secs(60);
 
 /// The same if nobody waits (RFC 5321 §4.5.3.2.6).
@@ -51,7 +51,7 @@ pub(super) enum Patience {
 
 /// Answers of the nodes for each recipient.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Answers {
+pub(super) struct RecipientResults {
     /// Deferred recipients, and the reason for the last one.
     pub(super) waiting: Vec<String>,
     pub(super) why: String,
@@ -66,15 +66,15 @@ pub(super) struct Nodes<'a> {
 }
 
 /// The reason why a node has not decided about a message.
-enum Failure {
+enum NodeError {
     Silent,
     Other(String),
 }
 
 impl Nodes<'_> {
     /// Asks the nodes in their order, until no recipient is deferred.
-    pub(super) fn ask(&mut self, message: &Message, patience: Patience) -> Answers {
-        let mut answers = screened(message);
+    pub(super) fn ask(&mut self, message: &Message, patience: Patience) -> RecipientResults {
+        let mut answers = refuse_malformed(message);
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 runtime.block_on(self.ask_all(message, patience, &mut answers));
@@ -86,53 +86,63 @@ impl Nodes<'_> {
         answers
     }
 
-    async fn ask_all(&mut self, message: &Message, patience: Patience, answers: &mut Answers) {
+    async fn ask_all(
+        &mut self,
+        message: &Message,
+        patience: Patience,
+        answers: &mut RecipientResults,
+    ) {
         let last_reply = if patience == Patience::Brief { CALLER_WAITS } else { RUNNER_WAITS };
         let content = Bytes::copy_from_slice(&message.content);
-        let brief = Attempt { name: self.name, message, content, limit: BRIEF, last_reply };
-        let silent = brief.at_each(&self.addresses, answers).await;
-        // Further messages need not wait for them.
+        let brief = Handover { name: self.name, message, content, limit: BRIEF, last_reply };
+        let silent = brief.try_nodes(&self.addresses, answers).await;
+        // Move the silent nodes to the end, so that further messages need not wait for them.
         self.addresses.sort_by_key(|node| silent.contains(node));
         if patience == Patience::Long {
-            Attempt { limit: LONG, ..brief }.at_each(&silent, answers).await;
+            Handover { limit: LONG, ..brief }.try_nodes(&silent, answers).await;
         }
     }
 }
 
 /// Refuses malformed addresses, which could otherwise be taken for further commands.
-fn screened(message: &Message) -> Answers {
-    let sender = Some(&message.sender).filter(|sender| !sender.is_empty());
-    let of_sender = sender.and_then(|sender| mailbox_fault(sender));
-    let mut answers = Answers { why: "no node has an address".to_owned(), ..Answers::default() };
+fn refuse_malformed(message: &Message) -> RecipientResults {
+    let sender_fault =
+        if message.sender.is_empty() { None } else { mailbox_fault(&message.sender) };
+    let mut answers = RecipientResults {
+        why: "no node has an address".to_owned(),
+        ..RecipientResults::default()
+    };
     for address in message.recipients.iter().cloned() {
-        let (status, why) = match (&of_sender, mailbox_fault(&address)) {
-            (Some(why), _) => {
-                (Status::BAD_SENDER, format!("The sender is not a mail address: {why}"))
-            }
-            (None, Some(why)) => (Status::BAD_SYNTAX, format!("This is not a mail address: {why}")),
-            (None, None) => {
-                answers.waiting.push(address);
-                continue;
-            }
+        let why = if let Some(why) = &sender_fault {
+            Diagnostic::local(
+                Status::BAD_SENDER,
+                &format!("The sender is not a mail address: {why}"),
+            )
+        } else if let Some(why) = mailbox_fault(&address) {
+            Diagnostic::local(Status::BAD_SYNTAX, &format!("This is not a mail address: {why}"))
+        } else {
+            answers.waiting.push(address);
+            continue;
         };
-        answers.refused.push(Refusal { address, why: Diagnostic::local(status, &why) });
+        answers.refused.push(Refusal { address, why });
     }
     answers
 }
 
 /// An attempt to hand over a message.
-struct Attempt<'a> {
+struct Handover<'a> {
     name: &'a str,
     message: &'a Message,
     content: Bytes,
     /// Time for each step before the end of the content.
     limit: Duration,
+    /// Additional time for the reply to the content.
     last_reply: Duration,
 }
 
-impl Attempt<'_> {
-    /// Returns the nodes that did not answer in time.
-    async fn at_each(&self, nodes: &[String], answers: &mut Answers) -> Vec<String> {
+impl Handover<'_> {
+    /// Tries the nodes in turn while recipients wait. Returns those that did not answer in time.
+    async fn try_nodes(&self, nodes: &[String], answers: &mut RecipientResults) -> Vec<String> {
         let mut silent = Vec::new();
         for node in nodes {
             if answers.waiting.is_empty() {
@@ -143,53 +153,61 @@ impl Attempt<'_> {
                 Ok(Ok(addresses)) => {
                     for address in addresses {
                         if !answers.waiting.is_empty() {
-                            failures.extend(self.at(address, answers).await.err());
+                            failures.extend(self.try_address(address, answers).await.err());
                         }
                     }
                 }
-                Ok(Err(error)) => failures.push(Failure::Other(error.to_string())),
-                Err(_) => failures.push(Failure::Silent),
+                Ok(Err(error)) => failures.push(NodeError::Other(error.to_string())),
+                Err(_) => failures.push(NodeError::Silent),
             }
-            if failures.iter().any(|failure| matches!(failure, Failure::Silent)) {
+
+            if failures.iter().any(|failure| matches!(failure, NodeError::Silent)) {
                 answers.why = format!("{node}: no answer within {} s", self.limit.as_secs());
                 silent.push(node.clone());
-            } else if let Some(Failure::Other(why)) = failures.last() {
+            } else if let Some(NodeError::Other(why)) = failures.last() {
                 answers.why = format!("{node}: {why}");
             }
         }
         silent
     }
 
-    async fn at(&self, to: SocketAddr, answers: &mut Answers) -> Result<(), Failure> {
+    /// Runs one transaction for the waiting recipients, and records its results in `answers`.
+    async fn try_address(
+        &self,
+        to: SocketAddr,
+        answers: &mut RecipientResults,
+    ) -> Result<(), NodeError> {
         let mut session = self.open(to).await?;
-        let wishes = &self.message.notifications;
+        let notifications = &self.message.notifications;
         let mail = Mail {
             sender: self.message.sender.clone(),
             size: self.content.len() as u64,
             eight_bit: !self.content.is_ascii(),
             // The client finds out whether it is needed.
             smtputf8: true,
-            ret: wishes.ret,
-            envelope_id: wishes.envelope_id.clone(),
+            ret: notifications.ret,
+            envelope_id: notifications.envelope_id.clone(),
             ..Mail::default()
         };
-        let rcpt = |to: &String| Rcpt {
+        let recipients = answers.waiting.iter().map(|to| Rcpt {
             address: to.clone(),
-            notify: wishes.notify.clone(),
+            notify: notifications.notify.clone(),
             original: String::new(),
-        };
-        let recipients: Vec<Rcpt> = answers.waiting.iter().map(rcpt).collect();
-        let (mut body, client) =
-            (InMemoryBody(Some(self.content.clone())), ClientOptions::default());
+        });
+        let recipients: Vec<Rcpt> = recipients.collect();
+
+        let mut body = InMemoryBody(Some(self.content.clone()));
+        let client = ClientOptions::default();
         let upload = Duration::from_secs(mail.size / BYTES_PER_SECOND);
         let fence = Deadline(Instant::now() + self.limit + upload);
         let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
         let outcome =
-            timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| Failure::Silent)?;
+            timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| NodeError::Silent)?;
         if outcome.session_state == SessionState::Reusable {
             // The answers count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;
         }
+
         let is_late = outcome.answers.contains(&RecipientResult::Fenced);
         answers.waiting.clear();
         for (Rcpt { address, .. }, answer) in recipients.into_iter().zip(outcome.answers) {
@@ -205,20 +223,21 @@ impl Attempt<'_> {
                 RecipientResult::Fenced => answers.waiting.push(address),
             }
         }
-        if is_late { Err(Failure::Silent) } else { Ok(()) }
+        if is_late { Err(NodeError::Silent) } else { Ok(()) }
     }
 
-    async fn open(&self, to: SocketAddr) -> Result<Session, Failure> {
-        let line = ConnectionKey::anonymous(to, Tls::May);
-        let (tracer, connector) = (Tracer::default(), TcpConnector::default());
+    async fn open(&self, to: SocketAddr) -> Result<Session, NodeError> {
+        let key = ConnectionKey::anonymous(to, Tls::May);
+        let tracer = Tracer::default();
+        let connector = TcpConnector::default();
         let remote =
-            RemoteServer { connection: &line, name: self.name, token: None, tracer: &tracer };
+            RemoteServer { connection: &key, name: self.name, token: None, tracer: &tracer };
         // A node that is down must not cost a long wait in the second attempt.
         let opened = Session::open(&connector, remote, self.name, BRIEF);
-        let opened = timeout(self.limit, opened).await.map_err(|_| Failure::Silent)?;
+        let opened = timeout(self.limit, opened).await.map_err(|_| NodeError::Silent)?;
         opened.map_err(|error| match error.cause() {
-            Cause::TimeoutConnect => Failure::Silent,
-            _ => Failure::Other(error.to_string()),
+            Cause::TimeoutConnect => NodeError::Silent,
+            _ => NodeError::Other(error.to_string()),
         })
     }
 }
@@ -269,9 +288,10 @@ mod tests {
         let recipients = ["a@x.example", "a@x.example>\r\nQUIT"].map(str::to_owned).to_vec();
         let message = Message { recipients, ..Message::default() };
         let (content, limit) = (Bytes::from_static(b"x\r\n"), Duration::from_millis(200));
-        let attempt = Attempt { name: "here", message: &message, content, limit, last_reply: LONG };
-        let mut answers = screened(&message);
-        assert_eq!(attempt.at_each(&nodes, &mut answers).await, nodes);
+        let attempt =
+            Handover { name: "here", message: &message, content, limit, last_reply: LONG };
+        let mut answers = refuse_malformed(&message);
+        assert_eq!(attempt.try_nodes(&nodes, &mut answers).await, nodes);
         assert_eq!((answers.waiting, answers.refused.len()), (vec!["a@x.example".to_owned()], 1));
     }
 }

@@ -1,4 +1,4 @@
-//! Logs a lasting failure of the queue runner when it begins and then every hour, instead of in every run.
+//! Logs a lasting failure of the queue runner when it begins and then hourly, not in every run.
 
 use std::{collections::BTreeMap, time::Duration, time::Instant};
 
@@ -7,7 +7,7 @@ use ppsw_sys::journal::Priority;
 
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Maximum number of failures that are reported at a time. Any user can fill the spool with bad files.
+/// The most failures that are tracked and reported. Any user can fill the spool with bad files.
 const TROUBLES_MAX: usize = 100;
 
 #[derive(Default)]

@@ -1,10 +1,10 @@
-//! Turns the users of this machine into addresses that a node accepts. Pure.
+//! Expands aliases, and turns the names of this machine's users into addresses that a node accepts.
 
 use std::collections::BTreeSet;
 
 use ppsw_mail::AddrSpec;
 
-use super::aliases::{Aliases, Fault, Target};
+use super::aliases::{AliasError, Aliases, Target};
 
 /// The domain that marks a user of this machine, like no domain at all.
 pub(super) const LOCALHOST: &str = "localhost";
@@ -39,6 +39,13 @@ struct Expansion {
     unreadable: Option<String>,
 }
 
+impl Expansion {
+    /// Whether following an alias would neither form a loop nor go too deep.
+    fn may_follow(&self, alias: &str) -> bool {
+        self.path.len() < ALIAS_DEPTH_MAX && !self.path.iter().any(|name| name == alias)
+    }
+}
+
 impl Users<'_> {
     /// Gives the address of a user of this machine the domain under which nodes know it.
     pub(super) fn complete(&self, address: &str) -> String {
@@ -49,8 +56,8 @@ impl Users<'_> {
         format!("{local}@{}", domain.strip_suffix('.').unwrap_or(domain))
     }
 
-    /// Returns the complete addresses to which mail for these goes, each only once. A program or a file
-    /// becomes a text in quotes, which is no valid address.
+    /// Expands the aliases, and returns each resulting address once. A program or a file becomes a
+    /// quoted text, which is later refused as an invalid address.
     pub(super) fn recipients(&self, addresses: &[String]) -> Result<Vec<String>, Unreadable> {
         let Expansion { mut found, unreadable, .. } = self.expand_all(addresses);
         let mut seen = BTreeSet::new();
@@ -63,39 +70,45 @@ impl Users<'_> {
         &self,
         addresses: &[String],
     ) -> Result<Vec<String>, Unreadable> {
-        let bare = |address: &String| match AddrSpec::new(address).parts() {
-            Some((local, domain)) if domain == self.domain => format!("{local}@{LOCALHOST}"),
-            _ => address.clone(),
-        };
-        let (valid, other): (Vec<_>, Vec<_>) =
-            addresses.iter().map(bare).partition(|to| AddrSpec::new(to).parts().is_some());
+        let (valid, other): (Vec<_>, Vec<_>) = addresses
+            .iter()
+            .map(|address| self.as_local_user(address))
+            .partition(|to| AddrSpec::new(to).parts().is_some());
         Ok([self.recipients(&valid)?, other].concat())
     }
 
+    /// Undoes [`Self::complete`], so that the aliases apply to the address again.
+    fn as_local_user(&self, address: &str) -> String {
+        match AddrSpec::new(address).parts() {
+            Some((local, domain)) if domain == self.domain => format!("{local}@{LOCALHOST}"),
+            _ => address.to_owned(),
+        }
+    }
+
     /// Returns the faults of those aliases that mail for these addresses uses.
-    pub(super) fn faults(&self, addresses: &[String]) -> Vec<&Fault> {
+    pub(super) fn faults(&self, addresses: &[String]) -> Vec<&AliasError> {
         let asked = self.expand_all(addresses).asked;
         self.aliases.faults.iter().filter(|fault| asked.contains(&fault.name)).collect()
     }
 
     fn expand_all(&self, addresses: &[String]) -> Expansion {
         let mut expansion = Expansion::default();
-        addresses.iter().for_each(|address| self.expand(address, &mut expansion));
+        for address in addresses {
+            self.expand(address, &mut expansion);
+        }
         expansion
     }
 
     fn expand(&self, address: &str, expansion: &mut Expansion) {
         let alias = self.alias(address, expansion);
-        let is_open = |(name, _): &(String, &[Target])| {
-            expansion.path.len() < ALIAS_DEPTH_MAX && !expansion.path.contains(name)
-        };
-        let Some((name, targets)) = alias.filter(is_open) else {
+        let Some((name, targets)) = alias.filter(|(name, _)| expansion.may_follow(name)) else {
             expansion.found.push(self.complete(address));
             return;
         };
         if !expansion.expanded.insert(name.clone()) {
             return;
         }
+
         expansion.path.push(name);
         for target in targets {
             match target {

@@ -1,4 +1,5 @@
-//! Sets up the first machine. What concerns the cluster is done with `ppswctl`, as an operator would.
+//! Sets up the first machine of a new cluster. Changes to the cluster itself are made by running
+//! `ppswctl`, just as an operator would.
 
 use std::{
     fs,
@@ -16,15 +17,17 @@ use super::{
     args::{MachineArgs, PolicyArgs},
     local_mail,
     operator::{self, ADMIN, ctl},
-    policy::{self, POLICY, PROVIDER_PASSWORD, Wanted},
+    policy::{self, POLICY, PROVIDER_PASSWORD, RequestedPolicy},
     service,
     settings::Settings,
-    shell::{ask, patiently, say},
+    shell::{ask, retry_during_start, say},
     survey,
 };
 
 const VIEWER: &str = "/etc/ppswd/viewer";
 
+/// Writes the settings and the policy, creates the cluster, and starts its first node. A repeated
+/// run skips the steps that are done.
 pub(super) async fn set_up(
     domain: &str,
     hostname: &str,
@@ -41,18 +44,20 @@ pub(super) async fn set_up(
             .into());
     }
     check_credentials(is_member)?;
-    let mut wanted = Wanted { domain, hostname, args };
+
+    let mut wanted = RequestedPolicy { domain, hostname, args };
     if !is_member {
-        look_around(config, &mut wanted).await?;
+        survey_site(config, &mut wanted).await?;
     }
     let policy = wanted.write()?;
     for warning in policy.relay_warnings().await {
         say(&format!("Warning: {warning}"));
     }
     settings.save()?;
+
     if !is_member {
         local_mail::disable_stopped_servers();
-        found(config).await?;
+        create_cluster(config).await?;
     }
     for path in [VIEWER, ADMIN] {
         if !files::exists(Path::new(path)) && files::exists(&unfinished(path)) {
@@ -60,30 +65,34 @@ pub(super) async fn set_up(
         }
     }
     operator::write_settings(config)?;
+
     service::start()?;
     if is_member {
         wanted.check_active(config)?;
     }
     let domain = &policy.options().qualify_domain;
-    patiently(|| activate_policy(config)).await?;
-    patiently(|| create_key(config, domain)).await?;
+    retry_during_start(|| activate_policy(config)).await?;
+    retry_during_start(|| create_key(config, domain)).await?;
     local_mail::connect_sendmail(config, domain)?;
     if policy::only_relays(&policy) {
         check_route(config, domain);
     }
+
     print_next_steps(&settings, &wanted, &policy)
 }
 
-/// Reports what is there already. If the domain's mail goes elsewhere, asks which kind of site this is.
-async fn look_around(config: &NodeConfig, wanted: &mut Wanted<'_>) -> Result<(), Failure> {
+/// Reports on the existing DNS records and on the network. If the domain's mail goes elsewhere,
+/// asks whether this cluster should receive it or only relay.
+async fn survey_site(config: &NodeConfig, wanted: &mut RequestedPolicy<'_>) -> Result<(), Failure> {
     let domain = canonical(wanted.domain);
     let args = &mut wanted.args;
     local_mail::mention_import();
     let exchangers = survey::domain(config, &domain).await;
     if args.provider.is_none() {
         survey::machine(config).await;
-        survey::way_out(config, &exchangers).await;
+        survey::outbound_smtp(config, &exchangers).await;
     }
+
     let is_ours = exchangers.iter().any(|host| *host == canonical(wanted.hostname));
     let is_decided = args.receive || args.relay_only || policy::exists();
     if exchangers.is_empty() || is_ours || is_decided {
@@ -117,19 +126,21 @@ fn check_route(config: &NodeConfig, domain: &str) {
 
 fn print_next_steps(
     settings: &Settings,
-    wanted: &Wanted<'_>,
+    wanted: &RequestedPolicy<'_>,
     policy: &Configuration,
 ) -> Result<(), Failure> {
     let config = &settings.config;
     let domain = &policy.options().qualify_domain;
     let mut token = Token::parse(&ctl(config, &["token", "create"])?)?;
     token.peer = Some(config.control);
+
     say("\n1. Within an hour, run this on each of the other machines:\n");
     say(&format!("ppswd join --token {}\n", token.to_line()));
     say(&settings.firewall());
     if wanted.args.provider_user.is_some() {
         say(&format!("Each machine needs {PROVIDER_PASSWORD}, readable only by the user ppswd."));
     }
+
     say(&format!(
         "\n2. These files in {POLICY} say whom the cluster serves. Edit and push them.\n"
     ));
@@ -160,30 +171,40 @@ fn print_next_steps(
     Ok(())
 }
 
-/// Where a directory is written before it gets its name. What is there belongs to an interrupted run.
+/// Returns the temporary name under which a directory is written. Anything found there was left by
+/// an interrupted run.
 fn unfinished(path: &str) -> PathBuf {
     format!("{path}.unfinished").into()
 }
 
-fn check_credentials(is_member: bool) -> Result<(), String> {
+#[derive(Debug, thiserror::Error)]
+enum CredentialsError {
+    #[error(
+        "this machine is already a node, and has no credential in {ADMIN}. `init` creates a new \
+         cluster. To go on with the existing one, run `systemctl enable --now ppswd`; `ppswd credentials` \
+         creates a credential. To start over, and lose its queue, stop ppswd and empty its data directory"
+    )]
+    Missing,
+    #[error(
+        "{path} is the credential of an existing cluster. Use `ppswd join` to add this machine \
+         to it, or move that directory away to create a new cluster"
+    )]
+    OfExistingCluster { path: &'static str },
+}
+
+/// Checks that a member has the administrator's credential, and that a new machine has none.
+fn check_credentials(is_member: bool) -> Result<(), CredentialsError> {
     let has_admin = files::exists(Path::new(ADMIN));
     if is_member && !has_admin && !files::exists(&unfinished(ADMIN)) {
-        return Err(format!(
-            "this machine is already a node, and has no credential in {ADMIN}. `init` creates a new \
-             cluster. To go on with the existing one, run `systemctl enable --now ppswd`; `ppswd credentials` \
-             creates a credential. To start over, and lose its queue, stop ppswd and empty its data directory"
-        ));
+        return Err(CredentialsError::Missing);
     }
     match [ADMIN, VIEWER].into_iter().find(|path| files::exists(Path::new(path))) {
-        Some(path) if !is_member => Err(format!(
-            "{path} is the credential of an existing cluster. Use `ppswd join` to add this machine \
-             to it, or move that directory away to create a new cluster"
-        )),
+        Some(path) if !is_member => Err(CredentialsError::OfExistingCluster { path }),
         _ => Ok(()),
     }
 }
 
-async fn found(config: &NodeConfig) -> Result<(), Failure> {
+async fn create_cluster(config: &NodeConfig) -> Result<(), Failure> {
     let admin = unfinished(ADMIN);
     let viewer = unfinished(VIEWER);
     for_owner(&config.data, ppsw_control::init(&config.data, config.control, &admin, &viewer))
@@ -194,7 +215,7 @@ async fn found(config: &NodeConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Pushes the first version. A later push could activate edits that are not finished.
+/// Pushes the policy only if none is active yet, because the directory may have unfinished edits.
 fn activate_policy(config: &NodeConfig) -> Result<(), Failure> {
     let versions: Value = serde_json::from_str(&ctl(config, &["--json", "tables", "versions"])?)?;
     match versions["active"].as_u64().ok_or("ppswctl has not named the active version")? {

@@ -16,16 +16,18 @@ use super::{
     args::JoinArgs,
     local_mail, operator, policy, service,
     settings::Settings,
-    shell::{patiently, say},
+    shell::{retry_during_start, say},
     survey,
 };
 
+/// Joins the cluster, starts the node, and reports whether the other nodes can reach it.
 pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     let token = Token::parse(&args.token)?;
     service::check_machine()?;
     let peer = args.peer.as_ref().map_or(token.peer, |peer| peer.parse().ok());
     let settings = Settings::plan(&args.machine, peer.map(|peer| peer.ip()))?;
     let config = &settings.config;
+
     let identity = settings.identity()?;
     let is_new = identity.is_none();
     let node = match identity {
@@ -38,18 +40,21 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
         }
     };
     settings.save()?;
+
     let was_running = service::is_running();
     service::start().map_err(|error| {
         let data = config.data.display();
         format!("{error}. If node {node} has been removed from the cluster, empty {data} first")
     })?;
     let verdict = wait_for_the_cluster(config, node).await;
+
     if is_new && verdict.is_ok() {
         operator::set_aside_if_refused(config, node);
     }
     operator::create_credential(config, node);
     operator::write_settings(config)?;
     say(&settings.firewall());
+
     let verdict = match verdict {
         // Scripts repeat this command, also while other nodes are down.
         Err(error) if was_running => format!("Warning: {error}."),
@@ -81,7 +86,8 @@ pub(super) async fn enrol(
     Ok(node)
 }
 
-/// Listens at the control address meanwhile, so that the peer can connect back.
+/// Like [`enrol`], but listens at the control address meanwhile, so that the peer can check that it
+/// reaches this machine.
 async fn enrol_with_checks(config: &NodeConfig, args: &JoinArgs) -> Result<NodeId, Failure> {
     let listener = net::listen(config.control)?;
     let machine = NewMachine { host_name: config.name.clone(), replace: args.replace };
@@ -112,7 +118,7 @@ fn check_cluster(identity: &Identity, token: &Token, data: &Path) -> Result<Node
 /// Returns the cluster's verdict, once another member has heard from this node.
 async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<String, Failure> {
     // A node may stay unready for reasons that the verdict explains.
-    let status = match patiently(|| status_if_ready(config, node)).await {
+    let status = match retry_during_start(|| status_if_ready(config, node)).await {
         Ok(status) => status,
         Err(_) => status_from_others(config)?,
     };
@@ -125,7 +131,7 @@ async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<Strin
         .into());
     }
     let mut verdict = format!("The cluster has reached node {node}.");
-    for text in ["sentence", "next_step"].iter().filter_map(|it| status["flow"][it].as_str()) {
+    for text in ["sentence", "next_step"].iter().filter_map(|key| status["flow"][key].as_str()) {
         verdict += &format!(" {text}");
     }
     Ok(verdict)
@@ -134,7 +140,8 @@ async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<Strin
 fn status_if_ready(config: &NodeConfig, node: NodeId) -> Result<Value, Failure> {
     let status = status_from_others(config)?;
     let entry = entry(&status, node);
-    let is_ready = entry["not_ready"].as_array().is_some_and(|it| it.is_empty() || config.witness);
+    let is_ready =
+        entry["not_ready"].as_array().is_some_and(|reasons| reasons.is_empty() || config.witness);
     if is_ready { Ok(status) } else { Err("the node is not ready".into()) }
 }
 

@@ -24,7 +24,11 @@ pub(super) fn name() -> Result<String, Failure> {
         return Ok(name);
     }
     let question = format!("This machine's name {own:?} has no domain. What is its full name?");
-    ask(&question, "--name", |answer| is_qualified(answer).then(|| answer.to_owned()))
+    ask(
+        &question,
+        "--name",
+        |answer| if is_qualified(answer) { Some(answer.to_owned()) } else { None },
+    )
 }
 
 pub(super) fn is_qualified(name: &str) -> bool {
@@ -32,7 +36,8 @@ pub(super) fn is_qualified(name: &str) -> bool {
     name.contains('.') && !PLACEHOLDERS.iter().any(|suffix| name.ends_with(suffix))
 }
 
-/// `peer` is a node that has to reach this one.
+/// Returns this machine's address for mail, and asks if there are several. `peer` is a node that
+/// has to reach it.
 pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
     let interfaces = if_addrs::get_if_addrs()?;
     let found = candidates(interfaces.iter().map(if_addrs::Interface::ip).collect(), peer);
@@ -45,7 +50,7 @@ pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
             let list = Vec::from_iter(found.iter().map(IpAddr::to_string)).join(", ");
             let question = format!("This machine has the addresses {list}. Which one is for mail?");
             ask(&question, "--address", |answer| {
-                answer.parse().ok().filter(|it| found.contains(it))
+                answer.parse().ok().filter(|address| found.contains(address))
             })
         }
     }
@@ -67,14 +72,14 @@ fn candidates(mut all: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
     all
 }
 
-/// Asks until the answer is acceptable. A script is told the flag instead.
+/// Asks until the answer is acceptable. Without a terminal, fails and names the flag to use.
 fn ask<T>(question: &str, flag: &str, accept: impl Fn(&str) -> Option<T>) -> Result<T, Failure> {
     let answer = shell::ask(question, accept)?;
     answer.ok_or_else(|| format!("{question} Repeat the command with {flag}").into())
 }
 
-/// Whether mail leaves from `address` only if the settings say so. Otherwise the choice is left to the system, which also knows
-/// the right address for a store in another network.
+/// Whether the settings need a `[[source]]` to make mail leave from `address`. If not, the choice
+/// is best left to the system, which also knows the right address for a store in another network.
 pub(super) fn needs_source(address: IpAddr) -> io::Result<bool> {
     // These documentation addresses stand for the Internet. Nothing is sent to them.
     let internet = match address {
@@ -86,11 +91,11 @@ pub(super) fn needs_source(address: IpAddr) -> io::Result<bool> {
         return Ok(false);
     }
     // A private address reaches the Internet only in the network that has the gateway.
-    Ok(!is_private(address) || network(address)?.is_some_and(|it| it.contains(&usual)))
+    Ok(!is_private(address) || network(address)?.is_some_and(|network| network.contains(&usual)))
 }
 
 fn network(address: IpAddr) -> io::Result<Option<IpNet>> {
-    let own = if_addrs::get_if_addrs()?.into_iter().find(|it| it.ip() == address);
+    let own = if_addrs::get_if_addrs()?.into_iter().find(|interface| interface.ip() == address);
     let length = own.map(|interface| match interface.addr {
         IfAddr::V4(v4) => v4.prefixlen,
         IfAddr::V6(v6) => v6.prefixlen,

@@ -1,4 +1,4 @@
-//! The mail servers that this machine has had so far, and the mail of its programs.
+//! Deals with other mail servers on this machine, and sends local programs' mail through the node.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -57,7 +57,8 @@ pub(super) fn mention_import() {
     }
 }
 
-/// Tells `ppswitch-sendmail` the domain, because mail from the machine's own name could get no replies.
+/// Makes `ppswitch-sendmail` send from `domain`, because mail from the machine's own name could get
+/// no replies.
 pub(super) fn connect_sendmail(config: &NodeConfig, domain: &str) -> Result<(), Failure> {
     if !config.addresses().any(|address| address == LOCALHOST) {
         return Ok(());
@@ -69,6 +70,7 @@ pub(super) fn connect_sendmail(config: &NodeConfig, domain: &str) -> Result<(), 
         );
         return Ok(());
     }
+
     let path = Path::new(SENDMAIL_SETTINGS);
     let found = files::read(path, NODE_CONFIG_BYTES_MAX).unwrap_or_default();
     let settings: toml::Table = toml::from_slice(&found).unwrap_or_default();
@@ -77,7 +79,9 @@ pub(super) fn connect_sendmail(config: &NodeConfig, domain: &str) -> Result<(), 
     } else if !settings.contains_key("domain") {
         files::append(path, format!("\ndomain = {}\n", toml::Value::from(domain)).as_bytes())?;
         say(&format!("Programs now send as {domain}. Say in /etc/aliases who gets root's mail."));
-    } else if let Some(other) = settings.get("domain").filter(|it| it.as_str() != Some(domain)) {
+    } else if let Some(other) = settings.get("domain")
+        && other.as_str() != Some(domain)
+    {
         say(&format!(
             "Warning: programs send as {other}, not as {domain}. Check {SENDMAIL_SETTINGS}."
         ));

@@ -1,7 +1,7 @@
-//! `ppswd init` and `ppswd join`. With `--config`, they only give the node its identity. Without it,
-//! they set up a machine that has the package, and start the service.
+//! `ppswd init` and `ppswd join`. With `--config`, they only give the node its identity. Without
+//! it, they set up a machine that has the package, and start the service.
 //!
-//! Each step first looks whether it has been done, so that a command can be repeated.
+//! Each step first checks whether it has been done, so that a command can be repeated.
 
 mod args;
 mod first;

@@ -7,11 +7,11 @@ use ppsw_config::{NODE_CONFIG_BYTES_MAX, NodeConfig};
 use ppsw_control::{identity::AddressBook, make_credential, pki::Role};
 use ppsw_sys::{Failure, files};
 
-use super::shell::{output, say};
+use super::shell::{CommandError, output, say};
 
 pub(super) const ADMIN: &str = "/etc/ppswd/admin";
 
-/// The credentials that `init` creates last as long.
+/// Ten years, like the credentials that `init` creates.
 const LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 /// Moves away a credential that the cluster refuses, such as that of an earlier installation.
@@ -28,7 +28,8 @@ pub(super) fn set_aside_if_refused(config: &NodeConfig, node: NodeId) {
     }
 }
 
-/// This gives root no new power, because root can read the key of the CA.
+/// Creates an administrator's credential, unless there is one. This gives root no new power,
+/// because root can read the key of the CA anyway.
 pub(super) fn create_credential(config: &NodeConfig, node: NodeId) {
     let folder = Path::new(ADMIN);
     if files::exists(&folder.join("key.pem")) {
@@ -48,6 +49,7 @@ pub(super) fn other_nodes(config: &NodeConfig) -> io::Result<Vec<String>> {
     Ok(members.map(|member| member.control).filter(|address| *address != own).collect())
 }
 
+/// Writes `~/.config/ppswctl.toml` with the addresses of all nodes, unless that file exists.
 pub(super) fn write_settings(config: &NodeConfig) -> Result<(), Failure> {
     let path = std::env::home_dir().unwrap_or_else(|| "/root".into()).join(".config/ppswctl.toml");
     let own = config.control.to_string();
@@ -61,6 +63,7 @@ pub(super) fn write_settings(config: &NodeConfig) -> Result<(), Failure> {
         }
         return Ok(());
     }
+
     let mut addresses = vec![own];
     addresses.extend(other_nodes(config)?);
     let text = format!("address = {}\ncredentials = \"{ADMIN}\"\n", toml::Value::from(addresses));
@@ -70,7 +73,8 @@ pub(super) fn write_settings(config: &NodeConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn ctl(config: &NodeConfig, arguments: &[&str]) -> Result<String, String> {
+/// Runs `ppswctl` against this node as the administrator, and returns its output.
+pub(super) fn ctl(config: &NodeConfig, arguments: &[&str]) -> Result<String, CommandError> {
     let address = config.control.to_string();
     output(ppswctl().args(["--address", &address, "--credentials", ADMIN]).args(arguments))
 }

@@ -29,13 +29,13 @@ const UNFINISHED: &str = "/etc/ppswd/policy.unfinished";
 pub(super) const PROVIDER_PASSWORD: &str = "/etc/ppswd/relay-password";
 
 /// The policy that the command line asks for.
-pub(super) struct Wanted<'a> {
+pub(super) struct RequestedPolicy<'a> {
     pub(super) domain: &'a str,
     pub(super) hostname: &'a str,
     pub(super) args: PolicyArgs,
 }
 
-impl Wanted<'_> {
+impl RequestedPolicy<'_> {
     /// Writes the policy directory unless it exists, and loads it.
     pub(super) fn write(&self) -> Result<Arc<Configuration>, Failure> {
         if !exists() {
@@ -45,6 +45,7 @@ impl Wanted<'_> {
                 "Kept {POLICY}. To change the networks or the provider, edit and push it."
             ));
         }
+
         let policy = Configuration::load(Path::new(POLICY)).map_err(|_| {
             format!("{POLICY} has errors, which `ppswctl policy check {POLICY}` shows")
         })?;
@@ -66,6 +67,7 @@ impl Wanted<'_> {
         }
         // The directory is going to have password hashes.
         DirBuilder::new().mode(0o700).create(new)?;
+
         let written = output(ppswctl().args(["policy", "new", UNFINISHED]).args(self.flags()));
         let checked = written.and_then(|_| output(ppswctl().args(["policy", "check", UNFINISHED])));
         if let Err(why) = checked {
@@ -81,14 +83,17 @@ impl Wanted<'_> {
         let Self { domain, hostname, args } = self;
         let mut flags = vec![format!("--domain={domain}"), format!("--hostname={hostname}")];
         flags.push("--no-examples".to_owned());
-        flags.extend(args.relay_only.then(|| "--relay-only".to_owned()));
+        if args.relay_only {
+            flags.push("--relay-only".to_owned());
+        }
         flags.extend(args.network.iter().map(|network| format!("--network={network}")));
         flags.extend(args.provider.iter().map(|server| format!("--provider={server}")));
         flags.extend(args.provider_user.iter().map(|user| format!("--provider-user={user}")));
         flags
     }
 
-    /// The DNS records come from the active policy, and must be those for the names that were given.
+    /// Fails if the active policy differs from the requested one, because the DNS records that
+    /// `init` prints are derived from it.
     pub(super) fn check_active(&self, config: &NodeConfig) -> Result<(), Failure> {
         let Some(found) = active(config)?.and_then(|policy| self.difference(&policy)) else {
             return Ok(());
@@ -107,11 +112,15 @@ impl Wanted<'_> {
         if *domain != canonical(self.domain) || !hosts.contains(&*canonical(self.hostname)) {
             return Some(format!("{domain} and {}", Vec::from_iter(hosts).join(", ")));
         }
-        if only_relays(policy) {
-            self.args.receive.then(|| "a site that only relays".to_owned())
-        } else {
-            self.args.relay_only.then(|| "a site that receives mail".to_owned())
+
+        let only_relays = only_relays(policy);
+        if only_relays && self.args.receive {
+            return Some("a site that only relays".to_owned());
         }
+        if !only_relays && self.args.relay_only {
+            return Some("a site that receives mail".to_owned());
+        }
+        None
     }
 }
 

@@ -1,4 +1,4 @@
-//! The node's unit of systemd.
+//! Checks and starts the node's systemd unit.
 
 use std::path::Path;
 
@@ -41,9 +41,10 @@ pub(super) fn start() -> Result<(), Failure> {
             "{error}\n`journalctl -u ppswd` has the reason. Correct that, and repeat this command"
         )
     })?;
-    say(&match is_running {
-        true => format!("{UNIT} is already running. If you have changed its settings, restart it."),
-        false => format!("Started {UNIT}, which also starts at boot."),
-    });
+    if is_running {
+        say(&format!("{UNIT} is already running. If you have changed its settings, restart it."));
+    } else {
+        say(&format!("Started {UNIT}, which also starts at boot."));
+    }
     Ok(())
 }

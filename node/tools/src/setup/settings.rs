@@ -23,6 +23,9 @@ pub(super) const PATH: &str = "/etc/ppswd/ppswd.toml";
 
 const DATA: &str = "/var/lib/ppswd";
 
+const CONTROL_PORT: u16 = 2590;
+const STATUS_PORT: u16 = 2580;
+
 /// The settings of this node.
 pub(super) struct Settings {
     pub(super) config: NodeConfig,
@@ -31,8 +34,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Decides on the settings, and checks that the node can run with them. Writes nothing, so that a
-    /// command that has failed can be repeated with other flags.
+    /// Decides on the settings, and checks that the node can run with them. Nothing is written yet,
+    /// so that a command that has failed can be repeated with other flags.
     pub(super) fn plan(args: &MachineArgs, peer: Option<IpAddr>) -> Result<Self, Failure> {
         let path = Path::new(PATH);
         let settings = match files::read(path, NODE_CONFIG_BYTES_MAX) {
@@ -70,7 +73,10 @@ impl Settings {
     /// Returns the identity, if this machine is already a node.
     pub(super) fn identity(&self) -> io::Result<Option<Identity>> {
         let data = &self.config.data;
-        files::exists(&identity::dir(data)).then(|| Identity::load(data)).transpose()
+        if !files::exists(&identity::dir(data)) {
+            return Ok(None);
+        }
+        Identity::load(data).map(Some)
     }
 
     pub(super) fn save(&self) -> io::Result<()> {
@@ -112,41 +118,60 @@ fn is_in_use(address: SocketAddr) -> bool {
     net::listen(address).is_err_and(|error| error.source.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// A flag cannot change a file that is kept, and must not be ignored either.
-fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{flag} differs from the value in {PATH}, which is not overwritten; edit that file, or leave out the flag"
+)]
+struct ConflictingFlag {
+    flag: &'static str,
+}
+
+fn has_public_address(config: &NodeConfig, address: IpAddr) -> bool {
+    config.sources().0.iter().any(|source| source.public_address == Some(address))
+}
+
+/// Fails if a flag contradicts the existing file. The file is never changed, and the flag must not
+/// be silently ignored.
+fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), ConflictingFlag> {
     let MachineArgs { name, address, cluster_address, status_address, public_address, data, site } =
         args;
-    let has_public = |wanted| config.sources().0.iter().any(|it| it.public_address == Some(wanted));
     let differences = [
-        ("--name", name.as_ref().is_some_and(|it| canonical(it) != canonical(&config.name))),
-        ("--address", address.is_some_and(|it| config.addresses().all(|own| own.ip() != it))),
-        ("--cluster-address", cluster_address.is_some_and(|it| it != config.control.ip())),
-        ("--status-address", status_address.is_some_and(|it| it != config.http.ip())),
-        ("--public-address", public_address.is_some_and(|it| !has_public(it))),
-        ("--data", data.as_ref().is_some_and(|it| *it != config.data)),
-        ("--site", site.as_ref().is_some_and(|it| *it != config.location().site)),
+        ("--name", name.as_ref().is_some_and(|name| canonical(name) != canonical(&config.name))),
+        ("--address", address.is_some_and(|ip| config.addresses().all(|own| own.ip() != ip))),
+        ("--cluster-address", cluster_address.is_some_and(|ip| ip != config.control.ip())),
+        ("--status-address", status_address.is_some_and(|ip| ip != config.http.ip())),
+        ("--public-address", public_address.is_some_and(|ip| !has_public_address(config, ip))),
+        ("--data", data.as_ref().is_some_and(|data| *data != config.data)),
+        ("--site", site.as_ref().is_some_and(|site| *site != config.location().site)),
     ];
     match differences.into_iter().find(|(_, differs)| *differs) {
-        Some((flag, _)) => Err(format!(
-            "{flag} differs from the value in {PATH}, which is not overwritten; edit that file, or leave out the flag"
-        )),
+        Some((flag, _)) => Err(ConflictingFlag { flag }),
         None => Ok(()),
     }
 }
 
+/// Returns the text of a new `ppswd.toml`. What the flags leave open is found out, or asked for.
 fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> {
-    let name = args.name.clone().map_or_else(host::name, Ok)?;
+    let name = match &args.name {
+        Some(name) => name.clone(),
+        None => host::name()?,
+    };
     if !host::is_qualified(&name) {
         return Err(format!("--name: expected a name with its domain, found {name:?}").into());
     }
-    let peer = peer.filter(|_| args.cluster_address.is_none());
-    let address = args.address.map_or_else(|| host::address(peer), Ok)?;
+
+    let address = match args.address {
+        Some(address) => address,
+        None if args.cluster_address.is_some() => host::address(None)?,
+        None => host::address(peer)?,
+    };
     for (flag, given) in [("--address", args.address), ("--cluster-address", args.cluster_address)]
     {
         if let Some(any) = given.filter(IpAddr::is_unspecified) {
             return Err(format!("{flag}: expected one address of this machine, found {any}").into());
         }
     }
+
     let data = std::path::absolute(args.data.as_deref().unwrap_or_else(|| Path::new(DATA)))?;
     let machine = Machine {
         name: &canonical(&name),
@@ -182,6 +207,7 @@ fn text(args: &MachineArgs, machine: &Machine<'_>) -> String {
     let mail = machine.address;
     let cluster = args.cluster_address.unwrap_or(mail);
     let status = args.status_address.unwrap_or(cluster);
+
     let mut text =
         "# Settings of this node. `ppswd config` and ppswd.toml(5) describe all of them.\n"
             .to_owned();
@@ -191,12 +217,13 @@ fn text(args: &MachineArgs, machine: &Machine<'_>) -> String {
     text += &line("log", "/var/log/ppswd");
     text += &line("config", "/etc/ppswd/config");
     text += &line("certificates", "/etc/ppswd/certs");
-    text += &line("control", SocketAddr::new(cluster, 2590));
-    text += &line("http", SocketAddr::new(status, 2580));
+    text += &line("control", SocketAddr::new(cluster, CONTROL_PORT));
+    text += &line("http", SocketAddr::new(status, STATUS_PORT));
     if !machine.has_web_server {
         text += &line("acme_http", SocketAddr::new(mail, 80));
     }
     text += "# Users that pipe transports may run programs as.\npipe_users = []\n";
+
     for (service, port) in [("smtp", 25), ("submission", 587), ("submissions", 465)] {
         text += &listener(service, SocketAddr::new(mail, port));
     }
@@ -250,6 +277,6 @@ mod tests {
         assert_eq!(config.listener[0].address.to_string(), "[2001:db8::1]:25");
         assert_eq!(check_flags(&args, &config), Ok(()));
         args.site = Some("south".into());
-        assert!(check_flags(&args, &config).unwrap_err().starts_with("--site differs"));
+        assert!(check_flags(&args, &config).unwrap_err().to_string().starts_with("--site differs"));
     }
 }

@@ -13,16 +13,28 @@ use tokio::time::{Instant, sleep};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const START_POLL: Duration = Duration::from_millis(500);
 
-/// Runs a program, and returns what it prints.
-pub(super) fn output(command: &mut Command) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommandError {
+    #[error("cannot run {name}: {error}")]
+    NotStarted { name: String, error: io::Error },
+    #[error("{name} has failed:\n{output}")]
+    Failed { name: String, output: String },
+}
+
+/// Runs a program, and returns its trimmed standard output.
+pub(super) fn output(command: &mut Command) -> Result<String, CommandError> {
     let name = command.get_program().display().to_string();
-    let done = command.stdin(Stdio::null()).output();
-    let done = done.map_err(|error| format!("cannot run {name}: {error}"))?;
-    if !done.status.success() {
-        let said = [done.stderr, done.stdout].concat();
-        return Err(format!("{name} has failed:\n{}", String::from_utf8_lossy(&said).trim()));
+    let finished = match command.stdin(Stdio::null()).output() {
+        Ok(finished) => finished,
+        Err(error) => return Err(CommandError::NotStarted { name, error }),
+    };
+
+    if !finished.status.success() {
+        let output = [finished.stderr, finished.stdout].concat();
+        let output = String::from_utf8_lossy(&output).trim().to_owned();
+        return Err(CommandError::Failed { name, output });
     }
-    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&finished.stdout).trim().to_owned())
 }
 
 /// Prints a line. A closed output must not interrupt the set-up.
@@ -45,12 +57,14 @@ pub(super) fn ask<T>(question: &str, accept: impl Fn(&str) -> Option<T>) -> io::
     Ok(None)
 }
 
-pub(super) fn systemctl(arguments: &[&str]) -> Result<String, String> {
+pub(super) fn systemctl(arguments: &[&str]) -> Result<String, CommandError> {
     output(Command::new("systemctl").args(arguments))
 }
 
 /// Repeats a step that fails while the cluster is starting.
-pub(super) async fn patiently<T>(step: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(super) async fn retry_during_start<T>(
+    step: impl Fn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match step() {

@@ -1,4 +1,5 @@
-//! Reports what the DNS and the network say about a new site. A machine may have no Internet, so nothing here fails.
+//! Reports what the DNS and the network say about a new site. Problems are only warnings, because
+//! the machine may have no Internet access.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -19,7 +20,7 @@ use super::shell::say;
 
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The mail server of this domain stands for the Internet, if the site's domain has none outside.
+/// Port 25 is tested against this domain's mail server if the site's domain has no external one.
 const WELL_KNOWN_DOMAIN: &str = "gmail.com";
 
 /// Reports the domain's MX and SPF records, and returns its MX hosts.
@@ -34,6 +35,7 @@ pub(super) async fn domain(config: &NodeConfig, domain: &str) -> Vec<String> {
         }
     };
     mx.retain(|host| host != ".");
+
     say("The resolver answers.");
     if mx.is_empty() {
         say(&format!("{domain} has no MX host."));
@@ -60,6 +62,7 @@ pub(super) async fn machine(config: &NodeConfig) {
     // A configured address comes first, and takes the place of the system's choice.
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses.dedup_by_key(|address| address.is_ipv6());
+
     for address in addresses {
         if is_private(address) {
             say(&format!(
@@ -95,7 +98,7 @@ async fn reverse_names(config: &NodeConfig, address: IpAddr) -> Result<Vec<Strin
 }
 
 /// Reports whether port 25 is open outwards. It only connects, and sends nothing.
-pub(super) async fn way_out(config: &NodeConfig, exchangers: &[String]) {
+pub(super) async fn outbound_smtp(config: &NodeConfig, exchangers: &[String]) {
     let Ok(Some((host, address))) = timeout(TIME_MAX, outside_server(config, exchangers)).await
     else {
         return say(
@@ -129,5 +132,5 @@ async fn outside_server(config: &NodeConfig, exchangers: &[String]) -> Option<(S
 async fn outside_address(dns: &Resolver, host: &str) -> Option<IpAddr> {
     let mut addresses = dns.addresses(host).await.ok()?;
     addresses.retain(|address| !is_private(*address) && !net::is_of_machine(*address));
-    addresses.into_iter().min_by_key(|it| (net::source_towards(*it).is_none(), it.is_ipv6()))
+    addresses.into_iter().min_by_key(|ip| (net::source_towards(*ip).is_none(), ip.is_ipv6()))
 }

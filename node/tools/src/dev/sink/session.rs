@@ -1,4 +1,4 @@
-//! A connection to the sink.
+//! The server side of one SMTP or LMTP session with the sink.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -26,8 +26,8 @@ pub(super) enum Protocol {
 
 /// Reaction that a recipient's local part asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wish {
-    Take,
+enum Reaction {
+    Accept,
     Defer,
     Fail,
     Quota,
@@ -48,7 +48,7 @@ pub(super) struct Session {
     /// Whether addresses in UTF-8 are accepted (RFC 6531).
     smtputf8: bool,
     sender: Option<String>,
-    recipients: Vec<(String, Wish)>,
+    recipients: Vec<(String, Reaction)>,
     connection: Connection,
 }
 
@@ -147,12 +147,12 @@ impl Session {
         if self.recipients.len() == SINK_RECIPIENTS_MAX {
             return self.reply("452 4.5.3 too many recipients");
         }
-        match (wish(recipient), self.protocol) {
-            (Wish::Defer, _) => self.reply("451 4.2.0 deferred on request"),
-            (Wish::Fail, _) => self.reply("550 5.1.1 refused on request"),
-            (Wish::Quota, Protocol::Smtp) => self.reply("452 4.2.2 over quota on request"),
-            (wish, _) => {
-                self.recipients.push((recipient.to_owned(), wish));
+        match (requested_reaction(recipient), self.protocol) {
+            (Reaction::Defer, _) => self.reply("451 4.2.0 deferred on request"),
+            (Reaction::Fail, _) => self.reply("550 5.1.1 refused on request"),
+            (Reaction::Quota, Protocol::Smtp) => self.reply("452 4.2.2 over quota on request"),
+            (reaction, _) => {
+                self.recipients.push((recipient.to_owned(), reaction));
                 self.reply("250 2.1.5 ok");
             }
         }
@@ -168,20 +168,20 @@ impl Session {
     }
 
     async fn data(&mut self) -> io::Result<()> {
-        let taken = self.recipients.iter().any(|(_, wish)| *wish != Wish::Quota);
+        let taken = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
         let mut draft = self.maildir.begin(self.head());
         while !self.connection.content(&mut draft.buffer).await? {
             draft.spill()?;
         }
         let filed = if taken { draft.finish() } else { Ok(()) };
         self.answer(filed).await;
-        self.forget();
+        self.clear_transaction();
         Ok(())
     }
 
     /// Replies to the final dot: once by SMTP, once for each recipient by LMTP.
     async fn answer(&mut self, filed: io::Result<()>) {
-        if self.recipients.iter().any(|(_, wish)| *wish == Wish::Slow) {
+        if self.recipients.iter().any(|(_, reaction)| *reaction == Reaction::Slow) {
             tokio::time::sleep(SLOW).await;
         }
         let result = match filed {
@@ -191,9 +191,9 @@ impl Session {
         match self.protocol {
             Protocol::Smtp => self.reply(&result),
             Protocol::Lmtp => {
-                for (_, wish) in std::mem::take(&mut self.recipients) {
-                    match wish {
-                        Wish::Quota => self.reply("452 4.2.2 over quota on request"),
+                for (_, reaction) in std::mem::take(&mut self.recipients) {
+                    match reaction {
+                        Reaction::Quota => self.reply("452 4.2.2 over quota on request"),
                         _ => self.reply(&result),
                     }
                 }
@@ -205,18 +205,20 @@ impl Session {
     fn head(&self) -> Vec<u8> {
         let sender = self.sender.as_deref().unwrap_or_default();
         let mut head = format!("X-Sink-Envelope: <{sender}>\r\n");
-        for (recipient, _) in self.recipients.iter().filter(|(_, wish)| *wish != Wish::Quota) {
+        for (recipient, _) in
+            self.recipients.iter().filter(|(_, reaction)| *reaction != Reaction::Quota)
+        {
             head.push_str(&format!("X-Sink-Recipient: <{recipient}>\r\n"));
         }
         head.into_bytes()
     }
 
     fn reset(&mut self, reply: &str) {
-        self.forget();
+        self.clear_transaction();
         self.reply(reply);
     }
 
-    fn forget(&mut self) {
+    fn clear_transaction(&mut self) {
         self.sender = None;
         self.recipients.clear();
     }
@@ -226,10 +228,15 @@ impl Session {
     }
 }
 
-fn wish(recipient: &str) -> Wish {
+fn requested_reaction(recipient: &str) -> Reaction {
     let local = recipient.to_ascii_lowercase();
-    [("defer", Wish::Defer), ("fail", Wish::Fail), ("quota", Wish::Quota), ("slow", Wish::Slow)]
-        .into_iter()
-        .find(|(prefix, _)| local.starts_with(prefix))
-        .map_or(Wish::Take, |(_, wish)| wish)
+    [
+        ("defer", Reaction::Defer),
+        ("fail", Reaction::Fail),
+        ("quota", Reaction::Quota),
+        ("slow", Reaction::Slow),
+    ]
+    .into_iter()
+    .find(|(prefix, _)| local.starts_with(prefix))
+    .map_or(Reaction::Accept, |(_, reaction)| reaction)
 }

@@ -56,12 +56,14 @@ pub(super) async fn run(plan: Plan) -> io::Result<()> {
     let mut shown = String::new();
     for number in 0..usize::MAX {
         if number < MESSAGES_MAX {
-            let send = move || traffic.send_next().map(|()| traffic);
-            traffic = tokio::task::spawn_blocking(send).await??;
+            // The SMTP client blocks, so the state moves to a blocking thread and back.
+            let sent = tokio::task::spawn_blocking(move || traffic.send_next().map(|()| traffic));
+            traffic = sent.await??;
         } else if number == MESSAGES_MAX {
             screen::line(&format!("The traffic has ended after {MESSAGES_MAX} messages."));
         }
         tokio::time::sleep(PAUSE).await;
+
         traffic.read_sink()?;
         let counts = traffic.tally.to_string();
         if counts != shown {
@@ -77,8 +79,11 @@ impl Traffic {
         let journal = files::append(&plan.path(JOURNAL))?;
         let mut tally = Tally::default();
         for line in files::read_text(&plan.path(JOURNAL), JOURNAL_BYTES_MAX)?.lines() {
-            let damaged = |_| format!("expected a number in {JOURNAL}, found {line:?}; delete it");
-            tally.accepted.insert(line.parse().map_err(damaged).map_err(io::Error::other)?);
+            let Ok(id) = line.parse() else {
+                let text = format!("expected a number in {JOURNAL}, found {line:?}; delete it");
+                return Err(io::Error::other(text));
+            };
+            tally.accepted.insert(id);
         }
         let examples = plan.examples();
         let seen = HashSet::new();
@@ -155,10 +160,14 @@ fn send(mut client: Client, mail: &ExampleMail, id: u64) -> io::Result<()> {
          Message-ID: <{id}@client.example>\r\n{ID_FIELD}{id}\r\n\r\n\
          This message comes from ppswd dev --traffic.\r\n"
     );
+
     if client.command("EHLO client.example")?.want(250)?.text.contains("\nSTARTTLS") {
         client.start_tls()?;
     }
-    client.send(sender, &[recipient], content.as_bytes()).map_err(|it| it.source)?.want(250)?;
+    client
+        .send(sender, &[recipient], content.as_bytes())
+        .map_err(|error| error.source)?
+        .want(250)?;
     client.quit();
     Ok(())
 }

@@ -12,7 +12,8 @@ pub(super) struct Tally {
     /// Number of messages that got another reply, or none.
     pub(super) failed: usize,
     arrived: HashSet<u64>,
-    /// Each id with each recipient. An alias may lead to several, and those are no duplicates.
+    /// The pairs of id and recipient. An alias may lead to several recipients, whose copies are not
+    /// duplicates.
     copies: HashSet<(u64, String)>,
     duplicates: usize,
 }
@@ -20,11 +21,11 @@ pub(super) struct Tally {
 impl Tally {
     /// Counts a file of the sink. Only its header matters, because a bounce quotes the id too.
     pub(super) fn add_file(&mut self, text: &str) {
-        let header = || text.lines().take_while(|line| !line.is_empty());
-        let id = header().find_map(|line| line.strip_prefix(ID_FIELD)?.parse::<u64>().ok());
+        let header = text.lines().take_while(|line| !line.is_empty());
+        let id = header.clone().find_map(|line| line.strip_prefix(ID_FIELD)?.parse::<u64>().ok());
         let Some(id) = id else { return };
         self.arrived.insert(id);
-        for recipient in header().filter_map(|line| line.strip_prefix("X-Sink-Recipient: ")) {
+        for recipient in header.filter_map(|line| line.strip_prefix("X-Sink-Recipient: ")) {
             if !self.copies.insert((id, recipient.to_owned())) {
                 self.duplicates += 1;
             }

@@ -1,11 +1,11 @@
 //! Parses zone files with hickory's parser. It accepts underscores only at the beginning of a
-//! label, but hosts like `mail_gw` exist. So another text replaces them while it parses.
+//! label, but hosts like `mail_gw` exist. So a placeholder stands in for them during parsing.
 
 use std::collections::BTreeMap;
 
 use hickory_proto::{
     rr::{LowerName, Name, RData, RecordSet, RrKey},
-    serialize::txt::Parser,
+    serialize::txt::{ParseError, Parser},
 };
 
 pub(super) type Records = BTreeMap<RrKey, RecordSet>;
@@ -14,25 +14,42 @@ pub(super) type Records = BTreeMap<RrKey, RecordSet>;
 /// hyphen.
 const UNDERSCORE: &str = "u-5f-";
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ZoneError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error("expected `)`, found the end of the file")]
+    UnclosedParenthesis,
+    /// The parser's message, with any underscores restored.
+    #[error("{0}")]
+    Syntax(String),
+}
+
 /// Parses the text of the zone `origin`.
-pub(super) fn parse(text: &str, origin: &Name) -> Result<Records, String> {
+pub(super) fn parse(text: &str, origin: &Name) -> Result<Records, ZoneError> {
     let text = unfold(text)?;
-    let parse = |text: String| {
-        let read = Parser::new(text, None, Some(origin.clone())).parse();
-        read.map(|(_, records)| records).map_err(|error| error.to_string())
-    };
-    parse(text.clone()).or_else(|error| {
-        if !text.contains('_') {
-            return Err(error);
-        }
-        let records = parse(text.replace('_', UNDERSCORE));
-        records.map(with_underscores).map_err(|error| error.replace(UNDERSCORE, "_"))
-    })
+    match parse_strictly(&text, origin) {
+        Ok(records) => Ok(records),
+        Err(_) if text.contains('_') => parse_with_placeholders(&text, origin),
+        Err(error) => Err(ZoneError::Syntax(error.to_string())),
+    }
+}
+
+fn parse_with_placeholders(text: &str, origin: &Name) -> Result<Records, ZoneError> {
+    match parse_strictly(&text.replace('_', UNDERSCORE), origin) {
+        Ok(records) => Ok(with_underscores(records)),
+        Err(error) => Err(ZoneError::Syntax(error.to_string().replace(UNDERSCORE, "_"))),
+    }
+}
+
+fn parse_strictly(text: &str, origin: &Name) -> Result<Records, ParseError> {
+    let (_, records) = Parser::new(text, None, Some(origin.clone())).parse()?;
+    Ok(records)
 }
 
 /// Puts each record on one line, without parentheses and comments. Between parentheses, hickory
 /// ignores quotes, and would take the `;` in a DKIM record for the start of a comment.
-fn unfold(text: &str) -> Result<String, String> {
+fn unfold(text: &str) -> Result<String, ZoneError> {
     let mut unfolded = String::with_capacity(text.len());
     let mut is_quoted = false;
     let mut is_open = false;
@@ -58,12 +75,12 @@ fn unfold(text: &str) -> Result<String, String> {
         }
         unfolded.push(if is_open { ' ' } else { '\n' });
     }
-    if is_open { Err("expected `)`, found the end of the file".to_owned()) } else { Ok(unfolded) }
+    if is_open { Err(ZoneError::UnclosedParenthesis) } else { Ok(unfolded) }
 }
 
 fn with_underscores(records: Records) -> Records {
     let sets = records.into_iter().map(|(RrKey { name: owner, record_type }, set)| {
-        let owner = name(&owner);
+        let owner = restore_name(&owner);
         let mut restored = RecordSet::with_ttl(owner.clone(), record_type, set.ttl());
         for record in set.records_without_rrsigs() {
             let mut record = record.clone();
@@ -79,25 +96,28 @@ fn with_underscores(records: Records) -> Records {
 /// Restores the data of types that contain names or texts and matter for mail.
 fn restore(data: &mut RData) {
     match data {
-        RData::CNAME(cname) => cname.0 = name(&cname.0),
-        RData::MX(mx) => mx.exchange = name(&mx.exchange),
-        RData::NS(ns) => ns.0 = name(&ns.0),
-        RData::PTR(ptr) => ptr.0 = name(&ptr.0),
-        RData::SRV(srv) => srv.target = name(&srv.target),
-        RData::SOA(soa) => (soa.mname, soa.rname) = (name(&soa.mname), name(&soa.rname)),
+        RData::CNAME(cname) => cname.0 = restore_name(&cname.0),
+        RData::MX(mx) => mx.exchange = restore_name(&mx.exchange),
+        RData::NS(ns) => ns.0 = restore_name(&ns.0),
+        RData::PTR(ptr) => ptr.0 = restore_name(&ptr.0),
+        RData::SRV(srv) => srv.target = restore_name(&srv.target),
+        RData::SOA(soa) => {
+            soa.mname = restore_name(&soa.mname);
+            soa.rname = restore_name(&soa.rname);
+        }
         RData::TXT(txt) => {
-            txt.txt_data = txt.txt_data.iter().map(|text| octets(text).into()).collect();
+            txt.txt_data = txt.txt_data.iter().map(|text| restore_octets(text).into()).collect();
         }
         _ => {}
     }
 }
 
-fn name(name: &Name) -> Name {
+fn restore_name(name: &Name) -> Name {
     // Cannot fail, because labels only become shorter.
-    Name::from_labels(name.iter().map(octets)).unwrap_or_else(|_| name.clone())
+    Name::from_labels(name.iter().map(restore_octets)).unwrap_or_else(|_| name.clone())
 }
 
-fn octets(text: &[u8]) -> Vec<u8> {
+fn restore_octets(text: &[u8]) -> Vec<u8> {
     let mut restored = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&first, others)) = rest.split_first() {

@@ -7,7 +7,7 @@ use hickory_proto::rr::{
     rdata::{A, AAAA, MX},
 };
 
-use super::{Answer, one};
+use super::{ZoneAnswer, single_record};
 
 /// The addresses of every host. Nodes connect to the sink instead. A loopback address would mean
 /// "listed" in the answer of a DNS list, and many policies refuse it for a mail exchanger.
@@ -23,20 +23,26 @@ pub(in crate::dev) fn apex_records() -> String {
 }
 
 /// Returns `None` for names that should not exist.
-pub(super) fn answer(name: &LowerName, kind: RecordType) -> Option<Answer> {
+pub(super) fn answer(name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
     let text = name.to_string();
     let labels: Vec<&str> = text.split_terminator('.').collect();
     let is_reserved = matches!(labels.last(), Some(&("invalid" | "arpa")));
     let is_attribute = labels.iter().any(|label| label.starts_with('_'));
-    let is_digits = |label: &&str| label.len() <= 3 && u16::from_str_radix(label, 16).is_ok();
-    let is_in_dns_list = labels.get(..4).is_some_and(|first| first.iter().all(is_digits));
+    let is_in_dns_list =
+        labels.get(..4).is_some_and(|first| first.iter().copied().all(is_address_label));
     if is_reserved || is_attribute || is_in_dns_list {
         return None;
     }
+
     let data = match kind {
         RecordType::MX => RData::MX(MX::new(10, Name::from_ascii(EXCHANGER).ok()?)),
         RecordType::AAAA => RData::AAAA(AAAA(HOST_V6)),
         _ => RData::A(A(HOST_V4)),
     };
-    Some(one(name, kind, data))
+    Some(single_record(name, kind, data))
+}
+
+/// Whether a label looks like an octet or a nibble of a reversed IP address.
+fn is_address_label(label: &str) -> bool {
+    label.len() <= 3 && u16::from_str_radix(label, 16).is_ok()
 }

@@ -40,7 +40,7 @@ const ALIASES_MAX: usize = 8;
 
 /// Answer to a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ZoneAnswer {
     /// Records. An alias comes before the records of its target.
     Records(Vec<Record>),
     /// The name exists, but has no such record. With the zone's SOA record, if there is one.
@@ -64,6 +64,7 @@ pub(super) enum OtherNames {
 /// All zones, as the files in the directory had them at one time.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
+    /// The zones by their origins. A zone that answers SERVFAIL is `None`.
     zones: BTreeMap<LowerName, Option<Zone>>,
     stamps: Vec<(PathBuf, Stamp)>,
     pub(super) others: OtherNames,
@@ -106,53 +107,46 @@ impl Zones {
         files::zone_files(dir).is_ok_and(|stamps| stamps != self.stamps)
     }
 
-    /// Answers a question.
-    pub(super) fn answer(&self, name: &LowerName, kind: RecordType) -> Answer {
+    /// Answers a question, following CNAME records.
+    pub(super) fn answer(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         let mut records = Vec::new();
         let mut name = name.clone();
         for _ in 0..ALIASES_MAX {
             match self.answer_once(&name, kind) {
-                Answer::Records(found) => {
-                    let alias = match (found.as_slice(), kind) {
-                        (_, RecordType::CNAME) => None,
-                        ([one], _) => match &one.data {
-                            RData::CNAME(target) => Some(LowerName::new(&target.0)),
-                            _ => None,
-                        },
-                        _ => None,
-                    };
+                ZoneAnswer::Records(found) => {
+                    let alias = if kind == RecordType::CNAME { None } else { alias_target(&found) };
                     records.extend(found);
                     match alias {
                         Some(target) => name = target,
-                        None => return Answer::Records(records),
+                        None => return ZoneAnswer::Records(records),
                     }
                 }
                 // The alias is an answer, even if its target has none.
-                _ if !records.is_empty() => return Answer::Records(records),
+                _ if !records.is_empty() => return ZoneAnswer::Records(records),
                 other => return other,
             }
         }
-        Answer::Failure
+        ZoneAnswer::Failure
     }
 
-    fn answer_once(&self, name: &LowerName, kind: RecordType) -> Answer {
+    fn answer_once(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         let mut origin = name.clone();
         while !origin.is_root() {
             match self.zones.get(&origin) {
                 Some(Some(zone)) => match zone.answer(&origin, name, kind) {
-                    Answer::NoName(soa) => {
-                        return self.generated(name, kind).unwrap_or(Answer::NoName(soa));
+                    ZoneAnswer::NoName(soa) => {
+                        return self.generated(name, kind).unwrap_or(ZoneAnswer::NoName(soa));
                     }
                     answer => return answer,
                 },
-                Some(None) => return Answer::Failure,
+                Some(None) => return ZoneAnswer::Failure,
                 None => origin = origin.base_name(),
             }
         }
-        self.generated(name, kind).unwrap_or(Answer::NoName(None))
+        self.generated(name, kind).unwrap_or(ZoneAnswer::NoName(None))
     }
 
-    fn generated(&self, name: &LowerName, kind: RecordType) -> Option<Answer> {
+    fn generated(&self, name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
         match self.others {
             OtherNames::Missing => synthesised(name, kind, has_name),
             OtherNames::Invented => {
@@ -163,11 +157,11 @@ impl Zones {
 }
 
 impl Zone {
-    fn answer(&self, origin: &LowerName, name: &LowerName, kind: RecordType) -> Answer {
+    fn answer(&self, origin: &LowerName, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         if self.names.contains(name) {
             return self
                 .records_of(name, name, kind)
-                .unwrap_or_else(|| Answer::NoRecord(self.soa(origin)));
+                .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)));
         }
         // The closest name that exists decides whether a wildcard applies (RFC 4592 §3.3.1).
         let mut encloser = name.base_name();
@@ -177,17 +171,23 @@ impl Zone {
         let Ok(wildcard) =
             Name::from_str("*").and_then(|star| star.append_domain(&Name::from(encloser)))
         else {
-            return Answer::NoName(self.soa(origin));
+            return ZoneAnswer::NoName(self.soa(origin));
         };
         let wildcard = LowerName::new(&wildcard);
         if !self.names.contains(&wildcard) {
-            return Answer::NoName(self.soa(origin));
+            return ZoneAnswer::NoName(self.soa(origin));
         }
-        self.records_of(&wildcard, name, kind).unwrap_or_else(|| Answer::NoRecord(self.soa(origin)))
+        self.records_of(&wildcard, name, kind)
+            .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)))
     }
 
     /// Returns the records of `owner`, as records of `name`.
-    fn records_of(&self, owner: &LowerName, name: &LowerName, kind: RecordType) -> Option<Answer> {
+    fn records_of(
+        &self,
+        owner: &LowerName,
+        name: &LowerName,
+        kind: RecordType,
+    ) -> Option<ZoneAnswer> {
         let set = [kind, RecordType::CNAME]
             .into_iter()
             .find_map(|kind| self.records.get(&RrKey::new(owner.clone(), kind)))?;
@@ -195,7 +195,7 @@ impl Zone {
             record.name = Name::from(name.clone());
             record
         });
-        Some(Answer::Records(records.collect()))
+        Some(ZoneAnswer::Records(records.collect()))
     }
 
     fn soa(&self, origin: &LowerName) -> Option<Record> {
@@ -204,9 +204,16 @@ impl Zone {
     }
 }
 
+/// Returns the target if the records consist of a single CNAME.
+fn alias_target(records: &[Record]) -> Option<LowerName> {
+    let [record] = records else { return None };
+    let RData::CNAME(target) = &record.data else { return None };
+    Some(LowerName::new(&target.0))
+}
+
 /// Reads the zone in a file. Returns `None` if the file asks for SERVFAIL.
-fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, String> {
-    let text = files::read_text(path, ZONE_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, file::ZoneError> {
+    let text = files::read_text(path, ZONE_FILE_BYTES_MAX)?;
     if text.lines().any(|line| line.trim_end() == BROKEN) {
         return Ok(None);
     }
@@ -226,11 +233,11 @@ fn synthesised(
     name: &LowerName,
     kind: RecordType,
     has_name: fn(Ipv4Addr) -> bool,
-) -> Option<Answer> {
+) -> Option<ZoneAnswer> {
     let text = name.to_string();
     if let Some(labels) = text.strip_suffix(HOSTS).and_then(|rest| rest.strip_suffix('.')) {
         let address = parse_address(labels, '-').filter(|&address| has_name(address))?;
-        return Some(one(name, kind, RData::A(A(address))));
+        return Some(single_record(name, kind, RData::A(A(address))));
     }
     let labels = text.strip_suffix(REVERSE)?.strip_suffix('.')?;
     let [a, b, c, d] = parse_address(labels, '.')?.octets();
@@ -238,18 +245,23 @@ fn synthesised(
         return None;
     }
     let host = Name::from_str(&format!("{d}-{c}-{b}-{a}.{HOSTS}")).ok()?;
-    Some(one(name, kind, RData::PTR(PTR(host))))
+    Some(single_record(name, kind, RData::PTR(PTR(host))))
 }
 
-fn one(name: &LowerName, kind: RecordType, data: RData) -> Answer {
+/// Answers a question about a name whose only record is `data`.
+fn single_record(name: &LowerName, kind: RecordType, data: RData) -> ZoneAnswer {
     let name = Name::from(name.clone());
     if data.record_type() != kind {
         // Pretend that each name is a zone, so that resolvers cache that it has no such record.
         let times = ZONE_TTL_SECONDS as i32;
         let soa = SOA::new(name.clone(), name.clone(), 1, times, times, times, ZONE_TTL_SECONDS);
-        return Answer::NoRecord(Some(Record::from_rdata(name, ZONE_TTL_SECONDS, RData::SOA(soa))));
+        return ZoneAnswer::NoRecord(Some(Record::from_rdata(
+            name,
+            ZONE_TTL_SECONDS,
+            RData::SOA(soa),
+        )));
     }
-    Answer::Records(vec![Record::from_rdata(name, ZONE_TTL_SECONDS, data)])
+    ZoneAnswer::Records(vec![Record::from_rdata(name, ZONE_TTL_SECONDS, data)])
 }
 
 fn parse_address(text: &str, separator: char) -> Option<Ipv4Addr> {
@@ -272,12 +284,12 @@ mod tests {
 
     fn ask(zones: &Zones, name: &str, kind: RecordType) -> Result<Vec<String>, &'static str> {
         match zones.answer(&LowerName::new(&Name::from_str(name).unwrap()), kind) {
-            Answer::Records(records) => {
+            ZoneAnswer::Records(records) => {
                 Ok(records.iter().map(|record| record.data.to_string()).collect())
             }
-            Answer::NoRecord(_) => Err("no record"),
-            Answer::NoName(_) => Err("no name"),
-            Answer::Failure => Err("failure"),
+            ZoneAnswer::NoRecord(_) => Err("no record"),
+            ZoneAnswer::NoName(_) => Err("no name"),
+            ZoneAnswer::Failure => Err("failure"),
         }
     }
 
@@ -359,7 +371,7 @@ mod tests {
         let ask = |name: &str, kind| {
             let name = Name::from_ascii(name).unwrap();
             match zones.answer(&LowerName::new(&name), kind) {
-                Answer::Records(records) => {
+                ZoneAnswer::Records(records) => {
                     records.iter().map(|record| record.data.to_string()).collect::<Vec<_>>()
                 }
                 other => panic!("{name}: {other:?}"),
