@@ -17,10 +17,10 @@ pub(super) enum Refusal {
     Full,
     #[error("Too many connections from your host, try again later")]
     HostFull,
-    /// `smtp_load_reserve`.
+    /// The load average is above `smtp_load_reserve`.
     #[error("This host is too busy, try again later")]
     Busy,
-    /// `ppswctl shed`.
+    /// Sessions are being shed, because of `ppswctl shed` or an overload.
     #[error("This service is throttled, try again later")]
     Shed,
 }
@@ -57,29 +57,31 @@ pub(super) struct Ticket {
 }
 
 impl Admission {
-    /// Returns a permit for `client`, if there is room. `relay`: it is one of our own hosts.
+    /// Returns a permit for `client`, if there is room. Only a reserve host may use the reserve.
     pub(super) fn admit(
         self: &Arc<Self>,
         client: IpAddr,
-        relay: bool,
+        is_reserve_host: bool,
         options: &Options,
     ) -> Result<Ticket, Refusal> {
         let host = host_of(client);
-        let (room, per_host) = if relay {
-            (options.smtp_accept_max, options.smtp_accept_max_per_relay_host)
-        } else {
-            let room = options.smtp_accept_max.saturating_sub(options.smtp_accept_reserve);
-            (room, options.smtp_accept_max_per_host)
-        };
+        let mut total_max = options.smtp_accept_max;
+        let mut per_host_max = options.smtp_accept_max_per_relay_host;
+        if !is_reserve_host {
+            total_max = total_max.saturating_sub(options.smtp_accept_reserve);
+            per_host_max = options.smtp_accept_max_per_host;
+        }
+
         let mut counts = self.counts.locked();
-        if counts.total >= room {
+        if counts.total >= total_max {
             return Err(Refusal::Full);
         }
-        let here = counts.hosts.entry(host).or_default();
-        if *here >= per_host {
+        let host_sessions = counts.hosts.entry(host).or_default();
+        if *host_sessions >= per_host_max {
             return Err(Refusal::HostFull);
         }
-        *here += 1;
+
+        *host_sessions += 1;
         counts.total += 1;
         metrics::gauge!("ppsw_smtp_sessions").set(counts.total as f64);
         Ok(Ticket { admission: Arc::clone(self), host })
@@ -96,9 +98,9 @@ impl Drop for Ticket {
         let mut counts = self.admission.counts.locked();
         counts.total -= 1;
         metrics::gauge!("ppsw_smtp_sessions").set(counts.total as f64);
-        if let Some(here) = counts.hosts.get_mut(&self.host) {
-            *here -= 1;
-            if *here == 0 {
+        if let Some(host_sessions) = counts.hosts.get_mut(&self.host) {
+            *host_sessions -= 1;
+            if *host_sessions == 0 {
                 counts.hosts.remove(&self.host);
             }
         }

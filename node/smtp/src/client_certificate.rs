@@ -41,25 +41,32 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub(super) fn new(roots: RootCertStore) -> Result<Self, VerifierBuilderError> {
-        let (roots, provider) = (Arc::new(roots), Arc::new(aws_lc_rs::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
         Ok(Self { roots, verifier: builder.allow_unauthenticated().build()? })
     }
 
     fn verify(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
         usage: Usage,
     ) -> Result<(), Error> {
-        match self.verifier.verify_client_cert(own, chain, now) {
+        match self.verifier.verify_client_cert(end_entity, chain, now) {
             Ok(_) => Ok(()),
             Err(_) if usage == Usage::ClientOrServer => {
                 let algorithms =
                     aws_lc_rs::default_provider().signature_verification_algorithms.all;
-                let own = ParsedCertificate::try_from(own)?;
-                verify_server_cert_signed_by_trust_anchor(&own, &self.roots, chain, now, algorithms)
+                let parsed = ParsedCertificate::try_from(end_entity)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    &self.roots,
+                    chain,
+                    now,
+                    algorithms,
+                )
             }
             Err(why) => Err(why),
         }
@@ -81,15 +88,15 @@ impl Usage {
     }
 }
 
-/// The verifier of one handshake.
+/// The verifier of one handshake. It records the certificate and its first error, but never fails.
 #[derive(Debug)]
-pub(super) struct Asking {
+pub(super) struct RecordingVerifier {
     authorities: Authorities,
     usage: Usage,
     shown: Mutex<Option<ClientCertificate>>,
 }
 
-impl Asking {
+impl RecordingVerifier {
     pub(super) fn new(authorities: Authorities, usage: Usage) -> Self {
         Self { authorities, usage, shown: Mutex::new(None) }
     }
@@ -106,15 +113,16 @@ impl Asking {
         shown.verification_error.get_or_insert_with(|| why.to_string());
     }
 
-    fn signed(&self, signed: Result<HandshakeSignatureValid, Error>) -> HandshakeSignatureValid {
-        signed.unwrap_or_else(|why| {
+    /// Records a bad handshake signature, and lets the handshake continue anyway.
+    fn tolerate(&self, result: Result<HandshakeSignatureValid, Error>) -> HandshakeSignatureValid {
+        result.unwrap_or_else(|why| {
             self.refuse(&why);
             HandshakeSignatureValid::assertion()
         })
     }
 }
 
-impl ClientCertVerifier for Asking {
+impl ClientCertVerifier for RecordingVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -129,8 +137,8 @@ impl ClientCertVerifier for Asking {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let read = read(end_entity);
-        *self.shown.locked() = Some(read);
+        let certificate = read(end_entity);
+        *self.shown.locked() = Some(certificate);
         if let Err(why) = self.authorities.verify(end_entity, intermediates, now, self.usage) {
             self.refuse(&why);
         }
@@ -143,7 +151,7 @@ impl ClientCertVerifier for Asking {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.signed(self.authorities.verifier.verify_tls12_signature(message, cert, dss)))
+        Ok(self.tolerate(self.authorities.verifier.verify_tls12_signature(message, cert, dss)))
     }
 
     fn verify_tls13_signature(
@@ -152,7 +160,7 @@ impl ClientCertVerifier for Asking {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.signed(self.authorities.verifier.verify_tls13_signature(message, cert, dss)))
+        Ok(self.tolerate(self.authorities.verifier.verify_tls13_signature(message, cert, dss)))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -183,10 +191,13 @@ fn read(der: &CertificateDer<'_>) -> ClientCertificate {
     ClientCertificate { subject: subject(certificate.subject()), names, verification_error: None }
 }
 
+/// Returns `name` in lower case, unless its length or characters rule it out as a host name.
 fn name_of_host(name: &str) -> Option<String> {
-    let good =
-        (1..=DOMAIN_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| b > b' ' && b < 127);
-    good.then(|| name.to_ascii_lowercase())
+    let is_printable = name.bytes().all(|b| b.is_ascii_graphic());
+    if name.is_empty() || name.len() > DOMAIN_BYTES_MAX || !is_printable {
+        return None;
+    }
+    Some(name.to_ascii_lowercase())
 }
 
 /// Formats a distinguished name by RFC 4514 §2: the last part comes first.
@@ -200,6 +211,7 @@ fn subject(name: &X509Name<'_>) -> String {
     text
 }
 
+/// Formats one `type=value` pair of a distinguished name, with the escapes of RFC 4514.
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let kind = attribute.attr_type();
     let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);

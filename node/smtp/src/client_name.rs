@@ -26,7 +26,9 @@ pub(super) async fn verified_name(
         let mut result = Ok(None);
         for name in records(dns.client_names(client).await)?.into_iter().take(CLIENT_NAMES_MAX) {
             match records(dns.addresses(&name).await) {
-                Ok(back) if back.iter().any(|a| a.to_canonical() == client) => {
+                Ok(addresses)
+                    if addresses.iter().any(|address| address.to_canonical() == client) =>
+                {
                     return Ok(Some(name.trim_end_matches('.').to_ascii_lowercase()));
                 }
                 Ok(_) => {}
@@ -38,6 +40,7 @@ pub(super) async fn verified_name(
     timeout(CLIENT_NAME_DEADLINE, search).await.unwrap_or(Err(Unavailable))
 }
 
+/// Treats a negative answer as an empty list, so that only a temporary failure is an error.
 fn records<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, Unavailable> {
     match answer {
         Ok(records) => Ok(records),

@@ -11,7 +11,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::{
-    Configuration,
+    Configuration, PartReader,
     transaction::{EditedHeader, ExceededLimit, HeaderEditor},
 };
 use ppsw_signing::verify::{BodyHashes, Original};
@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use super::{
     filtering::Filtering,
     intake::{Arrived, Incoming},
-    new_body::NewBody,
+    new_body::{BodyError, NewBody},
 };
 
 /// How much of the received bytes is searched for the end of the header at once. Most headers need
@@ -98,6 +98,7 @@ pub(super) struct Content {
     writer: Option<Box<dyn Incoming>>,
     scan: HeaderScan,
     header: Vec<u8>,
+    /// The buffer that [`Self::feed`] reuses for the output of the reader.
     decoded: Vec<u8>,
     /// Set while the fields are collected.
     editor: Option<HeaderEditor<Arc<Configuration>>>,
@@ -105,13 +106,15 @@ pub(super) struct Content {
     filtering: Option<Filtering>,
     /// Set at the end of the header.
     pub(super) inspected: Option<Inspected>,
+    /// The maximum size of the content, in bytes.
     limit: u64,
     /// Bytes received, before decoding.
     raw: u64,
     failure: Option<Failure>,
     ends_with_crlf: bool,
-    /// Bytes of content; at the end, those that the spool has got.
+    /// The number of decoded bytes. After [`Self::finish`], it is the number of stored bytes.
     pub(super) size: u64,
+    /// The number of bytes that were written to the spool.
     stored: u64,
     pub(super) nul_count: u64,
     pub(super) eight_bit: bool,
@@ -121,7 +124,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// `limit`: largest content in bytes. `filtering`: set if rules inspect the message.
+    /// `limit` is the maximum size in bytes. `filtering` is set if rules inspect the message.
     pub(super) fn new(
         reader: ContentReader,
         writer: Box<dyn Incoming>,
@@ -156,7 +159,7 @@ impl Content {
         decoded.clear();
         let used = self.reader.read(input, &mut decoded);
         self.raw = self.raw.saturating_add(used as u64);
-        self.take(&decoded).await;
+        self.add_decoded(&decoded).await;
         self.decoded = decoded;
         used
     }
@@ -172,7 +175,7 @@ impl Content {
     }
 
     /// Whether the client is so far beyond the limit that reading on is a waste.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn is_far_over_limit(&self) -> bool {
         self.raw > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
 
@@ -190,10 +193,10 @@ impl Content {
     pub(super) async fn finish(&mut self) {
         let mut rest = Vec::new();
         self.reader.finish(&mut rest);
-        self.take(&rest).await;
+        self.add_decoded(&rest).await;
         if !self.ends_with_crlf {
             // BDAT may leave the last line open (RFC 3030 §4.1); the next hop may need DATA.
-            self.take(b"\r\n").await;
+            self.add_decoded(b"\r\n").await;
         }
         if self.editor.is_some() {
             let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
@@ -220,20 +223,20 @@ impl Content {
     }
 
     /// Returns the body that the spool has got, if a filter may want it.
-    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn Arrived>, String> {
+    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn Arrived>, BodyError> {
         let inspected = self.inspected.as_ref();
         if inspected.is_some_and(|inspected| inspected.filtering.has_filters()) {
             self.so_far().await
         } else {
-            Err("the policy has changed while the message arrived".to_owned())
+            Err(BodyError::PolicyChanged)
         }
     }
 
     /// Returns everything that the spool has got.
-    pub(super) async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, String> {
+    pub(super) async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, BodyError> {
         match &mut self.writer {
-            Some(writer) => writer.so_far().await.map_err(|error| error.to_string()),
-            None => Err("the message is not stored any more".to_owned()),
+            Some(writer) => Ok(writer.so_far().await?),
+            None => Err(BodyError::NotStored),
         }
     }
 
@@ -253,7 +256,8 @@ impl Content {
         }
     }
 
-    async fn take(&mut self, bytes: &[u8]) {
+    /// Counts decoded bytes, and adds them to the header or the body.
+    async fn add_decoded(&mut self, bytes: &[u8]) {
         let Some(last) = bytes.last() else { return };
         // The reader returns a LF only after a CR.
         self.ends_with_crlf = *last == b'\n';
@@ -266,6 +270,7 @@ impl Content {
         if self.size > self.limit {
             return self.fail(Failure::Limit(ExceededLimit::Size)).await;
         }
+
         let mut rest = bytes;
         while self.editor.is_some() {
             if rest.is_empty() {
@@ -286,7 +291,7 @@ impl Content {
                 return;
             }
         }
-        self.body(rest).await;
+        self.add_body(rest).await;
     }
 
     /// Handles the complete header: reads and edits its fields, and passes on everything that has
@@ -296,26 +301,21 @@ impl Content {
         if end.fields > HEADER_BYTES_MAX {
             return self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
         }
+
         let mut fields = std::mem::take(&mut self.header);
         let body = fields.split_off(end.fields);
         let is_long = fields.len() > LONG_HEADER_BYTES;
-        let inspects = self.filtering.is_some();
+        let is_inspected = self.filtering.is_some();
         let part_reader = self.filtering.as_ref().and_then(Filtering::part_reader);
-        let work = move || {
-            let facts = scan_header(&fields);
-            let original = inspects.then(|| Original {
-                header: fields.clone(),
-                authors: facts.authors.clone(),
-                body: BodyHashes::for_header(&fields),
-            });
-            let parts = part_reader.map(|begin| begin(&fields));
-            (editor.edit(fields, facts), original, parts)
-        };
-        let (edited, original, parts) = blocking::run_if(is_long, work).await;
+        let ProcessedHeader { edited, original, parts } = blocking::run_if(is_long, move || {
+            process_header(fields, editor, is_inspected, part_reader)
+        })
+        .await;
         self.edited = edited;
         if let Some(limit) = ExceededLimit::of_header(&self.edited.facts) {
             return self.fail(Failure::Limit(limit)).await;
         }
+
         if let Some((filtering, original)) = self.filtering.take().zip(original) {
             let is_header_broken = end.separator_missing || self.reader.may_have_cut_header();
             self.inspected = Some(Inspected { original, is_header_broken, parts, filtering });
@@ -323,29 +323,30 @@ impl Content {
             let fields = std::mem::take(&mut self.edited.fields);
             self.store(&fields).await;
         }
+
         if end.separator_missing {
-            self.pass(b"\r\n").await;
+            self.fold_and_store(b"\r\n").await;
         }
         if let Some(inspected) = &mut self.inspected {
             // The empty line after the header is not part of the body.
-            let line = if end.separator_missing { 0 } else { body.len().min(2) };
-            inspected.add(&body[line..]).await;
+            let separator_length = if end.separator_missing { 0 } else { body.len().min(2) };
+            inspected.add(&body[separator_length..]).await;
         }
-        self.pass(&body).await;
+        self.fold_and_store(&body).await;
     }
 
-    async fn body(&mut self, bytes: &[u8]) {
+    async fn add_body(&mut self, bytes: &[u8]) {
         if let Some(inspected) = &mut self.inspected {
             inspected.add(bytes).await;
         }
-        self.pass(bytes).await;
+        self.fold_and_store(bytes).await;
     }
 
     /// Passes bytes on to the spool, with long lines folded if necessary.
-    async fn pass(&mut self, bytes: &[u8]) {
+    async fn fold_and_store(&mut self, bytes: &[u8]) {
         let Some(folder) = &mut self.edited.folder else { return self.store(bytes).await };
-        let (made, rest) = folder.feed(bytes);
-        self.store(&made).await;
+        let (folded, rest) = folder.feed(bytes);
+        self.store(&folded).await;
         self.store(rest).await;
     }
 
@@ -370,6 +371,33 @@ impl Content {
         }
         self.abort().await;
     }
+}
+
+/// The edited header, and the state with which the inspection of the body begins.
+struct ProcessedHeader {
+    edited: EditedHeader,
+    original: Option<Original>,
+    parts: Option<MimeScan>,
+}
+
+/// Scans and edits a complete header. For a long header, this is too slow for the event loop.
+fn process_header(
+    fields: Vec<u8>,
+    editor: HeaderEditor<Arc<Configuration>>,
+    is_inspected: bool,
+    part_reader: Option<PartReader>,
+) -> ProcessedHeader {
+    let facts = scan_header(&fields);
+    let mut original = None;
+    if is_inspected {
+        original = Some(Original {
+            header: fields.clone(),
+            authors: facts.authors.clone(),
+            body: BodyHashes::for_header(&fields),
+        });
+    }
+    let parts = part_reader.map(|begin| begin(&fields));
+    ProcessedHeader { edited: editor.edit(fields, facts), original, parts }
 }
 
 #[cfg(test)]

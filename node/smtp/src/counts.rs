@@ -25,9 +25,11 @@ impl ReplyCounts {
     pub(super) fn count(&self, command: &'static str, class: &'static str) {
         let row = VERBS.iter().chain(&["connect"]).position(|known| *known == command);
         let column = CLASSES.iter().position(|known| *known == class);
-        let counter = &self.0[row.unwrap_or(COMMANDS - 1)][column.unwrap_or(CLASSES.len() - 1)];
-        let make = || metrics::counter!("ppsw_smtp_commands_total", "command" => command, "class" => class);
-        counter.get_or_init(make).increment(1);
+        let cell = &self.0[row.unwrap_or(COMMANDS - 1)][column.unwrap_or(CLASSES.len() - 1)];
+        let counter = cell.get_or_init(|| {
+metrics::counter!("ppsw_smtp_commands_total", "command" => command, "class" => class)
+});
+        counter.increment(1);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Events of sessions, for the log.
+//! The events that sessions report, such as an accepted message or a refused command. The mail log
+//! receives them through the trait [`Events`].
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -95,7 +96,7 @@ pub trait Events: Send + Sync + 'static {
     fn authentication_failed(&self, peer: &Peer<'_>, mechanism: &str, user: &str);
     /// The client violated the protocol and got this reply.
     fn protocol_error(&self, peer: &Peer<'_>, reply: &Reply);
-    /// The connection ended without QUIT. `in_transaction`: a message had begun and is lost here.
+    /// The connection ended without QUIT. If `in_transaction` is set, a message was abandoned.
     fn connection_lost(&self, peer: &Peer<'_>, why: &str, in_transaction: bool);
     /// A connection was refused before it had a session.
     fn connection_refused(&self, client: SocketAddr, server: SocketAddr, why: &str);

@@ -1,6 +1,8 @@
-//! Lets the filters that the rules may ask check a message. They read it from the spool after its end,
-//! so that a slow client occupies none of their connections. Scanners all start at once. Each milter
-//! waits for its turn, because it gets what others have changed before.
+//! Runs the external filters that the rules may consult about a message.
+//!
+//! Filters read the message from the spool once it is complete, so that a slow client occupies none
+//! of their connections. All scanners start at once. Milters run one after another, because each
+//! must see the changes that were made before it.
 
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use ppsw_filter::{Facts, Filters, Message, Milters, Opinion, Scan, unchecked};
 use ppsw_policy::{ContentNeeds, Filter, FilterResult, PartReader, Protocol};
 use tokio::sync::Mutex;
 
-use super::{intake::Arrived, new_body::NewMessages};
+use super::{intake::Arrived, new_body::ReplacementBodies};
 
 /// The milters of a session. The session and the checks of its message take turns to use them.
 pub(super) type SharedMilters = Arc<Mutex<Milters>>;
@@ -19,12 +21,13 @@ pub(super) struct Filtering {
     filters: Filters,
     /// Set if milters have taken part in the session.
     milters: Option<SharedMilters>,
+    /// The filters that the rules may consult.
     wanted: Vec<Arc<Filter>>,
     part_reader: Option<PartReader>,
     /// Whether rules check each field as it is written.
     pub(super) needs_raw_header: bool,
     facts: Arc<Facts>,
-    pub(super) new_bodies: Arc<NewMessages>,
+    pub(super) new_bodies: Arc<ReplacementBodies>,
     /// One for each scanner, from the end of the message on.
     scans: Vec<Scan>,
 }
@@ -35,7 +38,7 @@ impl Filtering {
         milters: Option<SharedMilters>,
         needs: ContentNeeds,
         facts: Facts,
-        new_bodies: Arc<NewMessages>,
+        new_bodies: Arc<ReplacementBodies>,
     ) -> Self {
         let part_reader = needs.part_reader();
         let ContentNeeds { filters: wanted, raw_header: needs_raw_header, .. } = needs;
@@ -70,8 +73,9 @@ impl Filtering {
     /// Starts the scanners. `header` begins with our `Received` field.
     pub(super) fn scan(&mut self, header: &[u8], body: &Arc<dyn Arrived>) {
         let scanners = self.wanted.iter().filter(|filter| filter.protocol != Protocol::Milter);
-        let scan = |filter| self.filters.scan(filter, &self.facts, header, Arc::clone(body));
-        self.scans = scanners.map(scan).collect();
+        self.scans = scanners
+            .map(|filter| self.filters.scan(filter, &self.facts, header, Arc::clone(body)))
+            .collect();
     }
 
     /// Returns the opinion of a scanner.

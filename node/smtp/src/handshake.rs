@@ -1,5 +1,5 @@
-//! Accepts the TLS handshake of a client. If the client is too old, the error names its version,
-//! which those of rustls do not.
+//! Accepts the TLS handshake of a client. If the client's TLS version is too old, the error names
+//! that version, which the errors of rustls do not.
 
 use std::io;
 
@@ -13,6 +13,7 @@ const HEAD_BYTES: usize = 11;
 /// Content type of the first record.
 const HANDSHAKE: u8 = 22;
 
+/// Performs the handshake, after reading enough of the `ClientHello` to know its version.
 pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     acceptor: &TlsAcceptor,
     mut stream: S,
@@ -27,19 +28,24 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     stream.read_exact(&mut head[length..]).await?;
-    let mut fed = Ok(0);
-    let accepting = acceptor.accept_with(stream, |tls| fed = tls.read_tls(&mut &head[..]));
-    fed?;
-    accepting.await.map_err(|error| {
-        let version = match head {
-            [.., 3, 0] => "SSL 3.0",
-            [.., 3, 1] => "TLS 1.0",
-            [.., 3, 2] => "TLS 1.1",
-            _ => return error,
-        };
-        let why = format!("the client offers only {version}; the oldest supported version is 1.2");
-        io::Error::new(error.kind(), why)
-    })
+
+    // rustls needs the bytes that were already taken from the stream.
+    let mut replayed = Ok(0);
+    let accepting = acceptor.accept_with(stream, |tls| replayed = tls.read_tls(&mut &head[..]));
+    replayed?;
+    accepting.await.map_err(|error| explain_old_version(error, head))
+}
+
+/// Replaces the text of `error` if the client has offered an obsolete version.
+fn explain_old_version(error: io::Error, head: [u8; HEAD_BYTES]) -> io::Error {
+    let version = match head {
+        [.., 3, 0] => "SSL 3.0",
+        [.., 3, 1] => "TLS 1.0",
+        [.., 3, 2] => "TLS 1.1",
+        _ => return error,
+    };
+    let why = format!("the client offers only {version}; the oldest supported version is 1.2");
+    io::Error::new(error.kind(), why)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The spool, as sessions see it.
+//! The traits through which sessions store messages. The spool implements them, and tests
+//! substitute their own.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Accepts connections.
+//! Accepts TCP connections, and either starts a session for each or turns it away with `421`.
+//! Behind a load balancer, the real addresses are read from the PROXY header first.
 
 use std::{
     io,
@@ -23,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    admission::Refusal,
+    admission::{Refusal, Ticket},
     front_end::FrontEnd,
     proxy::{self, ProxyError},
     session,
@@ -58,8 +59,8 @@ impl Listener {
         Self { is_local_smtp, ..self }
     }
 
-    /// Requires that every connection comes from `balancers` and begins with a PROXY header, whose
-    /// addresses then count.
+    /// Requires that every connection comes from `balancers` and begins with a PROXY header. The
+    /// addresses in the header then replace those of the socket.
     #[must_use]
     pub fn behind(self, balancers: Vec<IpNet>) -> Self {
         Self { balancers: Some(balancers), ..self }
@@ -89,9 +90,14 @@ impl Listener {
     async fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
         // The client has already gone.
         let Ok(server) = stream.local_addr() else { return };
-        let (service, is_at_local_smtp) = (self.service, self.is_local_smtp);
-        let connection =
-            Connected { stream, client, server, service, is_at_local_smtp, is_check: false };
+        let connection = Connected {
+            stream,
+            client,
+            server,
+            service: self.service,
+            is_at_local_smtp: self.is_local_smtp,
+            is_health_check: false,
+        };
         match &self.balancers {
             None => connection.begin(front),
             Some(balancers) if contains(balancers, client.ip()) => {
@@ -144,7 +150,7 @@ struct Connected {
     is_at_local_smtp: bool,
     /// The balancer itself is the client. Its health checks come every few seconds, so they are not
     /// logged.
-    is_check: bool,
+    is_health_check: bool,
 }
 
 impl Connected {
@@ -160,7 +166,8 @@ impl Connected {
     /// Reads the balancer's PROXY header, and then begins the session.
     async fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
         // A burst waits in the kernel's queue, because good clients cannot be told from others yet.
-        let Ok(permit) = Arc::clone(&front.activity.unnamed).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&front.activity.pending_proxy_headers).acquire_owned().await
+        else {
             return self.turn_away(front, "full", "421 4.3.2 Too many connections\r\n");
         };
         let front = Arc::clone(front);
@@ -174,19 +181,27 @@ impl Connected {
                 return self.turn_away(&front, "bad_proxy", "421 4.3.0 Internal error\r\n");
             };
             match header {
-                Ok(Ok(addresses)) => {
-                    match addresses {
-                        Some(real) => (self.client, self.server) = (real.client, real.server),
-                        None => self.is_check = true,
-                    }
+                Ok(Ok(Some(addresses))) => {
+                    self.client = addresses.client;
+                    self.server = addresses.server;
+                    self.begin(&front);
+                }
+                Ok(Ok(None)) => {
+                    self.is_health_check = true;
                     self.begin(&front);
                 }
                 Ok(Err(ProxyError::Silent)) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(balancer = %self.client, %error, "connection without a valid PROXY header");
+                    tracing::warn!(
+                        balancer = %self.client,
+                        %error,
+                        "connection without a valid PROXY header"
+                    );
                     self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n");
                 }
-                Err(_) => self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n"),
+                Err(_) => {
+                    self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n")
+                }
             }
         });
     }
@@ -197,28 +212,30 @@ impl Connected {
             let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
             return self.turn_away(front, "draining", text);
         }
+
         let policy = front.rules.current();
         let client = self.client.ip();
-        let relay = policy.is_reserve_host(client.to_canonical());
-        let busy = policy.options().smtp_load_reserve.is_some_and(|most| {
+        let is_reserve_host = policy.is_reserve_host(client.to_canonical());
+        let is_busy = policy.options().smtp_load_reserve.is_some_and(|load_max| {
             // The load is read only if the policy has a limit for it.
-            front.eval_context.facts.load().is_some_and(|load| load > most)
+            front.eval_context.facts.load().is_some_and(|load| load > load_max)
         });
         let personality = policy.personality_of(self.endpoints());
-        // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
-        let shed = !relay
+        // Our own hosts are never shed: they would queue their mail, which only delays the load.
+        let is_shed = !is_reserve_host
             && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
-        let admitted = if busy && !relay {
+
+        let admitted = if is_busy && !is_reserve_host {
             Err(Refusal::Busy)
-        } else if shed {
+        } else if is_shed {
             Err(Refusal::Shed)
         } else {
-            front.activity.admission.admit(client, relay, policy.options())
+            front.activity.admission.admit(client, is_reserve_host, policy.options())
         };
         let ticket = match admitted {
             Ok(ticket) => ticket,
             Err(refusal) => {
-                if matches!(refusal, Refusal::Full | Refusal::Busy) && !self.is_check {
+                if matches!(refusal, Refusal::Full | Refusal::Busy) && !self.is_health_check {
                     session::flow::record_lack_of_room(front, &personality, client);
                 }
                 let text = format!("421 4.7.0 {refusal}\r\n");
@@ -226,13 +243,17 @@ impl Connected {
             }
         };
         count(&personality, "accepted");
+        self.spawn_session(front, ticket);
+    }
+
+    fn spawn_session(self, front: &Arc<FrontEnd>, ticket: Ticket) {
         let _ = self.stream.set_nodelay(true);
         let ends = session::Ends {
             client: self.client,
             server: self.server,
             service: self.service,
             is_at_local_smtp: self.is_at_local_smtp,
-            is_check: self.is_check,
+            is_health_check: self.is_health_check,
         };
         let stream = Box::new(self.stream);
         let shared = Arc::clone(front);
@@ -244,15 +265,16 @@ impl Connected {
         }));
     }
 
+    /// Sends `text` and closes the connection. `result` is the label under which it is counted.
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
         let personality = front.rules.current().personality_of(self.endpoints());
         count(&personality, result);
-        if !self.is_check {
+        if !self.is_health_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());
         }
         // With implicit TLS, nothing can be said before the handshake.
-        let clear = self.service != Service::Submissions;
-        net::turn_away(self.stream, if clear { text.as_bytes() } else { b"" });
+        let is_plaintext = self.service != Service::Submissions;
+        net::turn_away(self.stream, if is_plaintext { text.as_bytes() } else { b"" });
     }
 }
 
@@ -388,8 +410,8 @@ mod tests {
     #[tokio::test]
     async fn burst_from_a_balancer_is_not_refused() {
         let bench = Bench::new("mx");
-        let unnamed = &bench.front.activity.unnamed;
-        unnamed.forget_permits(unnamed.available_permits() - 1);
+        let pending_proxy_headers = &bench.front.activity.pending_proxy_headers;
+        pending_proxy_headers.forget_permits(pending_proxy_headers.available_permits() - 1);
         let listener = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
         let mut streams = Vec::new();
         for _ in 0..3 {

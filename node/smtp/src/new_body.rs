@@ -1,5 +1,7 @@
-//! New bodies that filters send for a message. Each becomes a message of its own in the spool, which
-//! replaces the first one if the rules agree. So memory never holds a whole body.
+//! Replacement bodies that filters send for a message.
+//!
+//! Each is streamed into the spool as a message of its own, so that memory never holds a whole
+//! body. It takes the place of the original message if the rules agree.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -7,13 +9,42 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_filter::NewBodies;
 use ppsw_mail::smtp::{ContentReader, LineEnds};
+use ppsw_spool::queue::AcceptError;
 use ppsw_sys::limits::COMMIT_DEADLINE;
 use tokio::{sync::Mutex, time::timeout};
 
 use super::intake::{Arrived, Incoming, Intake};
 
+/// Why a body cannot be read from the spool or written to it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum BodyError {
+    #[error("the policy has changed while the message arrived")]
+    PolicyChanged,
+    #[error("the message is not stored any more")]
+    NotStored,
+    #[error("{filter} has sent no body")]
+    NotSent { filter: String },
+    #[error("the spool does not answer")]
+    TimedOut,
+    #[error("{0}")]
+    Spool(String),
+}
+
+impl From<AcceptError> for BodyError {
+    fn from(error: AcceptError) -> Self {
+        Self::Spool(error.to_string())
+    }
+}
+
+/// [`NewBodies`] reports errors as text.
+impl From<BodyError> for String {
+    fn from(error: BodyError) -> Self {
+        error.to_string()
+    }
+}
+
 /// The new bodies of one message, by filter.
-pub(super) struct NewMessages {
+pub(super) struct ReplacementBodies {
     intake: Arc<dyn Intake>,
     /// Maximum size of a body.
     limit: u64,
@@ -30,35 +61,35 @@ pub(super) struct NewBody {
     ends_with_crlf: bool,
 }
 
-impl NewMessages {
+impl ReplacementBodies {
     pub(super) fn new(intake: Arc<dyn Intake>, limit: u64) -> Self {
         Self { intake, limit, arriving: Mutex::default() }
     }
 
     /// Returns the complete body that a filter has sent.
-    pub(super) async fn take(&self, filter: &str) -> Result<NewBody, String> {
+    pub(super) async fn take(&self, filter: &str) -> Result<NewBody, BodyError> {
         let body = self.arriving.lock().await.remove(filter);
-        let mut body = body.ok_or_else(|| format!("{filter} has sent no body"))?;
+        let mut body = body.ok_or_else(|| BodyError::NotSent { filter: filter.to_owned() })?;
         body.end().await?;
         Ok(body)
     }
 
     /// Copies a body that is in the spool already.
-    pub(super) async fn copy(&self, source: &dyn Arrived) -> Result<NewBody, String> {
+    pub(super) async fn copy(&self, source: &dyn Arrived) -> Result<NewBody, BodyError> {
         let mut copy = self.begin().await?;
         let mut number = 0;
-        while let Some(part) = source.part(number).await? {
+        while let Some(part) = source.part(number).await.map_err(BodyError::Spool)? {
             copy.store(&part).await?;
             number += 1;
         }
         Ok(copy)
     }
 
-    async fn begin(&self) -> Result<NewBody, String> {
+    async fn begin(&self) -> Result<NewBody, BodyError> {
         let begun = timeout(COMMIT_DEADLINE, self.intake.begin()).await;
-        let writer = begun.map_err(|_| "the spool does not answer".to_owned())?;
+        let writer = begun.map_err(|_| BodyError::TimedOut)??;
         Ok(NewBody {
-            writer: writer.map_err(|error| error.to_string())?,
+            writer,
             // Programs on this machine may end lines with LF alone.
             reader: ContentReader::chunks(LineEnds::Normalise),
             size: 0,
@@ -69,28 +100,28 @@ impl NewMessages {
     }
 
     /// Lets other filters read the body that a filter has sent.
-    pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn Arrived>, String> {
+    pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn Arrived>, BodyError> {
         let mut arriving = self.arriving.lock().await;
         let body = arriving.get_mut(filter);
-        let body = body.ok_or_else(|| format!("{filter} has sent no body"))?;
+        let body = body.ok_or_else(|| BodyError::NotSent { filter: filter.to_owned() })?;
         body.end().await?;
-        body.writer.so_far().await.map_err(|error| error.to_string())
+        Ok(body.writer.so_far().await?)
     }
 }
 
-impl fmt::Debug for NewMessages {
+impl fmt::Debug for ReplacementBodies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NewMessages").finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl NewBodies for NewMessages {
+impl NewBodies for ReplacementBodies {
     async fn add(&self, filter: &str, piece: Bytes) -> Result<(), String> {
         let mut arriving = self.arriving.lock().await;
         if !arriving.contains_key(filter) {
             let mut body = self.begin().await?;
-            // The header comes with the envelope.
+            // The header is stored with the envelope, so the content begins at the empty line.
             body.store(b"\r\n").await?;
             arriving.insert(filter.to_owned(), body);
         }
@@ -100,13 +131,13 @@ impl NewBodies for NewMessages {
         }
         let mut decoded = Vec::with_capacity(piece.len());
         body.reader.read(&piece, &mut decoded);
-        body.store(&decoded).await
+        Ok(body.store(&decoded).await?)
     }
 }
 
 impl NewBody {
-    /// Stores what is left after the last piece. Can be repeated.
-    async fn end(&mut self) -> Result<(), String> {
+    /// Stores what is left after the last piece. It is safe to call this more than once.
+    async fn end(&mut self) -> Result<(), BodyError> {
         let mut rest = Vec::new();
         self.reader.finish(&mut rest);
         self.store(&rest).await?;
@@ -116,14 +147,14 @@ impl NewBody {
         Ok(())
     }
 
-    async fn store(&mut self, bytes: &[u8]) -> Result<(), String> {
+    async fn store(&mut self, bytes: &[u8]) -> Result<(), BodyError> {
         let Some(last) = bytes.last() else { return Ok(()) };
         self.ends_with_crlf = *last == b'\n';
         self.size += bytes.len() as u64;
         self.eight_bit |= !bytes.is_ascii();
         self.nul_count += memchr::memchr_iter(0, bytes).count() as u64;
         let written = timeout(COMMIT_DEADLINE, self.writer.write(bytes)).await;
-        let written = written.map_err(|_| "the spool does not answer".to_owned())?;
-        written.map_err(|error| error.to_string())
+        written.map_err(|_| BodyError::TimedOut)??;
+        Ok(())
     }
 }

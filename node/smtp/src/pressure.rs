@@ -21,7 +21,7 @@ const PRESSURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Caches the level of overload.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
-    known: Mutex<Option<(Instant, Level)>>,
+    cached: Mutex<Option<(Instant, Level)>>,
 }
 
 /// Load metrics of a node.
@@ -53,15 +53,28 @@ impl Level {
     /// Percentage of the sessions to refuse at an address with this role.
     pub(super) fn percent(self, role: Role) -> u8 {
         let beyond = if role == Role::Mx { self.beyond } else { self.beyond - 1.0 };
-        // Between 0 and 100 by the clamp.
         (beyond.clamp(0.0, 1.0) * 100.0).round() as u8
     }
-}
 
-impl Level {
+    fn is_overloaded(self) -> bool {
+        self.beyond > 0.0
+    }
+
+    /// Describes the overload for the node's status, if there is one.
     pub(super) fn report(self) -> Option<pb::Shedding> {
+        if !self.is_overloaded() {
+            return None;
+        }
         let percent = self.percent(Role::Mx).into();
-        (self.beyond > 0.0).then(|| pb::Shedding { signal: self.signal.to_owned(), percent })
+        Some(pb::Shedding { signal: self.signal.to_owned(), percent })
+    }
+
+    /// Raises the level to that of a metric, if the metric is further beyond its limit.
+    fn raise(&mut self, signal: &'static str, value: f64, limit: f64) {
+        let beyond = value / limit.max(f64::MIN_POSITIVE) - 1.0;
+        if beyond > self.beyond {
+            *self = Self { beyond, signal };
+        }
     }
 }
 
@@ -74,12 +87,13 @@ impl Pressure {
         facts: &dyn LoadMetrics,
         sessions: usize,
     ) -> Level {
-        let mut known = self.known.locked();
-        if let Some((since, level)) = *known
+        let mut cached = self.cached.locked();
+        if let Some((since, level)) = *cached
             && now.saturating_duration_since(since) < PRESSURE_AGE_MAX
         {
             return level;
         }
+
         let signals = Signals {
             sessions,
             // Ask only for metrics that the policy limits.
@@ -89,59 +103,54 @@ impl Pressure {
             room_bytes: options.shed_space_under.and_then(|_| facts.room_bytes()),
         };
         let level = level(&signals, options);
-        let before = known.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
-        tell(before, level);
+        let before = cached.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
+        publish(before, level);
         level
     }
 }
 
 /// Returns the level of the worst metric that the policy limits.
 fn level(signals: &Signals, options: &Options) -> Level {
-    let over = |value: f64, most: Option<f64>| {
-        most.map_or(0.0, |most| value / most.max(f64::MIN_POSITIVE) - 1.0)
-    };
-    // Space has a lower limit: half of it is as bad as twice an upper limit.
-    let under = |room: u64, least: u64| least as f64 / (room as f64).max(1.0) - 1.0;
-    let room = signals.room_bytes.zip(options.shed_space_under);
-    let beyond = [
-        (
-            "connections",
-            over(signals.sessions as f64, options.shed_connections_over.map(|n| n as f64)),
-        ),
-        ("queue", over(signals.queue as f64, options.shed_queue_over.map(|n| n as f64))),
-        (
-            "load",
-            signals
-                .load
-                .map_or(0.0, |load| over(f64::from(load), options.shed_load_over.map(f64::from))),
-        ),
-        (
-            "commit",
-            over(signals.commit.as_secs_f64(), options.shed_commit_over.map(|t| t.as_secs_f64())),
-        ),
-        ("space", room.map_or(0.0, |(room, least)| under(room, least))),
-    ];
-    beyond.into_iter().fold(Level::NONE, |worst, (signal, beyond)| {
-        if beyond > worst.beyond { Level { beyond, signal } } else { worst }
-    })
+    let mut worst = Level::NONE;
+    if let Some(limit) = options.shed_connections_over {
+        worst.raise("connections", signals.sessions as f64, limit as f64);
+    }
+    if let Some(limit) = options.shed_queue_over {
+        worst.raise("queue", signals.queue as f64, limit as f64);
+    }
+    if let Some(limit) = options.shed_load_over
+        && let Some(load) = signals.load
+    {
+        worst.raise("load", f64::from(load), f64::from(limit));
+    }
+    if let Some(limit) = options.shed_commit_over {
+        worst.raise("commit", signals.commit.as_secs_f64(), limit.as_secs_f64());
+    }
+    if let Some(minimum) = options.shed_space_under
+        && let Some(room) = signals.room_bytes
+    {
+        // Space has a lower limit, so the ratio is inverted: half of the minimum is as bad as
+        // twice an upper limit.
+        worst.raise("space", minimum as f64, room.max(1) as f64);
+    }
+    worst
 }
 
 /// Updates the gauges, and logs when shedding begins and ends.
-fn tell(before: Level, now: Level) {
+fn publish(before: Level, now: Level) {
     for role in [Role::Mx, Role::Smarthost, Role::Submission] {
         metrics::gauge!("ppsw_shed_ratio", "personality" => role.label())
             .set(f64::from(now.percent(role)) / 100.0);
     }
-    match (before.beyond > 0.0, now.beyond > 0.0) {
-        (false, true) => tracing::warn!(
+
+    if now.is_overloaded() && !before.is_overloaded() {
+        tracing::warn!(
             signal = now.signal,
             percent = now.percent(Role::Mx),
             "overloaded: shedding a share of new mx sessions"
-        ),
-        (true, false) => {
-            tracing::info!(signal = before.signal, "no longer overloaded: accepting all sessions")
-        }
-        _ => {}
+        );
+    } else if before.is_overloaded() && !now.is_overloaded() {
+        tracing::info!(signal = before.signal, "no longer overloaded: accepting all sessions");
     }
 }
 

@@ -35,6 +35,14 @@ pub(super) enum ProxyError {
 /// First bytes of version 2 (§2.2). The first one has already been read.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
+// The commands of version 2. With LOCAL, the balancer itself is the client.
+const V2_LOCAL: u8 = 0x20;
+const V2_PROXY: u8 = 0x21;
+
+// The address families of version 2.
+const V2_TCP4: u8 = 0x11;
+const V2_TCP6: u8 = 0x21;
+
 /// Longest header of version 1, with CRLF (§2.1).
 const V1_BYTES_MAX: usize = 107;
 
@@ -59,31 +67,39 @@ async fn read_v1(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Address
         }
         line.push(stream.read_u8().await?);
     }
+
     let text = str::from_utf8(&line).ok().and_then(|t| t.strip_suffix("\r\n"));
     let words: Vec<&str> = text.unwrap_or_default().split(' ').collect();
-    let bad = ProxyError::Malformed("version 1 line");
+    let malformed = ProxyError::Malformed("version 1 line");
     match words.as_slice() {
         ["PROXY", "UNKNOWN", ..] => Ok(None),
         ["PROXY", family @ ("TCP4" | "TCP6"), client, server, client_port, server_port] => {
-            let address = |ip: &str, port: &str| {
-                let ip: IpAddr = ip.parse().ok()?;
-                let right = ip.is_ipv4() == (*family == "TCP4");
-                right.then_some(SocketAddr::new(ip, port.parse().ok()?))
+            let Some(client) = v1_address(family, client, client_port) else {
+                return Err(malformed);
             };
-            match (address(client, client_port), address(server, server_port)) {
-                (Some(client), Some(server)) => Ok(Some(Addresses { client, server })),
-                _ => Err(bad),
-            }
+            let Some(server) = v1_address(family, server, server_port) else {
+                return Err(malformed);
+            };
+            Ok(Some(Addresses { client, server }))
         }
-        _ => Err(bad),
+        _ => Err(malformed),
     }
+}
+
+/// Parses an address, which must belong to the announced family.
+fn v1_address(family: &str, ip: &str, port: &str) -> Option<SocketAddr> {
+    let ip: IpAddr = ip.parse().ok()?;
+    if ip.is_ipv4() != (family == "TCP4") {
+        return None;
+    }
+    Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
     let mut head = [0; 15];
     stream.read_exact(&mut head).await?;
-    let [.., command, family, high, low] = head;
-    if head[..11] != SIGNATURE[1..] {
+    let [signature @ .., command, family, high, low] = head;
+    if signature != SIGNATURE[1..] {
         return Err(ProxyError::Malformed("version 2 signature"));
     }
     let length = usize::from(u16::from_be_bytes([high, low]));
@@ -92,32 +108,36 @@ async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Address
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
-    match (command, family) {
-        // LOCAL: the balancer itself is the client.
-        (0x20, _) => Ok(None),
-        (0x21, 0x11) => v2_addresses::<4>(&body, |b| Ipv4Addr::from(b).into()),
-        (0x21, 0x21) => v2_addresses::<16>(&body, |b| Ipv6Addr::from(b).into()),
-        // UDP, UNIX or unspecified: these addresses mean nothing here.
-        (0x21, _) => Ok(None),
-        _ => Err(ProxyError::Malformed("version 2 command")),
-    }
+
+    let addresses = match command {
+        V2_LOCAL => return Ok(None),
+        V2_PROXY if family == V2_TCP4 => {
+            v2_addresses(&body, |octets: [u8; 4]| Ipv4Addr::from(octets).into())
+        }
+        V2_PROXY if family == V2_TCP6 => {
+            v2_addresses(&body, |octets: [u8; 16]| Ipv6Addr::from(octets).into())
+        }
+        // The family is UDP, UNIX or unspecified, whose addresses mean nothing here.
+        V2_PROXY => return Ok(None),
+        _ => return Err(ProxyError::Malformed("version 2 command")),
+    };
+    let addresses = addresses.ok_or(ProxyError::Malformed("version 2 addresses are cut off"))?;
+    Ok(Some(addresses))
 }
 
+/// Reads two addresses of `N` octets and their ports. Returns `None` if `body` is too short.
 fn v2_addresses<const N: usize>(
     body: &[u8],
-    ip: impl Fn([u8; N]) -> IpAddr,
-) -> Result<Option<Addresses>, ProxyError> {
-    let short = ProxyError::Malformed("version 2 addresses are cut off");
-    let parts = body.split_first_chunk::<N>().and_then(|(client, rest)| {
-        let (server, rest) = rest.split_first_chunk::<N>()?;
-        let ports = rest.first_chunk::<4>()?;
-        Some((client, server, ports))
-    });
-    let Some((client, server, [a, b, c, d])) = parts else { return Err(short) };
-    Ok(Some(Addresses {
-        client: SocketAddr::new(ip(*client), u16::from_be_bytes([*a, *b])),
-        server: SocketAddr::new(ip(*server), u16::from_be_bytes([*c, *d])),
-    }))
+    to_ip: impl Fn([u8; N]) -> IpAddr,
+) -> Option<Addresses> {
+    let (client, rest) = body.split_first_chunk()?;
+    let (server, rest) = rest.split_first_chunk()?;
+    let (client_port, rest) = rest.split_first_chunk()?;
+    let server_port = rest.first_chunk()?;
+    Some(Addresses {
+        client: SocketAddr::new(to_ip(*client), u16::from_be_bytes(*client_port)),
+        server: SocketAddr::new(to_ip(*server), u16::from_be_bytes(*server_port)),
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Counts the recipients that each user, sender and client has sent to in the last hour, so that
-//! operators see an account that sends spam. Memory is limited: of many senders, the busier half is
-//! kept.
+//! operators can spot an account that sends spam. To limit memory, a full table drops its less busy
+//! half.
 
 use std::{collections::HashMap, net::IpAddr, sync::Mutex, time::Duration};
 
@@ -13,14 +13,15 @@ use super::admission::host_of;
 /// Senders of one kind that are counted, in about a megabyte.
 const SENDERS_MAX: usize = 10_000;
 
-/// Senders of each kind that a node reports. Their sum over all nodes is shown, so these are more.
+/// How many senders of each kind a node reports. This is more than operators are shown, because
+/// the reports of all nodes are added up first.
 const REPORTED_MAX: usize = 30;
 
 /// The hour is counted in parts, of which the oldest is forgotten at once.
 const PARTS: usize = 12;
 const PART: Duration = Duration::from_secs(3600 / PARTS as u64);
 
-/// The counters of a node.
+/// The counters of a node: one table each for users, envelope senders and clients.
 #[derive(Debug, Default)]
 pub struct Senders(Mutex<[Counts; 3]>);
 
@@ -39,13 +40,14 @@ impl Senders {
     /// Counts a message that was accepted.
     pub(super) fn count(&self, now: UnixMs, client: IpAddr, envelope: &Envelope) {
         let recipients = u32::try_from(envelope.recipients.len()).unwrap_or(u32::MAX);
-        let (user, sender) = (&envelope.origin.authenticated, &envelope.sender);
+        let user = &envelope.origin.authenticated;
+        let sender = &envelope.sender;
         let mut counts = self.0.locked();
         let [users, senders, clients] = &mut *counts;
-        // Bounces have no sender.
         if !user.is_empty() {
             users.add(canonical_user(user), recipients, now);
         }
+        // Bounces have no sender.
         if !sender.is_empty() {
             senders.add(AddrSpec::new(sender).key(), recipients, now);
         }
@@ -76,11 +78,11 @@ impl Counts {
         self.0.entry(name).or_default().add(recipients, now);
     }
 
+    /// Drops every entry that is not busier than the median.
     fn make_room(&mut self, now: UnixMs) {
         let mut sums: Vec<u64> = self.0.values_mut().map(|hour| hour.sum(now)).collect();
-        let (_, middle, _) = sums.select_nth_unstable(SENDERS_MAX / 2);
-        let middle = *middle;
-        self.0.retain(|_, hour| hour.sum(now) > middle);
+        let (_, &mut median, _) = sums.select_nth_unstable(SENDERS_MAX / 2);
+        self.0.retain(|_, hour| hour.sum(now) > median);
     }
 
     fn busiest(&mut self, now: UnixMs) -> Vec<pb::BusySender> {
@@ -88,9 +90,10 @@ impl Counts {
         let mut all: Vec<(u64, &String)> =
             self.0.iter_mut().map(|(name, hour)| (hour.sum(now), name)).collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
-        let named =
-            |(recipients, name): (u64, &String)| pb::BusySender { name: name.clone(), recipients };
-        all.into_iter().take(REPORTED_MAX).map(named).collect()
+        all.into_iter()
+            .take(REPORTED_MAX)
+            .map(|(recipients, name)| pb::BusySender { name: name.clone(), recipients })
+            .collect()
     }
 }
 

@@ -1,5 +1,7 @@
-//! Certificates of the server, one for each personality name. Without one, a name offers neither
-//! STARTTLS nor AUTH with passwords. Also the CAs that sign certificates of clients.
+//! The server's TLS certificates, and the CAs that sign the certificates of clients.
+//!
+//! Each personality name has one certificate, which comes from a local file or is shared by the
+//! cluster. A name without one offers neither STARTTLS nor AUTH with passwords.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,13 +21,16 @@ use rustls::{
         CertificateDer, PrivateKeyDer,
         pem::{self, PemObject},
     },
-    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, danger::ClientCertVerifier},
+    server::{
+        ClientHello, NoServerSessionStorage, ResolvesServerCert, VerifierBuilderError,
+        danger::ClientCertVerifier,
+    },
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    client_certificate::{Asking, Authorities, Usage},
+    client_certificate::{Authorities, RecordingVerifier, Usage},
     validity::{Validity, missing},
 };
 
@@ -50,6 +55,15 @@ pub enum TlsError {
     Clients { file: PathBuf, what: String },
 }
 
+/// Why the CAs for clients cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClientCaError {
+    #[error(transparent)]
+    Certificate(#[from] Error),
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+}
+
 /// All reasons why the certificates in a directory cannot be used.
 #[derive(Debug)]
 pub struct TlsErrors {
@@ -69,16 +83,16 @@ impl std::error::Error for TlsErrors {}
 /// The certificates of this node by personality name. Clones share them.
 #[derive(Clone, Default)]
 pub struct Certificates {
-    held: Arc<RwLock<Held>>,
+    store: Arc<RwLock<Store>>,
 }
 
 #[derive(Default)]
-struct Held {
-    by_name: BTreeMap<String, Own>,
+struct Store {
+    by_name: BTreeMap<String, Identity>,
     /// The certificates of the cluster. In `by_name`, they take the place of files.
     shared: BTreeMap<String, CertifiedKey>,
-    /// The certificates from these files.
-    displaced: BTreeMap<String, Own>,
+    /// The certificates from local files that a shared one currently overrides.
+    displaced: BTreeMap<String, Identity>,
     keys: Keys,
     clients: Option<Authorities>,
     client_cas: Vec<Validity>,
@@ -93,21 +107,21 @@ type Keys = Arc<RwLock<BTreeMap<String, Arc<SingleCertAndKey>>>>;
 /// Chooses the certificate for the name that a client asks for (SNI). Without one, the personality's
 /// own is shown.
 #[derive(Debug)]
-struct Chooser {
-    own: Arc<SingleCertAndKey>,
+struct SniResolver {
+    identity: Arc<SingleCertAndKey>,
     keys: Keys,
 }
 
-impl ResolvesServerCert for Chooser {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let keys = self.keys.read_locked();
         let asked = hello.server_name().and_then(|name| keys.get(&name.to_ascii_lowercase()));
-        asked.unwrap_or(&self.own).resolve(hello)
+        asked.unwrap_or(&self.identity).resolve(hello)
     }
 }
 
 /// One certificate with its key.
-struct Own {
+struct Identity {
     key: Arc<SingleCertAndKey>,
     /// For clients that are not asked for a certificate. Their sessions share it, so that TLS can
     /// be resumed.
@@ -116,30 +130,34 @@ struct Own {
     chain: Vec<CertificateDer<'static>>,
 }
 
-impl Own {
+impl Identity {
     fn new(name: &str, key: CertifiedKey, keys: &Keys) -> Result<Self, Error> {
-        let (validity, chain) = (Validity::of(key.end_entity_cert()?, name), key.cert.clone());
+        let validity = Validity::of(key.end_entity_cert()?, name);
+        let chain = key.cert.clone();
         let key = Arc::new(SingleCertAndKey::from(key));
         let config = Arc::new(config(&key, keys, None)?);
         Ok(Self { key, config, validity, chain })
     }
 }
 
-impl Held {
+impl Store {
+    /// Replaces the shared certificates. A name that loses its shared one falls back to its file.
     fn share(&mut self, shared: BTreeMap<String, CertifiedKey>) {
         self.by_name.retain(|name, _| !self.shared.contains_key(name));
         self.by_name.append(&mut self.displaced);
         for (name, key) in &shared {
-            match Own::new(name, key.clone(), &self.keys) {
-                Ok(own) => {
-                    let file = self.by_name.insert(name.clone(), own);
-                    self.displaced.extend(file.map(|file| (name.clone(), file)));
+            match Identity::new(name, key.clone(), &self.keys) {
+                Ok(identity) => {
+                    if let Some(from_file) = self.by_name.insert(name.clone(), identity) {
+                        self.displaced.insert(name.clone(), from_file);
+                    }
                 }
                 Err(error) => tracing::error!(name, %error, "cannot use a TLS certificate"),
             }
         }
         self.shared = shared;
-        let keys = self.by_name.iter().map(|(name, own)| (name.clone(), Arc::clone(&own.key)));
+        let keys =
+            self.by_name.iter().map(|(name, identity)| (name.clone(), Arc::clone(&identity.key)));
         *self.keys.write_locked() = keys.collect();
     }
 }
@@ -147,7 +165,8 @@ impl Held {
 /// Accepts TLS from one client.
 pub(super) struct Acceptor {
     config: Arc<ServerConfig>,
-    asking: Option<Arc<Asking>>,
+    /// Set if the client is asked for a certificate.
+    verifier: Option<Arc<RecordingVerifier>>,
 }
 
 /// Result of a handshake.
@@ -160,8 +179,8 @@ pub(super) struct Negotiated {
 
 impl std::fmt::Debug for Certificates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let held = self.held.read_locked();
-        f.debug_set().entries(held.by_name.keys()).finish()
+        let store = self.store.read_locked();
+        f.debug_set().entries(store.by_name.keys()).finish()
     }
 }
 
@@ -174,31 +193,46 @@ impl Certificates {
         if !errors.is_empty() {
             return Err(TlsErrors { dir: dir.to_owned(), errors });
         }
-        all.held.write_locked().dir = dir.to_owned();
+        all.store.write_locked().dir = dir.to_owned();
         Ok(all)
     }
 
+    /// Adds all usable certificates in `dir`, and returns the errors of the others.
     fn read(&self, dir: &Path) -> Vec<TlsError> {
-        let failed = |source| TlsError::Directory { dir: dir.to_owned(), source };
         let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-            Err(error) => return vec![failed(error)],
+            Err(source) => return vec![TlsError::Directory { dir: dir.to_owned(), source }],
         };
-        let done = entries.map(|entry| self.read_one(&entry.map_err(failed)?.path()));
-        done.filter_map(Result::err).collect()
+
+        let mut errors = Vec::new();
+        for entry in entries {
+            match entry {
+                Ok(entry) => errors.extend(self.read_one(&entry.path()).err()),
+                Err(source) => errors.push(TlsError::Directory { dir: dir.to_owned(), source }),
+            }
+        }
+        errors
     }
 
     fn read_one(&self, chain_file: &Path) -> Result<(), TlsError> {
         if chain_file.file_name().is_some_and(|name| name == CLIENTS_FILE) {
             let cas = certificates_in(chain_file)?;
-            let bad = |what| TlsError::Clients { file: chain_file.to_owned(), what };
-            return self.trust_clients(cas).map_err(bad);
+            return self.trust_clients(cas).map_err(|error| TlsError::Clients {
+                file: chain_file.to_owned(),
+                what: error.to_string(),
+            });
         }
+
+        let Some(name) = chain_file.file_stem().and_then(|stem| stem.to_str()) else {
+            return Ok(());
+        };
+        let is_pem = chain_file.extension().is_some_and(|extension| extension == "pem");
         let key_file = chain_file.with_extension("key");
-        let name = chain_file.file_stem().and_then(|n| n.to_str());
-        let name = name.filter(|_| chain_file.extension().is_some_and(|e| e == "pem"));
-        let Some(name) = name.filter(|_| key_file.exists()) else { return Ok(()) };
+        if !is_pem || !key_file.exists() {
+            return Ok(());
+        }
+
         let chain = certificates_in(chain_file)?;
         let key = PrivateKeyDer::from_pem_file(&key_file)
             .map_err(|source| TlsError::Pem { file: key_file.clone(), source })?;
@@ -211,62 +245,71 @@ impl Certificates {
         let new = match Self::load(dir) {
             Ok(new) => new,
             Err(errors) => {
-                let mut held = self.held.write_locked();
-                held.refused = Some(errors.to_string());
+                let mut store = self.store.write_locked();
+                store.refused = Some(errors.to_string());
                 return Err(errors);
             }
         };
-        let mut new = std::mem::take(&mut *new.held.write_locked());
-        let mut held = self.held.write_locked();
-        new.share(std::mem::take(&mut held.shared));
-        *held = new;
+        let mut new = std::mem::take(&mut *new.store.write_locked());
+        let mut store = self.store.write_locked();
+        new.share(std::mem::take(&mut store.shared));
+        *store = new;
         Ok(())
     }
 
     /// Replaces the certificates of the cluster, whose names are in lower case.
     pub fn share(&self, shared: BTreeMap<String, CertifiedKey>) {
-        self.held.write_locked().share(shared);
+        self.store.write_locked().share(shared);
     }
 
     /// Describes the certificates, with what is wrong. `needed` are the names where users log in,
     /// which they can do only with TLS.
     #[must_use]
     pub fn report(&self, needed: &BTreeSet<String>, now: UnixMs) -> Vec<CertificateInfo> {
-        let held = self.held.read_locked();
-        let refused = held.refused.iter().map(|why| {
-            missing("", format!("{why}. The old ones are in use, and the next start would fail"))
-        });
-        // The cluster reports its own.
-        let files = held.by_name.iter().filter(|(name, _)| !held.shared.contains_key(*name));
-        let own = files.map(|(name, own)| own.validity.of_server(name, now));
-        let lacking =
-            needed.iter().filter(|name| !held.by_name.contains_key(&name.to_ascii_lowercase()));
-        let lacking = lacking.map(|name| {
-            let dir = held.dir.display();
-            let what = format!(
-                "nobody can log in at {name}: {dir} has no {name}.pem with its {name}.key, so there is no TLS"
-            );
-            missing(name, what)
-        });
-        let clients = held.client_cas.iter().map(Validity::of_clients);
-        refused.chain(own).chain(lacking).chain(clients).collect()
+        let store = self.store.read_locked();
+        let mut report = Vec::new();
+        if let Some(why) = &store.refused {
+            let problem = format!("{why}. The old ones are in use, and the next start would fail");
+            report.push(missing("", problem));
+        }
+
+        for (name, identity) in &store.by_name {
+            // Shared certificates are reported by the cluster.
+            if !store.shared.contains_key(name) {
+                report.push(identity.validity.of_server(name, now));
+            }
+        }
+
+        let dir = store.dir.display();
+        for name in needed {
+            if !store.by_name.contains_key(&name.to_ascii_lowercase()) {
+                let problem = format!(
+                    "nobody can log in at {name}: {dir} has no {name}.pem with its {name}.key, so there is no TLS"
+                );
+                report.push(missing(name, problem));
+            }
+        }
+
+        report.extend(store.client_cas.iter().map(Validity::of_clients));
+        report
     }
 
     /// Describes the missing certificates among those that transports present.
     pub fn report_presented(&self, names: &BTreeSet<String>) -> Vec<CertificateInfo> {
-        let describe = |name: &String| {
-            let what = format!(
+        let mut report = Vec::new();
+        for name in names.iter().filter(|name| !self.has(name)) {
+            let problem = format!(
                 "the mail of transports with tls-certificate=\"{name}\" waits, because there is no such \
                  certificate: add it with `ppswctl certificates order` or `set`"
             );
-            missing(name, what)
-        };
-        names.iter().filter(|name| !self.has(name)).map(describe).collect()
+            report.push(missing(name, problem));
+        }
+        report
     }
 
     /// Returns the certificate and the key for a name in lower case.
     pub fn key(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
-        self.held.read_locked().by_name.get(name).map(|own| Arc::clone(&own.key))
+        self.store.read_locked().by_name.get(name).map(|identity| Arc::clone(&identity.key))
     }
 
     /// Adds one certificate (chain, leaf first) with its key.
@@ -276,48 +319,54 @@ impl Certificates {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<(), TlsError> {
-        let unusable = |source| match source {
-            Error::InconsistentKeys(_) => TlsError::Mismatch { name: name.to_owned() },
-            source => TlsError::Unusable { name: name.to_owned(), source },
-        };
-        let key =
-            CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(unusable)?;
-        let mut held = self.held.write_locked();
-        let own = Own::new(name, key, &held.keys).map_err(unusable)?;
+        let key = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())
+            .map_err(|error| unusable(name, error))?;
+        let mut store = self.store.write_locked();
+        let identity =
+            Identity::new(name, key, &store.keys).map_err(|error| unusable(name, error))?;
         let name = name.to_ascii_lowercase();
-        held.keys.write_locked().insert(name.clone(), Arc::clone(&own.key));
-        held.by_name.insert(name, own);
+        store.keys.write_locked().insert(name.clone(), Arc::clone(&identity.key));
+        store.by_name.insert(name, identity);
         Ok(())
     }
 
     /// Sets the CAs that may sign certificates of clients.
-    pub(super) fn trust_clients(&self, cas: Vec<CertificateDer<'static>>) -> Result<(), String> {
+    pub(super) fn trust_clients(
+        &self,
+        cas: Vec<CertificateDer<'static>>,
+    ) -> Result<(), ClientCaError> {
         let mut roots = RootCertStore::empty();
         let client_cas = cas.iter().map(|ca| Validity::of(ca, "")).collect();
         for ca in cas {
-            roots.add(ca).map_err(|error| error.to_string())?;
+            roots.add(ca)?;
         }
-        let clients = Authorities::new(roots).map_err(|error| error.to_string())?;
-        let mut held = self.held.write_locked();
-        (held.clients, held.client_cas) = (Some(clients), client_cas);
+        let clients = Authorities::new(roots)?;
+
+        let mut store = self.store.write_locked();
+        store.clients = Some(clients);
+        store.client_cas = client_cas;
         Ok(())
     }
 
     /// Whether clients can be asked for certificates, because there is a CA to verify them.
     pub fn know_clients(&self) -> bool {
-        self.held.read_locked().clients.is_some()
+        self.store.read_locked().clients.is_some()
     }
 
     /// Returns the chain that each name shows.
     pub fn chains(&self) -> Vec<(String, Vec<CertificateDer<'static>>)> {
-        let held = self.held.read_locked();
-        held.by_name.iter().map(|(name, own)| (name.clone(), own.chain.clone())).collect()
+        let store = self.store.read_locked();
+        store
+            .by_name
+            .iter()
+            .map(|(name, identity)| (name.clone(), identity.chain.clone()))
+            .collect()
     }
 
     /// Whether a personality has a certificate.
     pub fn has(&self, name: &str) -> bool {
-        let held = self.held.read_locked();
-        held.by_name.contains_key(&name.to_ascii_lowercase())
+        let store = self.store.read_locked();
+        store.by_name.contains_key(&name.to_ascii_lowercase())
     }
 
     /// Returns the acceptor for a web server with this name, if it has a certificate.
@@ -327,26 +376,34 @@ impl Certificates {
 
     /// Returns the acceptor for a web server with all names. Clients must ask for one.
     pub fn web_by_name(&self) -> Option<TlsAcceptor> {
-        let held = self.held.read_locked();
-        held.by_name.values().next().map(|own| TlsAcceptor::from(Arc::clone(&own.config)))
+        let store = self.store.read_locked();
+        store
+            .by_name
+            .values()
+            .next()
+            .map(|identity| TlsAcceptor::from(Arc::clone(&identity.config)))
     }
 
-    /// Returns the acceptor for a personality, if it has a certificate. `ask`: request one with this
-    /// usage from the client.
-    pub(super) fn acceptor(&self, name: &str, ask: Option<Usage>) -> Option<Acceptor> {
-        let held = self.held.read_locked();
-        let own = held.by_name.get(&name.to_ascii_lowercase())?;
-        let asked = held.clients.as_ref().zip(ask).and_then(|(clients, usage)| {
-            let asking = Arc::new(Asking::new(clients.clone(), usage));
+    /// Returns the acceptor for a personality, if it has a certificate. With `client_usage`, the
+    /// client is asked for a certificate with that usage.
+    pub(super) fn acceptor(&self, name: &str, client_usage: Option<Usage>) -> Option<Acceptor> {
+        let store = self.store.read_locked();
+        let identity = store.by_name.get(&name.to_ascii_lowercase())?;
+        if let Some(clients) = &store.clients
+            && let Some(usage) = client_usage
+        {
+            let verifier = Arc::new(RecordingVerifier::new(clients.clone(), usage));
             // This key has already worked without a verifier, and a verifier cannot make it fail.
-            let verifier = Some(Arc::clone(&asking) as Arc<_>);
-            let mut config = config(&own.key, &held.keys, verifier).ok()?;
-            // In a resumed session the client would show no certificate.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            Some(Acceptor { config: Arc::new(config), asking: Some(asking) })
-        });
-        Some(asked.unwrap_or_else(|| Acceptor { config: Arc::clone(&own.config), asking: None }))
+            if let Ok(mut config) =
+                config(&identity.key, &store.keys, Some(Arc::clone(&verifier) as _))
+            {
+                // In a resumed session the client would show no certificate.
+                config.session_storage = Arc::new(NoServerSessionStorage {});
+                config.send_tls13_tickets = 0;
+                return Some(Acceptor { config: Arc::new(config), verifier: Some(verifier) });
+            }
+        }
+        Some(Acceptor { config: Arc::clone(&identity.config), verifier: None })
     }
 }
 
@@ -359,8 +416,15 @@ impl Acceptor {
     pub(super) fn negotiated(&self, connection: &ServerConnection) -> Negotiated {
         Negotiated {
             description: description(connection),
-            certificate: self.asking.as_ref().and_then(|asking| asking.shown()),
+            certificate: self.verifier.as_ref().and_then(|verifier| verifier.shown()),
         }
+    }
+}
+
+fn unusable(name: &str, source: Error) -> TlsError {
+    match source {
+        Error::InconsistentKeys(_) => TlsError::Mismatch { name: name.to_owned() },
+        source => TlsError::Unusable { name: name.to_owned(), source },
     }
 }
 
@@ -376,8 +440,8 @@ fn config(
         // A request for a certificate confuses mail programs.
         None => builder.with_no_client_auth(),
     };
-    let chooser = Chooser { own: Arc::clone(key), keys: Arc::clone(keys) };
-    Ok(builder.with_cert_resolver(Arc::new(chooser)))
+    let resolver = SniResolver { identity: Arc::clone(key), keys: Arc::clone(keys) };
+    Ok(builder.with_cert_resolver(Arc::new(resolver)))
 }
 
 fn certificates_in(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -403,7 +467,7 @@ mod tests {
         assert!(all.has("smtp.EXAMPLE.org"));
         assert!(!all.has("lonely"));
         let none = Certificates::load(&file("nowhere")).unwrap();
-        assert!(none.held.read().unwrap().by_name.is_empty());
+        assert!(none.store.read().unwrap().by_name.is_empty());
         let needed = ["smtp.example.org", "lonely"].map(str::to_owned).into();
         let told: Vec<String> =
             all.report(&needed, UnixMs(0)).into_iter().map(|info| info.problem).collect();
@@ -423,11 +487,11 @@ mod tests {
     #[test]
     fn clients_get_the_certificate_of_the_name_that_they_ask_for() {
         let all = Certificates::default();
-        let mut own = BTreeMap::new();
+        let mut identity = BTreeMap::new();
         for name in ["mx.example", "other.example"] {
             let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
             let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-            own.insert(name, made.cert.der().clone());
+            identity.insert(name, made.cert.der().clone());
             all.add(name, vec![made.cert.into()], key).unwrap();
         }
         for (asked, shown) in [
@@ -450,7 +514,7 @@ mod tests {
                 client.read_tls(&mut wire.as_slice()).unwrap();
                 client.process_new_packets().unwrap();
             }
-            assert_eq!(client.peer_certificates().unwrap()[0], own[shown], "{asked}");
+            assert_eq!(client.peer_certificates().unwrap()[0], identity[shown], "{asked}");
         }
     }
 

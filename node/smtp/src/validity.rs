@@ -20,28 +20,30 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Reads a certificate that clients who connect to `name` will see. What cannot be read is not valid.
+    /// Reads the certificate for the host `name`. One that cannot be parsed counts as expired.
     pub(super) fn of(der: &CertificateDer<'_>, name: &str) -> Self {
         let is_for_name = ParsedCertificate::try_from(der).is_ok_and(|certificate| {
             ServerName::try_from(name)
                 .is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
         });
-        let ms = |seconds: i64| UnixMs(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000));
-        let (mut from, mut until, mut subject) = (UnixMs(0), UnixMs(1), String::new());
-        if let Ok((_, certificate)) = X509Certificate::from_der(der) {
-            let validity = certificate.validity();
-            (from, until) =
-                (ms(validity.not_before.timestamp()), ms(validity.not_after.timestamp()));
-            let common = certificate.subject().iter_common_name().find_map(|cn| cn.as_str().ok());
-            subject = common.unwrap_or_default().chars().filter(|c| !c.is_control()).collect();
+        let Ok((_, certificate)) = X509Certificate::from_der(der) else {
+            return Self { from: UnixMs(0), until: UnixMs(1), subject: String::new(), is_for_name };
+        };
+
+        let period = certificate.validity();
+        let common_name = certificate.subject().iter_common_name().find_map(|cn| cn.as_str().ok());
+        Self {
+            from: from_unix_seconds(period.not_before.timestamp()),
+            until: from_unix_seconds(period.not_after.timestamp()),
+            subject: common_name.unwrap_or_default().chars().filter(|c| !c.is_control()).collect(),
+            is_for_name,
         }
-        Self { from, until, subject, is_for_name }
     }
 
     /// Describes the certificate of a personality.
     pub(super) fn of_server(&self, name: &str, now: UnixMs) -> CertificateInfo {
         let problem = if self.until <= now {
-            // Whoever shows this finds out by itself.
+            // The reader of the report detects an expired certificate by `expires_ms`.
             String::new()
         } else if now < self.from {
             format!(
@@ -69,8 +71,11 @@ pub(super) fn missing(name: &str, problem: String) -> CertificateInfo {
 }
 
 fn info(kind: &str, name: &str, expires: UnixMs, problem: String) -> CertificateInfo {
-    let (kind, name) = (kind.to_owned(), name.to_owned());
-    CertificateInfo { kind, name, expires_ms: expires.0, problem }
+    CertificateInfo { kind: kind.to_owned(), name: name.to_owned(), expires_ms: expires.0, problem }
+}
+
+fn from_unix_seconds(seconds: i64) -> UnixMs {
+    UnixMs(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
 }
 
 #[cfg(test)]

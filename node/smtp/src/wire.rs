@@ -105,7 +105,7 @@ pub(super) struct Wire {
     pub(super) lines: LineReader,
     /// Number of bytes that the next read of content asks for.
     block: usize,
-    /// When this is cancelled, the client is not heard any more.
+    /// Once this is cancelled, waiting for input fails with [`Lost::Revoked`].
     revoked: Option<CancellationToken>,
 }
 
@@ -122,7 +122,7 @@ impl Wire {
     }
 
     /// Ends the input when this token is cancelled.
-    pub(super) fn hear_until(&mut self, revoked: Option<CancellationToken>) {
+    pub(super) fn set_revocation(&mut self, revoked: Option<CancellationToken>) {
         self.revoked = revoked;
     }
 
@@ -168,7 +168,9 @@ impl Wire {
                 self.fill(SESSION_READ_BYTES_MIN).await?;
             }
         };
-        unless(revoked, timeout(COMMAND_TIMEOUT, whole)).await?.map_err(|_| Lost::TimedOut)?
+        unless_revoked(revoked, timeout(COMMAND_TIMEOUT, whole))
+            .await?
+            .map_err(|_| Lost::TimedOut)?
     }
 
     /// Returns content that has arrived. If there is none, waits for it, at most
@@ -182,17 +184,21 @@ impl Wire {
                 // Usually more of a long message is already waiting: let other sessions go first.
                 tokio::task::yield_now().await;
             }
+
             let mut filled =
-                unless(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(bytes))).await?;
+                unless_revoked(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(bytes))).await?;
             if filled.is_err() {
                 self.shrink();
                 on_pause();
                 let left = DATA_BLOCK_TIMEOUT.saturating_sub(DATA_PAUSE);
-                filled =
-                    unless(self.revoked.clone(), timeout(left, self.fill(SESSION_READ_BYTES_MIN)))
-                        .await?;
+                filled = unless_revoked(
+                    self.revoked.clone(),
+                    timeout(left, self.fill(SESSION_READ_BYTES_MIN)),
+                )
+                .await?;
             }
             filled.map_err(|_| Lost::TimedOut)??;
+
             if self.input.len() >= bytes {
                 self.block = (2 * bytes).min(SESSION_READ_BYTES_MAX);
             }
@@ -227,25 +233,23 @@ impl Wire {
         if self.stream.assumes_tls() {
             return Ok(Negotiated { description: "assumed".to_owned(), certificate: None });
         }
+
         let stream = std::mem::replace(&mut self.stream, Box::new(tokio::io::empty()));
         let tls = acceptor.tls();
         let accepted = timeout(TLS_HANDSHAKE_TIMEOUT, super::handshake::accept(&tls, stream)).await;
-        let count = |result, version| {
-            metrics::counter!("ppsw_smtp_tls_handshakes_total", "result" => result, "version" => version)
-                .increment(1);
-        };
         let stream = match accepted {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
-                count("failed", "none");
+                count_handshake("failed", "none");
                 return Err(Lost::Tls(error));
             }
             Err(_) => {
-                count("timed_out", "none");
+                count_handshake("timed_out", "none");
                 return Err(Lost::TimedOut);
             }
         };
-        count("done", ppsw_sys::tls::version(stream.get_ref().1));
+        count_handshake("done", ppsw_sys::tls::version(stream.get_ref().1));
+
         let negotiated = acceptor.negotiated(stream.get_ref().1);
         self.stream = Box::new(stream);
         Ok(negotiated)
@@ -281,8 +285,13 @@ impl Wire {
     }
 }
 
-/// Waits for input, unless the client must not be heard any more.
-async fn unless<T>(
+fn count_handshake(result: &'static str, version: &'static str) {
+    metrics::counter!("ppsw_smtp_tls_handshakes_total", "result" => result, "version" => version)
+        .increment(1);
+}
+
+/// Waits for `input`, but gives up as soon as the client's login is revoked.
+async fn unless_revoked<T>(
     revoked: Option<CancellationToken>,
     input: impl Future<Output = T>,
 ) -> Result<T, Lost> {

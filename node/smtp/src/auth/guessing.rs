@@ -41,7 +41,7 @@ pub(crate) struct Guess(u32);
 struct Failures {
     since: Instant,
     count: u32,
-    /// These are not stored on the disk.
+    /// The guesses that were counted. Unlike the count, they do not survive a restart.
     guesses: Vec<Guess>,
 }
 
@@ -58,7 +58,8 @@ impl Guessing {
         Guess(self.hasher.hash_one((user, password)) as u32)
     }
 
-    /// Counts a failure, unless it repeats an earlier one. `guess` is `None` if the mechanism does not show the password.
+    /// Counts a failure, unless it repeats an earlier one. `guess` is `None` if the mechanism does
+    /// not reveal the password.
     pub(crate) fn failed(&self, client: IpAddr, guess: Option<Guess>, now: Instant) {
         let mut hosts = self.hosts.locked();
         let host = host_of(client);
@@ -70,6 +71,7 @@ impl Guessing {
                 return;
             }
         }
+
         let failures = hosts.entry(host).or_insert_with(|| Failures::new(now, 0));
         if !failures.is_recent(now) {
             *failures = Failures::new(now, 0);
@@ -98,26 +100,28 @@ impl Persistent for Guessing {
     }
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
-        let (now, unix_now) = (clock.instant(), clock.now().0);
+        let now = clock.instant();
+        let unix_now = clock.now().0;
         let hosts = self.hosts.locked();
-        let recent = hosts.iter().filter(|(_, failures)| failures.is_recent(now));
-        let record = |(host, failures): (&IpAddr, &Failures)| {
+
+        let mut records = Vec::new();
+        for (host, failures) in hosts.iter().filter(|(_, failures)| failures.is_recent(now)) {
             let age = now.saturating_duration_since(failures.since).as_millis();
             let since = unix_now.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
             let value = [&since.to_be_bytes()[..], &failures.count.to_be_bytes()].concat();
-            (host.to_string().into_bytes(), value)
-        };
-        recent.map(record).collect()
+            records.push((host.to_string().into_bytes(), value));
+        }
+        records
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
         let mut hosts = self.hosts.locked();
         for (host, value) in records.iter().take(AUTH_HOSTS_MAX) {
-            let host = std::str::from_utf8(host).ok().and_then(|host| host.parse().ok());
-            let Some((host, (since, count))) = host.zip(value.split_first_chunk::<8>()) else {
-                continue;
-            };
+            let Ok(host) = str::from_utf8(host) else { continue };
+            let Ok(host) = host.parse() else { continue };
+            let Some((since, count)) = value.split_first_chunk::<8>() else { continue };
             let Ok(count) = <[u8; 4]>::try_from(count) else { continue };
+
             let age = clock.now().since(UnixMs(u64::from_be_bytes(*since)));
             let since = clock.instant().checked_sub(age).unwrap_or_else(|| clock.instant());
             let count = u32::from_be_bytes(count);

@@ -23,7 +23,7 @@ use ppsw_policy::{
     Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
 };
 use ppsw_proto::control::FlowStep;
-use scram::{Challenged, First};
+use scram::{Challenged, ClientFirst};
 use zeroize::Zeroizing;
 
 use super::front_end::FrontEnd;
@@ -63,7 +63,7 @@ pub(super) enum Step {
     /// EXTERNAL: the user, who needs no password.
     Trusted(String),
     /// SCRAM: the client has named its user.
-    Scram(First),
+    Scram(ClientFirst),
     /// SCRAM: whether the client has proved that it knows the password.
     Proved(Box<Challenged>, bool),
     /// It ended without credentials.
@@ -76,7 +76,7 @@ impl Step {
         match &mut self {
             Self::Credentials(Credentials { user, .. })
             | Self::Trusted(user)
-            | Self::Scram(First { user, .. }) => *user = policy.canonical_login(user),
+            | Self::Scram(ClientFirst { user, .. }) => *user = policy.canonical_login(user),
             Self::Challenge(..) | Self::Proved(..) | Self::Failed(_) => {}
         }
         self
@@ -139,9 +139,9 @@ pub async fn check_password(
 
 /// Hash for users without a password, so that refusing them takes as long as refusing a wrong
 /// password. Nobody knows its password.
-const NOBODY: &str = "$6$ppswitch$rktyceHJUV2tAhkFOyiXLUNqnokh1.pFsEavzqggWcZ1wPRxiRjJra9NGDbX/n7cVUy7PgpvyqrxF7sYAj93B/";
+const DECOY_HASH: &str = "$6$ppswitch$rktyceHJUV2tAhkFOyiXLUNqnokh1.pFsEavzqggWcZ1wPRxiRjJra9NGDbX/n7cVUy7PgpvyqrxF7sYAj93B/";
 
-/// Mechanisms that are not for everybody.
+/// Which of the optional mechanisms are offered to a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Offers {
     pub(super) external: bool,
@@ -149,7 +149,7 @@ pub(super) struct Offers {
 }
 
 impl Exchange {
-    /// Begins an exchange. `initial`: the response that came with the command.
+    /// Begins an exchange. `initial` is the response that came with the AUTH command.
     pub(super) fn begin(mechanism: &str, initial: Option<&str>, offers: Offers) -> Step {
         let exchange = if mechanism.eq_ignore_ascii_case("PLAIN") {
             Self::Plain
@@ -179,19 +179,23 @@ impl Exchange {
         if line == b"*" {
             return Step::Failed(Reply::new(501, reply::PROTOCOL, "Authentication cancelled"));
         }
-        let malformed =
-            || Step::Failed(Reply::new(501, reply::SYNTAX, "Response is malformed or not base64"));
         let Ok(response) = STANDARD.decode(line).map(Zeroizing::new) else { return malformed() };
+
         match self {
-            Self::Plain => match plain(&response) {
-                Some((user, password)) => user_name(user).map_or_else(Step::Failed, |user| {
-                    let password = Zeroizing::new(password.to_vec());
-                    Step::Credentials(Credentials { mechanism: "PLAIN", user, password })
-                }),
-                None => malformed(),
+            Self::Plain => {
+                let Some((user, password)) = plain(&response) else { return malformed() };
+                let user = match user_name(user) {
+                    Ok(user) => user,
+                    Err(reply) => return Step::Failed(reply),
+                };
+                let password = Zeroizing::new(password.to_vec());
+                Step::Credentials(Credentials { mechanism: "PLAIN", user, password })
+            }
+            Self::External => match user_name(&response) {
+                Ok(user) => Step::Trusted(user),
+                Err(reply) => Step::Failed(reply),
             },
-            Self::External => user_name(&response).map_or_else(Step::Failed, Step::Trusted),
-            Self::Scram => match First::parse(&response) {
+            Self::Scram => match ClientFirst::parse(&response) {
                 Some(first) => match user_name(first.user.as_bytes()) {
                     Ok(_) => Step::Scram(first),
                     Err(reply) => Step::Failed(reply),
@@ -206,11 +210,14 @@ impl Exchange {
                 None => Step::Proved(challenged, false),
             },
             Self::ScramEnd(challenged) => Step::Proved(challenged, true),
-            Self::LoginUser => user_name(&response).map_or_else(Step::Failed, |user| {
-                let exchange = Self::LoginPassword { user };
-                let challenge = exchange.challenge();
-                Step::Challenge(exchange, challenge)
-            }),
+            Self::LoginUser => match user_name(&response) {
+                Ok(user) => {
+                    let exchange = Self::LoginPassword { user };
+                    let challenge = exchange.challenge();
+                    Step::Challenge(exchange, challenge)
+                }
+                Err(reply) => Step::Failed(reply),
+            },
             Self::LoginPassword { user } => {
                 Step::Credentials(Credentials { mechanism: "LOGIN", user, password: response })
             }
@@ -218,43 +225,49 @@ impl Exchange {
     }
 
     fn challenge(&self) -> Reply {
-        Reply::plain(
-            334,
-            match self {
-                Self::Plain
-                | Self::External
-                | Self::Scram
-                | Self::ScramProof(_)
-                | Self::ScramEnd(_) => String::new(),
-                Self::LoginUser => STANDARD.encode("Username:"),
-                Self::LoginPassword { .. } => STANDARD.encode("Password:"),
-            },
-        )
+        let text = match self {
+            Self::Plain
+            | Self::External
+            | Self::Scram
+            | Self::ScramProof(_)
+            | Self::ScramEnd(_) => String::new(),
+            Self::LoginUser => STANDARD.encode("Username:"),
+            Self::LoginPassword { .. } => STANDARD.encode("Password:"),
+        };
+        Reply::plain(334, text)
     }
+}
+
+fn malformed() -> Step {
+    Step::Failed(Reply::new(501, reply::SYNTAX, "Response is malformed or not base64"))
 }
 
 /// Returns user and password of `[authzid] NUL authcid NUL password` (RFC 4616 §2). Nobody may act
 /// for another user.
 fn plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = response.split(|b| *b == 0);
-    let authorise = parts.next()?;
+    let authzid = parts.next()?;
     let user = parts.next()?;
     let password = parts.next()?;
-    let good = parts.next().is_none() && (authorise.is_empty() || authorise == user);
-    good.then_some((user, password))
+    let acts_for_another = !authzid.is_empty() && authzid != user;
+    if parts.next().is_some() || acts_for_another {
+        return None;
+    }
+    Some((user, password))
 }
 
 /// Accepts any name that the password table may contain.
 fn user_name(bytes: &[u8]) -> Result<String, Reply> {
-    let name = str::from_utf8(bytes).ok().filter(|name| {
-        (1..=USER_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
-    });
-    name.map(str::to_owned).ok_or_else(|| {
-        let text = format!(
-            "User name must be 1 to {USER_BYTES_MAX} octets of UTF-8 without control characters"
-        );
-        Reply::new(501, reply::SYNTAX, text)
-    })
+    if let Ok(name) = str::from_utf8(bytes)
+        && (1..=USER_BYTES_MAX).contains(&name.len())
+        && !name.chars().any(char::is_control)
+    {
+        return Ok(name.to_owned());
+    }
+    let text = format!(
+        "User name must be 1 to {USER_BYTES_MAX} octets of UTF-8 without control characters"
+    );
+    Err(Reply::new(501, reply::SYNTAX, text))
 }
 
 impl Credentials {
@@ -262,7 +275,8 @@ impl Credentials {
         front.activity.guessing.guess(&self.user, &self.password)
     }
 
-    /// Returns the account and the application password that these are, unless the user is locked.
+    /// If the password is an application password, returns it with the name of its account.
+    /// Returns `None` for a locked user.
     pub(super) async fn as_application(
         &self,
         front: &FrontEnd,
@@ -276,7 +290,10 @@ impl Credentials {
         } else {
             self.user.to_lowercase()
         };
-        (!(front.is_locked)(&name)).then_some((name, password))
+        if (front.is_locked)(&name) {
+            return None;
+        }
+        Some((name, password))
     }
 
     /// Checks the password with `users/passwd`, or with Dovecot or saslauthd if the user has no
@@ -296,16 +313,8 @@ impl Credentials {
         } else {
             let password = self.password.as_slice();
             let request = dovecot::Request { service, client, server, user: &user, password };
-            let dialler = front.filters.dialler();
-            let realm = &options.saslauthd_realm;
-            let check = || async {
-                match &options.saslauthd {
-                    Some(path) => saslauthd::check(dialler, path, realm, &request).await,
-                    None => dovecot::check(dialler, &options.dovecot_auth, &request).await,
-                }
-            };
             // Boxed, so that it does not enlarge the future of every session.
-            let answer = Box::pin(check()).await;
+            let answer = Box::pin(ask_login_server(front, &policy, &request)).await;
             let server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
             record_check(front, server, &user, &answer);
             match answer {
@@ -314,6 +323,7 @@ impl Credentials {
                 answer => answer,
             }
         };
+
         match &answer {
             Answer::Right(name) if (front.is_locked)(name) || (front.is_locked)(&user) => {
                 Answer::Wrong
@@ -327,23 +337,39 @@ impl Credentials {
     /// event loop, a few at a time.
     async fn fits_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
         let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
-        let check = move || {
-            let hash = policy.password_hash(&self.user);
-            let right = hash.map(|hash| password::is_right(&self.password, hash));
-            if let Some(Ok(right)) = right {
-                return right;
+        ppsw_sys::blocking::run_at_once(move || self.fits_hash_blocking(&policy)).await
+    }
+
+    fn fits_hash_blocking(&self, policy: &Configuration) -> bool {
+        if let Some(hash) = policy.password_hash(&self.user) {
+            match password::is_right(&self.password, hash) {
+                Ok(is_right) => return is_right,
+                Err(error @ (BadHash::Unknown | BadHash::Damaged)) => {
+                    tracing::warn!(user = self.user, %error, "users/passwd: this user cannot log in");
+                }
+                Err(_) => {}
             }
-            if let Some(Err(error @ (BadHash::Unknown | BadHash::Damaged))) = right {
-                tracing::warn!(user = self.user, %error, "users/passwd: this user cannot log in");
-            }
-            let _ = password::is_right(&self.password, NOBODY);
-            false
-        };
-        ppsw_sys::blocking::run_at_once(check).await
+        }
+        let _ = password::is_right(&self.password, DECOY_HASH);
+        false
     }
 }
 
-/// Records what the answer of a server that checks passwords says about that server.
+/// Has the password checked by saslauthd if that is configured, and by Dovecot otherwise.
+async fn ask_login_server(
+    front: &FrontEnd,
+    policy: &Configuration,
+    request: &dovecot::Request<'_>,
+) -> Answer {
+    let options = policy.options();
+    let dialler = front.filters.dialler();
+    match &options.saslauthd {
+        Some(path) => saslauthd::check(dialler, path, &options.saslauthd_realm, request).await,
+        None => dovecot::check(dialler, &options.dovecot_auth, request).await,
+    }
+}
+
+/// Records whether a login server works, judging by its answer.
 fn record_check(front: &FrontEnd, server: &str, user: &str, answer: &Answer) {
     let flow = &front.activity.flow;
     let now = front.clock.now();
@@ -436,6 +462,6 @@ mod tests {
 
     #[test]
     fn hash_for_unknown_users_is_valid() {
-        assert_eq!(password::is_right(b"x", NOBODY), Ok(false));
+        assert_eq!(password::is_right(b"x", DECOY_HASH), Ok(false));
     }
 }

@@ -6,26 +6,31 @@ use sha_crypt::{PasswordVerifier, ShaCrypt};
 
 use super::{
     md5_crypt,
-    scram::{Stored, is_equal},
+    scram::{StoredKeys, is_equal},
 };
 
-/// Whether a password belongs to a hash. Takes a while; compares in constant time.
+/// Whether a password matches a hash. Most schemes are slow on purpose, so this blocks for a
+/// while. The comparison takes constant time.
 ///
 /// # Errors
 /// The hash has an unknown type, is damaged, or locks the user.
 pub(super) fn is_right(password: &[u8], hash: &str) -> Result<bool, BadHash> {
     match Hash::parse(hash)? {
-        Hash::ShaCrypt(hash) => judged(ShaCrypt::default().verify_password(password, hash)),
-        Hash::Yescrypt(hash) => {
-            judged(yescrypt::Yescrypt::default().verify_password(password, hash))
+        Hash::ShaCrypt(hash) => {
+            password_matched(ShaCrypt::default().verify_password(password, hash))
         }
-        Hash::Argon2(hash) => judged(argon2::Argon2::default().verify_password(password, hash)),
+        Hash::Yescrypt(hash) => {
+            password_matched(yescrypt::Yescrypt::default().verify_password(password, hash))
+        }
+        Hash::Argon2(hash) => {
+            password_matched(argon2::Argon2::default().verify_password(password, hash))
+        }
         Hash::Bcrypt(hash) => bcrypt::verify(password, hash).map_err(|_| BadHash::Damaged),
         Hash::Md5Crypt { salt, checksum } => {
             Ok(is_equal(&md5_crypt::checksum(password, salt.as_bytes()), checksum.as_bytes()))
         }
         Hash::Scram { .. } => {
-            Stored::parse(hash).map(|stored| stored.is_right(password)).ok_or(BadHash::Damaged)
+            StoredKeys::parse(hash).map(|stored| stored.is_right(password)).ok_or(BadHash::Damaged)
         }
         Hash::Pbkdf2 { iterations, salt, key } => {
             let algorithm = pbkdf2::PBKDF2_HMAC_SHA1;
@@ -36,8 +41,9 @@ pub(super) fn is_right(password: &[u8], hash: &str) -> Result<bool, BadHash> {
         }
         // Digests are compared, so that the time does not tell the length of the password.
         Hash::Plain(text) => {
-            let digest = |text| digest_of(Algorithm::Sha256, text, &[]);
-            Ok(is_equal(&digest(password), &digest(text.as_bytes())))
+            let actual = digest_of(Algorithm::Sha256, password, &[]);
+            let expected = digest_of(Algorithm::Sha256, text.as_bytes(), &[]);
+            Ok(is_equal(&actual, &expected))
         }
     }
 }
@@ -54,7 +60,8 @@ fn digest_of(algorithm: Algorithm, password: &[u8], salt: &[u8]) -> Vec<u8> {
     context.finish().as_ref().to_vec()
 }
 
-fn judged(result: Result<(), sha_crypt::password_hash::Error>) -> Result<bool, BadHash> {
+/// Distinguishes a wrong password from a damaged hash. The libraries report both as errors.
+fn password_matched(result: Result<(), sha_crypt::password_hash::Error>) -> Result<bool, BadHash> {
     match result {
         Ok(()) => Ok(true),
         Err(sha_crypt::password_hash::Error::PasswordInvalid) => Ok(false),

@@ -20,17 +20,18 @@ const ITERATIONS: u32 = 4_096;
 const SALT_BYTES: usize = 16;
 
 const KEY_BYTES: usize = 32;
+const SERVER_NONCE_BYTES: usize = 18;
 
 /// The keys of a user in the password table: enough to check a proof, but not to make one.
 #[derive(Clone)]
-pub(crate) struct Stored {
+pub(crate) struct StoredKeys {
     iterations: u32,
     salt: Vec<u8>,
     stored_key: Vec<u8>,
     server_key: Vec<u8>,
 }
 
-impl Stored {
+impl StoredKeys {
     /// Reads `{SCRAM-SHA-256}ITERATIONS,SALT,STORED KEY,SERVER KEY`.
     pub(crate) fn parse(hash: &str) -> Option<Self> {
         let Ok(Hash::Scram { iterations, salt, stored_key, server_key }) = Hash::parse(hash) else {
@@ -40,14 +41,13 @@ impl Stored {
     }
 
     /// Makes up the keys of a user who does not exist, is locked, or has another type of hash.
-    fn of_nobody(decoy: &Decoy) -> Self {
+    fn from_decoy(decoy: &Decoy) -> Self {
         let model = Self::parse(&decoy.model).map(|model| (model.iterations, model.salt.len()));
         let (iterations, length) = model.unwrap_or((ITERATIONS, SALT_BYTES));
         let blocks = (0..length.div_ceil(KEY_BYTES)).map(|n| sign(&decoy.seed, &n.to_string()));
         let salt = blocks.flat_map(|block| block.as_ref().to_vec()).take(length).collect();
         // No proof fits these keys.
-        let keys = || vec![0; KEY_BYTES];
-        Self { iterations, salt, stored_key: keys(), server_key: keys() }
+        Self { iterations, salt, stored_key: vec![0; KEY_BYTES], server_key: vec![0; KEY_BYTES] }
     }
 
     /// Whether a password that came in clear is the user's.
@@ -62,15 +62,16 @@ impl Stored {
 
 /// The first message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct First {
+pub(crate) struct ClientFirst {
     pub(crate) user: String,
-    /// Everything before `bare`.
+    /// The `gs2-header`: the channel binding flag and the authorisation identity.
     header: String,
+    /// The `client-first-message-bare`: everything after the header.
     bare: String,
     nonce: String,
 }
 
-impl First {
+impl ClientFirst {
     pub(crate) fn parse(message: &[u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
         let (binding, rest) = message.split_once(',')?;
@@ -78,21 +79,24 @@ impl First {
         let mut fields = bare.split(',');
         let user = unescape(fields.next()?.strip_prefix("n=")?)?;
         let nonce = fields.next()?.strip_prefix("r=")?.to_owned();
+
         // Nobody may act for another user. Channel binding is not offered.
-        let acts = identity.is_empty() || unescape(identity.strip_prefix("a=")?)? == user;
-        let is_good = matches!(binding, "n" | "y") && acts && !nonce.is_empty();
+        let acts_for_self = identity.is_empty() || unescape(identity.strip_prefix("a=")?)? == user;
+        if !matches!(binding, "n" | "y") || !acts_for_self || nonce.is_empty() {
+            return None;
+        }
         let header = format!("{binding},{identity},");
-        is_good.then(|| Self { user, header, bare: bare.to_owned(), nonce })
+        Some(Self { user, header, bare: bare.to_owned(), nonce })
     }
 
-    /// Returns the challenge, and the state in which its answer is expected. `hash`: that of the user
-    /// in the password table.
+    /// Returns the state in which the client's proof is expected, and the challenge to send.
+    /// `hash` is the user's entry in the password table.
     pub(crate) fn challenge(
         self,
         hash: Option<String>,
         decoy: &Decoy,
     ) -> Option<(Challenged, String)> {
-        let mut nonce = [0; 18];
+        let mut nonce = [0; SERVER_NONCE_BYTES];
         SystemRandom::new().fill(&mut nonce).ok()?;
         Some(self.challenge_with(hash, decoy, &STANDARD.encode(nonce)))
     }
@@ -103,15 +107,15 @@ impl First {
         decoy: &Decoy,
         nonce: &str,
     ) -> (Challenged, String) {
-        // Made for real users too, so that the time of the answer tells nothing.
-        let nobody = Stored::of_nobody(decoy);
-        let stored = hash.as_deref().and_then(Stored::parse).unwrap_or(nobody);
+        // Decoy keys are made for real users too, so that timing does not reveal who exists.
+        let nobody = StoredKeys::from_decoy(decoy);
+        let stored = hash.as_deref().and_then(StoredKeys::parse).unwrap_or(nobody);
         let nonce = format!("{}{nonce}", self.nonce);
         let salt = STANDARD.encode(&stored.salt);
         let text = format!("r={nonce},s={salt},i={}", stored.iterations);
-        let said = format!("{},{text}", self.bare);
+        let transcript = format!("{},{text}", self.bare);
         let header = STANDARD.encode(self.header);
-        (Challenged { user: self.user, hash, stored, nonce, header, said }, text)
+        (Challenged { user: self.user, hash, stored, nonce, header, transcript }, text)
     }
 }
 
@@ -120,11 +124,11 @@ pub(crate) struct Challenged {
     pub(crate) user: String,
     /// The hash of the user, which may change meanwhile.
     pub(crate) hash: Option<String>,
-    stored: Stored,
+    stored: StoredKeys,
     nonce: String,
     header: String,
-    /// Both messages so far.
-    said: String,
+    /// The first message of each side, which together begin the `AuthMessage`.
+    transcript: String,
 }
 
 impl std::fmt::Debug for Challenged {
@@ -138,21 +142,25 @@ impl Challenged {
     /// user.
     pub(crate) fn check(&self, message: &[u8]) -> Option<String> {
         let message = str::from_utf8(message).ok()?;
-        let (unproven, proof) = message.rsplit_once(",p=")?;
-        let mut fields = unproven.split(',');
+        let (without_proof, proof) = message.rsplit_once(",p=")?;
+        let mut fields = without_proof.split(',');
         let header = fields.next()?.strip_prefix("c=")?;
         let nonce = fields.next()?.strip_prefix("r=")?;
         let proof = STANDARD.decode(proof).ok().filter(|proof| proof.len() == KEY_BYTES)?;
         if header != self.header || nonce != self.nonce {
             return None;
         }
-        let said = format!("{},{unproven}", self.said);
-        let signature = sign(&self.stored.stored_key, &said);
-        let key: Vec<u8> = proof.iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
-        if !is_equal(digest(&SHA256, &key).as_ref(), &self.stored.stored_key) {
+
+        let auth_message = format!("{},{without_proof}", self.transcript);
+        let signature = sign(&self.stored.stored_key, &auth_message);
+        let client_key: Vec<u8> =
+            proof.iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
+        if !is_equal(digest(&SHA256, &client_key).as_ref(), &self.stored.stored_key) {
             return None;
         }
-        Some(format!("v={}", STANDARD.encode(sign(&self.stored.server_key, &said))))
+
+        let server_signature = sign(&self.stored.server_key, &auth_message);
+        Some(format!("v={}", STANDARD.encode(server_signature)))
     }
 }
 
@@ -207,7 +215,7 @@ mod tests {
 
     #[test]
     fn example_of_the_standard_is_accepted() {
-        let first = First::parse(FIRST).unwrap();
+        let first = ClientFirst::parse(FIRST).unwrap();
         assert_eq!(first.user, "user");
         let (challenged, text) =
             first.clone().challenge_with(Some(hash(b"pencil")), &Decoy::default(), NONCE);
@@ -232,24 +240,24 @@ mod tests {
     fn unknown_user_looks_like_a_real_one() {
         let salt = STANDARD.encode([1; 40]);
         let model = hash(b"x").replace("4096,W22ZaJ0SNY7soEsUEjb6gQ==", &format!("9000,{salt}"));
-        let of = |seed| Stored::of_nobody(&Decoy { seed: vec![seed], model: model.clone() });
+        let of = |seed| StoredKeys::from_decoy(&Decoy { seed: vec![seed], model: model.clone() });
         assert_eq!((of(1).iterations, of(1).salt.len()), (9_000, 40));
         assert!(of(1).salt == of(1).salt && of(1).salt != of(2).salt && of(1).salt != [1; 40]);
     }
 
     #[test]
     fn hash_also_checks_passwords() {
-        let stored = Stored::parse(&hash(b"pencil")).unwrap();
+        let stored = StoredKeys::parse(&hash(b"pencil")).unwrap();
         assert!(stored.is_right(b"pencil") && !stored.is_right(b"pencils"));
         let good = hash(b"x");
         for wrong in ["4096", &good[..good.len() - 9], &good.replace("4096", "0"), "$6$a$b"] {
-            assert!(Stored::parse(wrong).is_none(), "{wrong}");
+            assert!(StoredKeys::parse(wrong).is_none(), "{wrong}");
         }
     }
 
     #[test]
     fn only_valid_first_messages_are_accepted() {
-        let user = |text: &str| First::parse(text.as_bytes()).map(|first| first.user);
+        let user = |text: &str| ClientFirst::parse(text.as_bytes()).map(|first| first.user);
         assert_eq!(user("y,a=a=2Cb=3D,n=a=2Cb=3D,r=x").as_deref(), Some("a,b="));
         for wrong in [
             "",

@@ -1,4 +1,5 @@
-//! Sessions that have authenticated. They end when their user is locked, or when their password is changed or revoked.
+//! Tracks authenticated sessions, so that they can be ended when their user is locked, or when
+//! their password is changed or revoked.
 
 use std::{
     collections::HashMap,
@@ -13,10 +14,10 @@ use super::FrontEnd;
 
 /// The open logins of a node.
 #[derive(Default)]
-pub(crate) struct Logins(Mutex<Open>);
+pub(crate) struct Logins(Mutex<OpenLogins>);
 
 #[derive(Default)]
-struct Open {
+struct OpenLogins {
     /// Number of the last login.
     last: u64,
     accounts: HashMap<u64, Account>,
@@ -67,16 +68,18 @@ impl Login {
         };
         let holder = front.rules.current().holder_mark(&user);
         let account = Account { user, holder, proof, revoked: revoked.clone() };
+
         let mut open = front.activity.logins.0.locked();
         open.last += 1;
         let number = open.last;
-        // Also checked now, because lock or password may have changed during the authentication.
-        front.end_if_revoked(open.accounts.entry(number).insert_entry(account).get());
+        let entry = open.accounts.entry(number).insert_entry(account);
+        // The user may have been locked, or the password changed, during the authentication.
+        front.end_if_revoked(entry.get());
         (Self { front: Arc::clone(front), number, expiry_ms }, revoked)
     }
 
-    /// Whether the password has expired. Unlike a revocation, that is no event which could cancel
-    /// the token at once.
+    /// Whether the password has expired. Sessions have to poll this, because nothing cancels their
+    /// token at the moment of the expiry.
     pub(crate) fn has_expired(&self) -> bool {
         self.expiry_ms.is_some_and(|at| at <= self.front.clock.now().0)
     }
@@ -99,7 +102,9 @@ impl FrontEnd {
     /// used. Call it after each change of locks and passwords.
     pub fn end_revoked(&self) {
         let open = self.activity.logins.0.locked();
-        open.accounts.values().for_each(|account| self.end_if_revoked(account));
+        for account in open.accounts.values() {
+            self.end_if_revoked(account);
+        }
     }
 
     fn end_if_revoked(&self, account: &Account) {

@@ -52,7 +52,7 @@ pub type IsLocked = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 /// Locks a user for a reason, in the background.
 pub type LockUser = Arc<dyn Fn(&str, &str) + Send + Sync>;
 
-/// Whether all nodes support messages that the policy holds.
+/// Whether all nodes of the cluster support a feature level.
 pub type Supports = Arc<dyn Fn(u32) -> bool + Send + Sync>;
 
 /// State that all sessions of a node share.
@@ -96,11 +96,12 @@ impl FrontEnd {
     }
 
     fn pressure(&self, options: &Options) -> Level {
-        let (now, sessions) = (self.clock.instant(), self.activity.sessions());
+        let now = self.clock.instant();
+        let sessions = self.activity.sessions();
         self.activity.pressure.level(now, options, &*self.eval_context.facts, sessions)
     }
 
-    /// Reports what this node refuses because it is overloaded, for its status; `None`: nothing.
+    /// Reports how much this node refuses because it is overloaded, or `None` if it is not.
     pub fn shedding(&self) -> Option<pb::Shedding> {
         self.pressure(self.rules.current().options()).report()
     }
@@ -127,7 +128,7 @@ pub struct Activity {
     pub senders: Senders,
     pub flow: FlowRecords,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
-    pub(super) unnamed: Arc<Semaphore>,
+    pub(super) pending_proxy_headers: Arc<Semaphore>,
     pub(super) admission: Arc<Admission>,
     pub(super) pressure: Pressure,
     pub(super) replies: ReplyCounts,
@@ -146,7 +147,7 @@ impl Default for Activity {
             password_uses: PasswordUses::default(),
             senders: Senders::default(),
             flow: FlowRecords::default(),
-            unnamed: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
+            pending_proxy_headers: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
             admission: Arc::default(),
             pressure: Pressure::default(),
             replies: ReplyCounts::default(),
@@ -160,8 +161,8 @@ impl Activity {
         Self { tickets, ..Self::default() }
     }
 
-    /// With `true`, new connections get `421 4.3.2`. Sessions between two messages get it, too, and
-    /// others after their message.
+    /// Starts or stops a drain. During a drain, new connections and idle sessions get `421 4.3.2`.
+    /// A session in a transaction gets it after its message.
     pub fn drain(&self, draining: bool) {
         self.draining.send_replace(draining);
     }

@@ -1,4 +1,4 @@
-//! Counts what strangers do, for their reputation.
+//! Counts the accepted and refused mail of unauthenticated clients, for their reputation.
 
 use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_policy::clients::ClientEvent;
@@ -8,21 +8,28 @@ use super::Session;
 impl Session {
     /// Counts an address or a message by the reply that it got. `bad_mail` is what filters have
     /// found. Temporary refusals do not count, because the client will try again.
-    pub(super) fn count_act(&self, sender: &str, reply: &Reply, bad_mail: Option<ClientEvent>) {
-        let act = match (bad_mail, reply.code()) {
-            (_, 400..500) => return,
-            _ if self.softens(reply) => return,
-            (Some(found), _) => found,
-            (None, 500..) if reply.says_unknown_user() => ClientEvent::UnknownUser,
-            (None, 500..) => ClientEvent::Refused,
-            (None, _) => ClientEvent::Accepted,
+    pub(super) fn count_for_reputation(
+        &self,
+        sender: &str,
+        reply: &Reply,
+        bad_mail: Option<ClientEvent>,
+    ) {
+        if (400..500).contains(&reply.code()) || self.softens(reply) {
+            return;
+        }
+        let event = match bad_mail {
+            Some(event) => event,
+            None if reply.code() < 500 => ClientEvent::Accepted,
+            None if reply.says_unknown_user() => ClientEvent::UnknownUser,
+            None => ClientEvent::Refused,
         };
-        // The users' own accounts tell more about them than their networks.
+
+        // Authenticated users are judged by their accounts, not by the networks that they use.
         if self.dialogue.connection.authenticated.is_none() {
             let domain = AddrSpec::new(sender).domain();
             let client = self.dialogue.connection.client.ip();
             let now = self.front.clock.now();
-            self.front.eval_context.clients.count(client, domain, act, now);
+            self.front.eval_context.clients.count(client, domain, event, now);
         }
     }
 }

@@ -11,8 +11,9 @@ use ppsw_signing::verify::SenderCheck;
 use ppsw_sys::{blocking, limits::LONG_HEADER_BYTES};
 use tokio::{sync::Mutex, task::yield_now};
 
-use crate::{filtering::Filtering, intake::Arrived};
+use crate::{filtering::Filtering, intake::Arrived, new_body::BodyError};
 
+/// Answers the questions of the rules about one message.
 #[derive(Debug)]
 pub(super) struct MessageChecks {
     pub(super) sender: SenderCheck,
@@ -27,7 +28,7 @@ pub(super) struct MessageChecks {
     /// Empty unless rules ask for them.
     pub(super) parts: Parts,
     /// The body for filters, or why it cannot be read.
-    pub(super) body: Result<Arc<dyn Arrived>, String>,
+    pub(super) body: Result<Arc<dyn Arrived>, BodyError>,
     pub(super) filtering: Filtering,
     /// Opinions of milters. Each is asked once.
     pub(super) milters: Mutex<Vec<(Arc<Filter>, Opinion)>>,
@@ -64,35 +65,38 @@ impl Checks for MessageChecks {
                 Err(why) => unreadable(filter, why),
             };
         }
-        let mut known = self.milters.lock().await;
-        if let Some((_, opinion)) = known.iter().find(|(asked, _)| asked == filter) {
+
+        let mut opinions = self.milters.lock().await;
+        if let Some((_, opinion)) = opinions.iter().find(|(milter, _)| milter == filter) {
             return self.for_recipients(opinion);
         }
         let opinion = self.ask_milter(filter, edits).await;
         let filter_result = self.for_recipients(&opinion);
-        known.push((Arc::clone(filter), opinion));
+        opinions.push((Arc::clone(filter), opinion));
         filter_result
     }
 }
 
-fn unreadable(filter: &Filter, why: &str) -> FilterResult {
+fn unreadable(filter: &Filter, why: &BodyError) -> FilterResult {
     unchecked(filter, &format!("cannot read the message: {why}"))
 }
 
 impl MessageChecks {
-    /// Returns a milter's result for the first of the current recipients. If it differs for others, they
-    /// get a group of their own.
+    /// Returns a milter's result for the first of the current recipients. Recipients with another
+    /// result are later split off into a group of their own.
     fn for_recipients(&self, opinion: &Opinion) -> FilterResult {
         let first = self.recipients.locked().first().copied();
         let refused = opinion.refused.iter().find(|(number, _)| Some(*number) == first);
         refused.map_or(&opinion.result, |(_, refusal)| refusal).clone()
     }
 
+    /// Shows a milter the message as it would be after `edits`.
     async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
-        let (mut header, mut body) = (self.header.clone(), self.body.clone());
+        let mut header = self.header.clone();
+        let mut body = self.body.clone();
         for edit in edits {
-            if let Edit::ReplaceBody(by) = edit {
-                body = self.filtering.new_bodies.so_far(by).await;
+            if let Edit::ReplaceBody(filter_name) = edit {
+                body = self.filtering.new_bodies.so_far(filter_name).await;
             } else {
                 self.change_header(&mut header, edit).await;
             }
@@ -125,25 +129,28 @@ impl MessageChecks {
             Edit::RemoveFields { name } => header.remove(name, |_| true),
             Edit::ChangeFields(change) => {
                 let is_long = header.as_bytes().len() > LONG_HEADER_BYTES;
-                let (change, mut old) = (change.clone(), std::mem::take(header));
-                let work = move || {
-                    change.apply(&mut old);
-                    old
-                };
-                *header = blocking::run_if(is_long, work).await;
+                let change = change.clone();
+                let mut fields = std::mem::take(header);
+                *header = blocking::run_if(is_long, move || {
+                    change.apply(&mut fields);
+                    fields
+                })
+                .await;
             }
             Edit::AuthenticationResults => {
                 // Other programs trust the fields with our name, so only we may write them.
-                let is_forged = |value: &[u8]| {
-                    let name = claimed_server(value);
-                    let name = name.strip_suffix(b".").unwrap_or(name);
-                    name.eq_ignore_ascii_case(self.server.as_bytes())
-                };
-                header.remove("Authentication-Results", is_forged);
+                header.remove("Authentication-Results", |value| self.claims_our_name(value));
                 header.add(&self.sender.field().await);
             }
             _ => return false,
         }
         true
+    }
+
+    /// Whether the value of an `Authentication-Results` field claims that we have written it.
+    fn claims_our_name(&self, value: &[u8]) -> bool {
+        let name = claimed_server(value);
+        let name = name.strip_suffix(b".").unwrap_or(name);
+        name.eq_ignore_ascii_case(self.server.as_bytes())
     }
 }

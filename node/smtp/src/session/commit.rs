@@ -1,4 +1,5 @@
-//! Commits a message: from the changes that rules want to the envelope in the spool.
+//! Commits a message that the rules have accepted: applies their edits, builds the envelope, stores
+//! it in the spool, and logs the arrival.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use ppsw_base::{
 };
 use ppsw_mail::{canonical, smtp::reply::Reply};
 use ppsw_policy::{
-    AddressPlace, DkimSwitch, Rewriting, Signing,
+    AddressPlace, DkimSwitch, Signing,
     clients::ClientEvent,
     transaction::{Accepted, Driver as _, MailTransaction},
 };
@@ -37,7 +38,9 @@ impl Session {
             Box::pin(reinjection::await_level(&self.front.supports)).await;
         }
         let original = self.original_of(receiving)?;
-        let before_edits = (!edits.is_empty()).then(|| receiving.mail.recipients.clone());
+
+        let before_edits =
+            if edits.is_empty() { Vec::new() } else { receiving.mail.recipients.clone() };
         let mut changes = match inspection {
             Some(inspection) => {
                 let policy = self.policy();
@@ -56,18 +59,20 @@ impl Session {
         if let Some(body) = changes.new_body.take() {
             receiving.replace_body(body).await?;
         }
+
         let discard = discard || changes.disposition.discard || receiving.mail.is_discarded();
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
         envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
-        owners::record(&mut envelope, before_edits.unwrap_or_default(), &self.policy());
+        owners::record(&mut envelope, before_edits, &self.policy());
         if let Some(original) = &original {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
         }
         if receiving.mail.has_unproven_sender(&self.dialogue) {
             srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
         }
+
         let size = receiving.content.size + envelope.prepend.len() as u64;
         let mut commit = Duration::ZERO;
         if discard {
@@ -83,6 +88,7 @@ impl Session {
             }
         }
         self.charges.clear();
+
         let elapsed = self.since(receiving.since);
         receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
         let arrival = Arrival {
@@ -96,16 +102,41 @@ impl Session {
             rewritten: &receiving.mail.rewritten,
         };
         self.front.events.arrival(&self.peer(), &arrival);
-        // The decision about the signature was made and logged at the first arrival.
-        if original.is_some() {
-            return Ok(());
+
+        // For a reinjected message, the decision was made and logged at its first arrival.
+        if original.is_none() {
+            self.log_signing(receiving, kind, decision, discard);
         }
+        Ok(())
+    }
+
+    /// Reports whether the message will be signed, and why.
+    fn log_signing(
+        &self,
+        receiving: &Receiving,
+        kind: SenderKind,
+        decision: Signing,
+        is_discarded: bool,
+    ) {
         let claimed = receiving.mail.facts.authors.first_domain().map(canonical);
         let domain = claimed.as_deref().unwrap_or_default();
-        let has_key = !discard && self.front.keys.cover(domain);
+        let has_key = !is_discarded && self.front.keys.cover(domain);
         let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
         self.front.events.signing(&self.peer(), &note);
-        Ok(())
+    }
+
+    /// Returns the kind of sender that counts for signing, given the `kind` of the transaction.
+    fn effective_sender_kind(&self, kind: SenderKind) -> SenderKind {
+        let connection = &self.dialogue.connection;
+        if self.dialogue.personality.is_reinjection || connection.is_external {
+            return SenderKind::Stranger;
+        }
+        match connection.dkim_signing {
+            Some(DkimSwitch::OnForNamedClient) if kind == SenderKind::Stranger => {
+                SenderKind::RelayHost
+            }
+            _ => kind,
+        }
     }
 
     /// Establishes who has sent the message, and whether the author's domain signs it.
@@ -119,21 +150,18 @@ impl Session {
         if let Some(authors) = changes.authors.take() {
             transaction.authors = authors;
         }
-        let kind = match (receiving.mail.kind, self.dialogue.connection.dkim_signing) {
-            _ if self.dialogue.personality.is_reinjection => SenderKind::Stranger,
-            _ if self.dialogue.connection.is_external => SenderKind::Stranger,
-            (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
-            (kind, _) => kind,
-        };
+
+        let kind = self.effective_sender_kind(receiving.mail.kind);
         let signing = if kind == SenderKind::Stranger {
             Signing::Stranger
         } else {
-            let is_sender = |change: &&Rewriting| change.place == AddressPlace::EnvelopeSender;
-            let rewritten = receiving.mail.rewritten.iter().find(is_sender);
+            let mut rewritings = receiving.mail.rewritten.iter();
+            let rewritten = rewritings.find(|change| change.place == AddressPlace::EnvelopeSender);
             let given = rewritten.map_or(&transaction.sender, |change| &change.old);
             Box::pin(self.policy().signing(kind, &self.dialogue.connection, transaction, given))
                 .await
         };
+
         let filters = match receiving.mail.bad_mail {
             Some(ClientEvent::Infected) => FilterVerdict::Malware,
             Some(_) => FilterVerdict::Spam,
@@ -161,6 +189,7 @@ impl Session {
         self.front.clock.instant().saturating_duration_since(then)
     }
 
+    /// Builds the envelope, including the header fields that go before the stored content.
     pub(super) fn envelope(
         &self,
         receiving: &Receiving,
@@ -170,10 +199,13 @@ impl Session {
         let Receiving { mail, content, id, .. } = receiving;
         let origin = mail.origin(&self.dialogue);
         let received = self.front.clock.now();
-        let trace = || self.trace(mail, *id, &origin, received).into_bytes();
-        let mut prepend = changes.trace.unwrap_or_else(trace);
+        let mut prepend = match changes.trace {
+            Some(trace) => trace,
+            None => self.trace(mail, *id, &origin, received).into_bytes(),
+        };
         prepend.extend_from_slice(content.edited.added.as_bytes());
         prepend.extend_from_slice(changes.header.as_bytes());
+
         let policy = self.policy();
         let user = self.dialogue.connection.authenticated.as_ref();
         Envelope {
@@ -186,10 +218,10 @@ impl Session {
                 || !changes.header.as_bytes().is_ascii(),
             smtputf8: mail.parameters.smtputf8,
             nul_count: content.nul_count,
-            ret: mail.parameters.return_headers_only.map(|only| match only {
-                true => Ret::Headers,
-                false => Ret::Full,
-            }),
+            ret: mail
+                .parameters
+                .return_headers_only
+                .map(|headers_only| if headers_only { Ret::Headers } else { Ret::Full }),
             envelope_id: mail.parameters.envelope_id.clone().unwrap_or_default(),
             message_id_field: content.edited.facts.message_id.clone(),
             received_count: content.edited.facts.received_count,

@@ -1,4 +1,7 @@
 //! Carries out the decision about a complete message.
+//!
+//! The rules may decide differently for different recipients. Each decision with its recipients is
+//! a [`Part`], and each accepted part becomes a message of its own in the spool.
 
 use std::sync::Arc;
 
@@ -28,20 +31,53 @@ use super::{
 };
 use crate::{content::Failure, new_body::NewBody};
 
-/// Returns the mildest treatment of a message, in the terms of DMARC. `None` if it will come again.
+/// Returns the mildest treatment of any part, in the terms of DMARC. Returns `None` if a part is
+/// deferred, because the client will send the message again.
 fn treatment(parts: &[Part]) -> Option<Policy> {
-    let is_hold = |edit: &Edit| matches!(edit, Edit::Hold { .. });
-    let of_part = |part: &Part| match &part.fate {
-        Err(reply) => treatment_by(reply),
-        Ok(accepted) if accepted.discard => Some(Policy::Reject),
-        Ok(accepted) if accepted.edits.iter().any(is_hold) => Some(Policy::Quarantine),
-        Ok(_) => Some(Policy::None),
-    };
-    parts.iter().map(of_part).min()?
+    parts.iter().map(treatment_of_part).min()?
 }
 
-fn treatment_by(refusal: &Reply) -> Option<Policy> {
-    (refusal.code() >= 500).then_some(Policy::Reject)
+fn treatment_of_part(part: &Part) -> Option<Policy> {
+    match &part.fate {
+        Err(reply) => treatment_of_refusal(reply),
+        Ok(accepted) if accepted.discard => Some(Policy::Reject),
+        Ok(accepted) if accepted.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. })) => {
+            Some(Policy::Quarantine)
+        }
+        Ok(_) => Some(Policy::None),
+    }
+}
+
+fn treatment_of_refusal(refusal: &Reply) -> Option<Policy> {
+    if refusal.code() >= 500 { Some(Policy::Reject) } else { None }
+}
+
+/// Puts the parts to store first, because discarding a part aborts the message in the spool.
+fn processing_order(part: &Part) -> u8 {
+    match &part.fate {
+        Ok(accepted) if !accepted.discard => 0,
+        Ok(_) => 1,
+        Err(_) => 2,
+    }
+}
+
+/// Describes `refusal` for each of the recipients whose failure the sender wants to hear of.
+fn reported_failures(recipients: &[Recipient], refusal: &Reply) -> Vec<Reported> {
+    let text = refusal.summary();
+    recipients
+        .iter()
+        .filter(|recipient| asks(&recipient.notify, Event::Failure))
+        .map(|recipient| Reported {
+            recipient: recipient.as_given().to_owned(),
+            original: recipient.original.clone(),
+            forwarding: Forwarding::No,
+            text: text.clone(),
+            status: Status::of_reply(refusal.code(), &text, false),
+            remote: None,
+            reply: None,
+            output: String::new(),
+        })
+        .collect()
 }
 
 impl Session {
@@ -56,9 +92,13 @@ impl Session {
         let size = content.size + content.edited.fields.len() as u64;
         let inspection = self.inspect(mail, content, *id, body);
         let checks = inspection.as_ref().map(Inspection::checks);
-        let milters = inspection.as_ref().filter(|it| it.has_milters()).map(|it| it as _);
+        let milters = match &inspection {
+            Some(inspection) if inspection.has_milters() => Some(inspection as _),
+            _ => None,
+        };
         let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
         let treatment = treatment(&parts);
+
         let result = if parts.len() > 1 {
             let recipients = mail.recipients.clone();
             let bad_mail = mail.bad_mail;
@@ -69,17 +109,23 @@ impl Session {
             receiving.mail.bad_mail = bad_mail;
             result
         } else {
-            let stored = match parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate)
-            {
+            let fate = parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate);
+            let stored = match fate {
                 Ok(accepted) => self.accept(receiving, inspection.as_ref(), accepted).await,
                 Err(reply) => Err(reply),
             };
             stored.map(|()| MailTransaction::stored(receiving.id).into())
         };
+
         // This comes last, because adding `Authentication-Results` may be what runs the checks, and
         // because a message that could not be stored will come again.
-        let treatment = result.as_ref().map_or_else(treatment_by, |_| treatment);
-        if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment) {
+        let treatment = match &result {
+            Ok(_) => treatment,
+            Err(refusal) => treatment_of_refusal(refusal),
+        };
+        if let Some(inspection) = &inspection
+            && let Some(treatment) = treatment
+        {
             self.count_for_reports(inspection, treatment);
         }
         result
@@ -88,25 +134,27 @@ impl Session {
     /// Accepts a message that recipients get in different forms, or not at all.
     ///
     /// # Errors
-    /// The client can be told only one result, and should send the message again.
+    /// Returns a reply for the whole message if the parts share a refusal, or if a temporary
+    /// failure cannot be reported for single recipients.
     async fn accept_parts(
         &mut self,
         receiving: &mut Receiving,
         inspection: Option<&Inspection>,
         mut parts: Vec<Part>,
     ) -> Result<FinalReplies, Reply> {
-        let individual = receiving.mail.parameters.prdr;
+        let uses_prdr = receiving.mail.parameters.prdr;
         if let Some(reply) = receiving.mail.common_refusal(&parts) {
             return Err(reply);
         }
+
         let count = parts.len();
-        // A part that is discarded must not take the message from the others.
-        parts.sort_by_key(|part| part.fate.as_ref().map_or(2, |accepted| accepted.discard.into()));
+        parts.sort_by_key(processing_order);
         let mut copies = copies(receiving, inspection, &mut parts).await?.into_iter();
         let recipients = std::mem::take(&mut receiving.mail.recipients);
         let sender = receiving.mail.facts.sender.clone();
         let mut replies =
             vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
+
         for Part { fate, groups, bad_mail } in parts {
             receiving.mail.bad_mail = bad_mail;
             receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
@@ -117,14 +165,14 @@ impl Session {
                         receiving.replace_body(Ok(copy)).await?;
                     }
                     let stored = self.accept(receiving, inspection, accepted).await;
-                    if let (Err(reply), true) = (&stored, individual) {
+                    if uses_prdr && let Err(reply) = &stored {
                         self.reject_content(receiving, reply);
                     }
                     stored
                 }
                 Err(reply) => {
                     self.reject_content(receiving, &reply);
-                    if !individual {
+                    if !uses_prdr {
                         self.return_to_sender(receiving, inspection, &reply).await?;
                     }
                     Err(reply)
@@ -132,10 +180,12 @@ impl Session {
             };
             let reply = match result {
                 Ok(()) => MailTransaction::stored(receiving.id),
-                Err(reply) if individual || reply.code() >= 500 => reply,
+                Err(reply) if uses_prdr || reply.code() >= 500 => reply,
                 Err(reply) => return Err(reply),
             };
-            groups.iter().for_each(|group| replies[*group] = reply.clone());
+            for &group in &groups {
+                replies[group] = reply.clone();
+            }
         }
         Ok(receiving.mail.final_replies(count, &replies))
     }
@@ -152,24 +202,15 @@ impl Session {
         refusal: &Reply,
     ) -> Result<(), Reply> {
         let to = receiving.mail.facts.sender.clone();
-        let text = refusal.summary();
-        let reported = |recipient: &Recipient| Reported {
-            recipient: recipient.as_given().to_owned(),
-            original: recipient.original.clone(),
-            forwarding: Forwarding::No,
-            text: text.clone(),
-            status: Status::of_reply(refusal.code(), &text, false),
-            remote: None,
-            reply: None,
-            output: String::new(),
-        };
-        let all = receiving.mail.recipients.iter();
-        let wanted = all.filter(|recipient| asks(&recipient.notify, Event::Failure));
-        let recipients: Vec<Reported> = wanted.map(reported).collect();
+        let recipients = reported_failures(&receiving.mail.recipients, refusal);
         let original = self.envelope(receiving, Changes::default(), None);
         // The rules have refused the content, so it is not returned, whoever the sender is.
         let extent = entitlement(Event::Failure, &original, ReturnPath::Disowned);
-        let Some(extent) = extent.filter(|_| !recipients.is_empty()) else { return Ok(()) };
+        let Some(extent) = extent else { return Ok(()) };
+        if recipients.is_empty() {
+            return Ok(());
+        }
+
         let front = Arc::clone(&self.front);
         let policy = self.policy();
         let about = receiving.id;
@@ -196,10 +237,11 @@ impl Session {
             writer.accept(envelope, COMMIT_DEADLINE).await
         };
         let stored = timeout(COMMIT_DEADLINE * 2, store).await;
-        stored.unwrap_or(Err(AcceptError::NoMajority)).map(|_| ()).map_err(|error| {
+        if let Err(error) = stored.unwrap_or(Err(AcceptError::NoMajority)) {
             tracing::warn!(%error, id = %receiving.id, "cannot store a DSN for the sender");
-            Failure::from(error).reply()
-        })
+            return Err(Failure::from(error).reply());
+        }
+        Ok(())
     }
 }
 
@@ -212,7 +254,11 @@ async fn copies(
 ) -> Result<Vec<NewBody>, Reply> {
     let accepted = parts.iter_mut().filter_map(|part| part.fate.as_mut().ok());
     let accepted: Vec<&mut Accepted> = accepted.collect();
-    let (Some(inspection), 2..) = (inspection, accepted.len()) else { return Ok(Vec::new()) };
+    let Some(inspection) = inspection else { return Ok(Vec::new()) };
+    if accepted.len() < 2 {
+        return Ok(Vec::new());
+    }
+
     let mut copies = Vec::new();
     for Accepted { edits, .. } in accepted {
         let replaced = edits.iter().rev().find_map(|edit| match edit {
@@ -227,7 +273,7 @@ async fn copies(
                 Err(error) => Err(error),
             },
         };
-        copies.push(copy.map_err(|error| Failure::Spool(error).reply())?);
+        copies.push(copy.map_err(|error| Failure::Spool(error.to_string()).reply())?);
     }
     Ok(copies)
 }

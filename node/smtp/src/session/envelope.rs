@@ -17,7 +17,7 @@ use super::{Session, State};
 use crate::{Rejection, content::Failure, front_end::OpenTransaction, wire::Lost};
 
 impl Session {
-    /// MAIL FROM.
+    /// Handles MAIL FROM, which begins a transaction.
     pub(super) async fn mail(
         &mut self,
         sender: Path,
@@ -36,7 +36,7 @@ impl Session {
         self.say(reply, State::Envelope(mail)).await
     }
 
-    /// RCPT TO.
+    /// Handles RCPT TO.
     pub(super) async fn rcpt(
         &mut self,
         recipient: Path,
@@ -53,10 +53,11 @@ impl Session {
             }
             _ => return self.out_of_sequence("Recipients must come before content", state).await,
         };
+
         let charged = self.charges.len();
         match mail.add_recipient(self, recipient, parameters).await {
             Ok(reply) => {
-                // Most junk has no accepted recipient, and so costs no SPF check.
+                // SPF starts only now, because most junk never gets a recipient accepted.
                 let acl = &self.dialogue.personality.acl;
                 if self.spf.is_none() && self.policy().authenticates_senders(acl) {
                     self.spf = Some(self.start_spf(&mail.facts.sender));
@@ -119,9 +120,10 @@ impl Driver for Session {
                 None => self.ask_milters_about_sender(&mail.facts.sender, &mail.parameters).await,
             };
         };
+
         let address = recipient.map(|recipient| recipient.address.as_str());
         // Boxed, so that the future of every session does not grow.
-        let reply = Box::pin(self.spare(reply, &mail.facts.sender, address)).await;
+        let reply = Box::pin(self.soften_during_grace(reply, &mail.facts.sender, address)).await;
         if let Some(recipient) = recipient {
             self.ask_milters_about_recipient(mail, recipient, Some(&reply)).await;
         }
@@ -131,7 +133,7 @@ impl Driver for Session {
     fn rejected(&self, stage: Stage, sender: Option<&str>, recipient: Option<&str>, reply: &Reply) {
         self.note_rejection(&Rejection { stage: stage.name(), sender, recipient, reply });
         if let Some(sender) = sender {
-            self.count_act(sender, reply, None);
+            self.count_for_reputation(sender, reply, None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Describes a session to filters.
+//! Collects the [`Facts`] that external filters are told about a session and its envelope.
 
 use ppsw_base::{MessageId, Recipient};
 use ppsw_filter::Facts;
@@ -22,46 +22,66 @@ impl Session {
             server: connection.server,
             user: user.map(|user| (user, self.dialogue.connection.mechanism.unwrap_or("EXTERNAL"))),
             tls: connection.tls.clone(),
-            certificate: connection.verified_certificate().map(|own| own.subject.clone()),
+            certificate: connection
+                .verified_certificate()
+                .map(|certificate| certificate.subject.clone()),
             sender: EnvelopeAddress::default(),
             recipients: Vec::new(),
         }
     }
 
+    /// Returns the facts within a transaction. The message has an `id` from DATA on.
     pub(super) fn facts_of_message(&self, mail: &MailTransaction, id: Option<MessageId>) -> Facts {
         Facts {
             id: id.map(|id| id.to_string()).unwrap_or_default(),
-            sender: shown_sender(&mail.facts.sender, &mail.parameters),
-            recipients: mail.recipients.iter().map(shown_recipient).collect(),
+            sender: sender_for_filters(&mail.facts.sender, &mail.parameters),
+            recipients: mail.recipients.iter().map(recipient_for_filters).collect(),
             ..self.facts()
         }
     }
 }
 
-pub(super) fn shown_sender(address: &str, parameters: &MailParameters) -> EnvelopeAddress {
-    let flag = |is_given: bool, name: &str| is_given.then(|| name.to_owned());
-    let body = |eight_bit| if eight_bit { "BODY=8BITMIME" } else { "BODY=7BIT" }.to_owned();
-    let ret = |headers_only| if headers_only { "RET=HDRS" } else { "RET=FULL" }.to_owned();
-    let words = [
-        parameters.size.map(|size| format!("SIZE={size}")),
-        parameters.eight_bit.map(body),
-        flag(parameters.smtputf8, "SMTPUTF8"),
-        flag(parameters.requires_tls, "REQUIRETLS"),
-        flag(parameters.prdr, "PRDR"),
-        parameters.auth.as_ref().map(|auth| format!("AUTH={auth}")),
-        parameters.return_headers_only.map(ret),
-        parameters.envelope_id.as_ref().map(|id| format!("ENVID={id}")),
-    ];
-    EnvelopeAddress {
-        address: address.to_owned(),
-        parameters: words.into_iter().flatten().collect(),
+/// Returns the sender with its ESMTP parameters, written as in a MAIL command.
+pub(super) fn sender_for_filters(address: &str, parameters: &MailParameters) -> EnvelopeAddress {
+    let mut words = Vec::new();
+    if let Some(size) = parameters.size {
+        words.push(format!("SIZE={size}"));
     }
+    if let Some(eight_bit) = parameters.eight_bit {
+        let word = if eight_bit { "BODY=8BITMIME" } else { "BODY=7BIT" };
+        words.push(word.to_owned());
+    }
+    if parameters.smtputf8 {
+        words.push("SMTPUTF8".to_owned());
+    }
+    if parameters.requires_tls {
+        words.push("REQUIRETLS".to_owned());
+    }
+    if parameters.prdr {
+        words.push("PRDR".to_owned());
+    }
+    if let Some(auth) = &parameters.auth {
+        words.push(format!("AUTH={auth}"));
+    }
+    if let Some(headers_only) = parameters.return_headers_only {
+        let word = if headers_only { "RET=HDRS" } else { "RET=FULL" };
+        words.push(word.to_owned());
+    }
+    if let Some(id) = &parameters.envelope_id {
+        words.push(format!("ENVID={id}"));
+    }
+    EnvelopeAddress { address: address.to_owned(), parameters: words }
 }
 
-pub(super) fn shown_recipient(recipient: &Recipient) -> EnvelopeAddress {
-    let given = [("NOTIFY", &recipient.notify), ("ORCPT", &recipient.original)];
-    let given = given.into_iter().filter(|(_, value)| !value.is_empty());
-    let parameters = given.map(|(name, value)| format!("{name}={value}")).collect();
+/// Returns the recipient with its ESMTP parameters, written as in a RCPT command.
+pub(super) fn recipient_for_filters(recipient: &Recipient) -> EnvelopeAddress {
+    let mut parameters = Vec::new();
+    if !recipient.notify.is_empty() {
+        parameters.push(format!("NOTIFY={}", recipient.notify));
+    }
+    if !recipient.original.is_empty() {
+        parameters.push(format!("ORCPT={}", recipient.original));
+    }
     EnvelopeAddress { address: recipient.address.clone(), parameters }
 }
 
@@ -77,13 +97,16 @@ mod tests {
             original: "rfc822;b@x".into(),
             ..Recipient::default()
         };
-        assert_eq!(shown_recipient(&recipient).parameters, ["NOTIFY=NEVER", "ORCPT=rfc822;b@x"]);
+        assert_eq!(
+            recipient_for_filters(&recipient).parameters,
+            ["NOTIFY=NEVER", "ORCPT=rfc822;b@x"]
+        );
         let known = MailParameters {
             size: Some(7),
             return_headers_only: Some(true),
             envelope_id: Some("e".into()),
             ..MailParameters::default()
         };
-        assert_eq!(shown_sender("", &known).parameters, ["SIZE=7", "RET=HDRS", "ENVID=e"]);
+        assert_eq!(sender_for_filters("", &known).parameters, ["SIZE=7", "RET=HDRS", "ENVID=e"]);
     }
 }

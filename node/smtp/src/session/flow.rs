@@ -1,4 +1,8 @@
-//! Records what the replies of a session say about whether mail flows.
+//! Records acceptances and refusals, from which the cluster judges whether mail still flows.
+//!
+//! Junk is refused all the time, so one refusal proves nothing. Each is therefore recorded with
+//! *witnesses*: checksums of the senders and recipients that it affects. Their number shows how
+//! widespread a failure is.
 
 use std::net::IpAddr;
 
@@ -17,7 +21,7 @@ const MAIL_SYSTEM: u16 = 3;
 
 /// Whose fault a refusal is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fault {
+enum Blame {
     /// Junk gets such refusals all the time.
     Client,
     /// The reply blames this system, but a rule may have chosen it for this client.
@@ -25,7 +29,8 @@ enum Fault {
     Ours,
 }
 
-/// Names the clients of a personality. Mail that returns from a content filter was accepted long ago.
+/// Returns the name under which the clients of a personality are recorded. Mail that returns from
+/// a content filter is not recorded, because it was already accepted once.
 const fn source(personality: &Personality) -> Option<&'static str> {
     match personality.role {
         _ if personality.is_reinjection => None,
@@ -36,7 +41,8 @@ const fn source(personality: &Personality) -> Option<&'static str> {
     }
 }
 
-/// Records that the node has no room for a client. Strangers can fill it, so that is never proof of an outage.
+/// Records that the node has no room for a client. Strangers can use up all sessions, so this is
+/// never proof of an outage.
 pub(crate) fn record_lack_of_room(front: &FrontEnd, personality: &Personality, client: IpAddr) {
     let Some(source) = source(personality) else { return };
     let witness = (Kind::Sender, checksum(&client.to_string()));
@@ -60,59 +66,76 @@ impl Session {
         let login = connection.authenticated.as_deref();
         let sender = checksum(login.or(rejection.sender).unwrap_or(&client));
         let is_own = login.is_some() || connection.is_relay_host;
-        let fault = self.fault(rejection);
+        let blame = self.blame(rejection);
+
         let mut witnesses = Vec::new();
-        // Wherever our own senders connect, strangers try as well, and may be alone all night.
-        if fault != Fault::Client || is_own || self.dialogue.personality.role == Role::Mx {
+        // Strangers also try the ports for our own senders, and may be the only clients there all
+        // night. Refusing them there is no sign of an outage.
+        if blame != Blame::Client || is_own || self.dialogue.personality.role == Role::Mx {
             witnesses.push((Kind::Sender, sender));
         }
-        witnesses.extend(is_own.then_some((Kind::OwnSender, sender)));
-        if fault != Fault::Client {
+        if is_own {
+            witnesses.push((Kind::OwnSender, sender));
+        }
+        if blame != Blame::Client {
             let victim = rejection.recipient.map_or(sender, mailbox_checksum);
             witnesses.push((Kind::Message, checksum(&connection.client.to_string())));
-            witnesses.extend(is_own.then_some((Kind::OwnRecipient, victim)));
-            witnesses.extend((fault == Fault::Ours).then_some((Kind::Victim, victim)));
+            if is_own {
+                witnesses.push((Kind::OwnRecipient, victim));
+            }
+            if blame == Blame::Ours {
+                witnesses.push((Kind::Victim, victim));
+            }
         }
+
         let mut detail = rejection.reply.codes();
         if let Some(rule) = rejection.reply.rule().filter(|rule| rule.line > 0) {
             detail += &format!(" by line {} of the policy", rule.line);
         }
-        let step = if fault == Fault::Client { FlowStep::PassRules } else { FlowStep::Accept };
+        let step = if blame == Blame::Client { FlowStep::PassRules } else { FlowStep::Accept };
         let failure = Failures::one(self.front.clock.now(), detail, &witnesses);
         self.front.activity.flow.failed(step, source, &failure);
     }
 
-    fn fault(&self, rejection: &Rejection<'_>) -> Fault {
+    fn blame(&self, rejection: &Rejection<'_>) -> Blame {
         let reply = rejection.reply;
         // A node that sheds a flood does so without a rule, before it knows a sender.
         let is_shed = rejection.sender.is_none() && reply.rule().is_none();
         if reply.code() >= 500 || is_shed {
-            return Fault::Client;
+            return Blame::Client;
+        }
+        if rejection.recipient.is_some() && reply.is_softened() {
+            // The configuration before the last push would have accepted the recipient.
+            return Blame::Ours;
+        }
+
+        let unverified = self.dialogue.connection.unverified;
+        if matches!(unverified, Some(Unverified::Sender)) {
+            // The sender's own server may have chosen the code.
+            return Blame::Client;
         }
         let codes = reply.status().map(Status::subject_and_detail);
         let subject = codes.map(|(subject, _)| subject);
-        match (self.dialogue.connection.unverified, rejection.recipient) {
-            // The version before the last push would have accepted it.
-            (_, Some(_)) if reply.is_softened() => Fault::Ours,
-            // The sender's own server may have chosen the code.
-            (Some(Unverified::Sender), _) => Fault::Client,
-            (Some(Unverified::Recipient), Some(recipient)) => {
-                let policy = self.policy();
-                if subject == Some(MAILBOX)
-                    || !policy.knows_domain(AddrSpec::new(recipient).domain())
-                {
-                    return Fault::Client;
-                }
-                // Anybody can make up addresses at a computer that is turned off.
-                if policy.account(recipient).is_some() { Fault::Ours } else { Fault::Unclear }
-            }
-            _ if subject != Some(MAIL_SYSTEM) || reply.is_softened() => Fault::Client,
-            _ if reply.rule().is_none()
-                || codes == Some(Status::CONFIGURATION.subject_and_detail()) =>
-            {
-                Fault::Ours
-            }
-            _ => Fault::Unclear,
+        if let Some(Unverified::Recipient) = unverified
+            && let Some(recipient) = rejection.recipient
+        {
+            return self.blame_for_unverified(recipient, subject);
         }
+
+        if subject != Some(MAIL_SYSTEM) || reply.is_softened() {
+            return Blame::Client;
+        }
+        let is_misconfigured = codes == Some(Status::CONFIGURATION.subject_and_detail());
+        if reply.rule().is_none() || is_misconfigured { Blame::Ours } else { Blame::Unclear }
+    }
+
+    /// Decides whose fault it is that a recipient could not be verified.
+    fn blame_for_unverified(&self, recipient: &str, subject: Option<u16>) -> Blame {
+        let policy = self.policy();
+        if subject == Some(MAILBOX) || !policy.knows_domain(AddrSpec::new(recipient).domain()) {
+            return Blame::Client;
+        }
+        // Anybody can make up addresses at a computer that is turned off.
+        if policy.account(recipient).is_some() { Blame::Ours } else { Blame::Unclear }
     }
 }

@@ -62,6 +62,7 @@ impl Session {
             let text = format!("connected to {}", self.dialogue.connection.server);
             self.tap.note(names(&self.dialogue.connection), &text);
         }
+
         if self.dialogue.connection.service == Service::Submissions
             && self.dialogue.connection.tls.is_none()
         {
@@ -74,28 +75,31 @@ impl Session {
             };
             self.begin_tls(&acceptor).await?;
         }
-        let more = match Dialogue::connect(self).await {
-            Ok(more) => more,
+
+        let banner_addition = match Dialogue::connect(self).await {
+            Ok(addition) => addition,
             Err(reply) => return self.say(reply, State::Closed).await,
         };
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs
         // of spammers.
-        let clear = self.dialogue.connection.tls.is_none();
-        if clear && self.wire.has_early_input() && !self.excuses_haste().await {
+        let is_plaintext = self.dialogue.connection.tls.is_none();
+        if is_plaintext && self.wire.has_early_input() && !self.tolerates_early_input().await {
             let text = "SMTP synchronization error: wait for the greeting";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
             return self.protocol_error(reply, State::Closed).await;
         }
+
         // A health check would only disturb the milters. They can still join at MAIL.
-        if !self.is_check {
+        if !self.is_health_check {
             self.choose_milters(Stage::Connect).await;
         }
         if let Some(reply) = self.greet_milters(Event::Connect).await {
             return self.say(reply, State::Ready).await;
         }
+
         let mut banner = self.banner(front.clock.now());
-        if let Some(more) = more {
-            banner = format!("{banner}\n{more}");
+        if let Some(addition) = banner_addition {
+            banner = format!("{banner}\n{addition}");
         }
         self.greeted = true;
         self.say(Reply::plain(220, banner), State::Ready).await
@@ -129,6 +133,7 @@ impl Session {
             self.end_greeting_of_milters().await;
         }
         self.prefetch_rates(&Transaction::default());
+
         let name = self.dialogue.connection.helo.as_deref().unwrap_or_default();
         let text = greeting_text(std::fmt::from_fn(|out| {
             write!(
@@ -148,9 +153,11 @@ impl Session {
         let client = connection.client.ip().to_canonical();
         let name = connection.client_name.as_deref();
         let policy = self.policy();
-        let usage = || Usage::new(policy.accepts_server_certificate(connection));
-        let ask = policy.asks_certificate(client, name).then(usage);
-        self.front.certificates.acceptor(&self.dialogue.personality.name, ask)
+        let mut client_usage = None;
+        if policy.asks_certificate(client, name) {
+            client_usage = Some(Usage::new(policy.accepts_server_certificate(connection)));
+        }
+        self.front.certificates.acceptor(&self.dialogue.personality.name, client_usage)
     }
 
     async fn begin_tls(&mut self, acceptor: &Acceptor) -> Result<(), Lost> {
@@ -176,13 +183,14 @@ impl Session {
             Ok(reply) => self.say(reply, State::Ready).await?,
             Err(reply) => return self.say(reply, state).await,
         };
+
         self.begin_tls(&acceptor).await?;
         if self.dialogue.connection.helo.is_some() {
             self.end_greeting_of_milters().await;
         }
         self.dialogue.forget_plaintext();
         self.login = None;
-        self.wire.hear_until(None);
+        self.wire.set_revocation(None);
         Ok(State::Ready)
     }
 
@@ -209,6 +217,7 @@ impl Session {
         if state.in_transaction() {
             return self.out_of_sequence("AUTH is not allowed in a transaction", state).await;
         }
+
         let client = self.dialogue.connection.client.ip();
         let now = self.front.clock.instant();
         // A trusted client speaks for many users, some of whom mistype their passwords.
@@ -223,6 +232,7 @@ impl Session {
         if let Err(reply) = Dialogue::auth(self).await {
             return self.say(reply, State::Ready).await;
         }
+
         let offers = Offers { external: trusted, scram: self.policy().takes_scram() };
         self.auth_step(Exchange::begin(mechanism, initial, offers)).await
     }
@@ -266,6 +276,7 @@ impl Session {
         }
     }
 
+    /// Logs the user in, and tells the client.
     async fn authenticated(
         &mut self,
         mechanism: &'static str,
@@ -280,11 +291,13 @@ impl Session {
             Proof::Password(_) => None,
             _ => self.policy().synonyms(&user).into_iter().next(),
         };
-        let usual = login_key(synonym.as_ref().unwrap_or(&user));
-        self.dialogue.connection.primary_login = (usual != user).then(|| usual.into());
+        let primary = login_key(synonym.as_ref().unwrap_or(&user));
+        self.dialogue.connection.primary_login =
+            if primary == user { None } else { Some(primary.into()) };
+
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
-        self.wire.hear_until(Some(revoked));
+        self.wire.set_revocation(Some(revoked));
         self.dialogue.connection.authenticated = Some(user);
         self.dialogue.connection.mechanism = Some(mechanism);
         self.prefetch_rates(&Transaction::default());
@@ -292,6 +305,7 @@ impl Session {
         self.say(reply, State::Ready).await
     }
 
+    /// Checks a password, first as an application password and then as the user's main one.
     async fn authenticate(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
         let mechanism = credentials.mechanism;
         let user = credentials.user.clone();
@@ -300,17 +314,16 @@ impl Session {
         if let Some(login) = policy.login_for(&user) {
             credentials.user = login;
         }
+
+        let client = self.dialogue.connection.client.ip();
         if let Some((account, password)) = credentials.as_application(&self.front, &policy).await
-            && password
-                .validity
-                .allows_client(self.dialogue.connection.client.ip(), self.front.clock.now().0)
+            && password.validity.allows_client(client, self.front.clock.now().0)
         {
-            return self
-                .authenticated(mechanism, account, Proof::Application(Arc::new(password)))
-                .await;
+            let proof = Proof::Application(Arc::new(password));
+            return self.authenticated(mechanism, account, proof).await;
         }
-        let ends =
-            (self.dialogue.connection.client.ip(), Some(self.dialogue.connection.server.ip()));
+
+        let ends = (client, Some(self.dialogue.connection.server.ip()));
         match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
             Answer::Right(user) => {
                 let hash = policy.password_hash(&user).map(str::to_owned);
@@ -338,6 +351,7 @@ impl Session {
         let client = self.dialogue.connection.client.ip();
         let now = self.front.clock.instant();
         self.front.activity.guessing.failed(client, guess, now);
+
         self.wire.flush().await?;
         sleep(AUTH_FAILURE_DELAY).await;
         let reply = if self.auth_failures < AUTH_FAILURES_MAX {

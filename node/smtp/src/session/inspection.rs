@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ppsw_base::{Authentication, MessageId, MutexExt as _};
+use ppsw_filter::Opinion;
 use ppsw_mail::message::{Authors, Header, MimeScan};
 use ppsw_policy::{
     Checks, Edit,
@@ -17,7 +18,7 @@ use super::{Session, checks::MessageChecks};
 use crate::{
     content::{Content, Inspected},
     intake::Arrived,
-    new_body::NewBody,
+    new_body::{BodyError, NewBody},
 };
 
 /// A message whose content has arrived.
@@ -36,7 +37,7 @@ pub(super) struct Changes {
     /// Set if a rule has asked for the results.
     pub(super) authentication: Option<Authentication>,
     /// The body that a filter has sent instead, or why it cannot be used.
-    pub(super) new_body: Option<Result<NewBody, String>>,
+    pub(super) new_body: Option<Result<NewBody, BodyError>>,
 }
 
 impl Session {
@@ -75,17 +76,18 @@ impl Session {
         mail: &MailTransaction,
         content: &mut Content,
         id: MessageId,
-        body: Result<Arc<dyn Arrived>, String>,
+        body: Result<Arc<dyn Arrived>, BodyError>,
     ) -> Option<Inspection> {
         let Inspected { original, is_header_broken, parts, mut filtering } =
             content.inspected.take()?;
         let server = self.dialogue.personality.name.clone();
-        // Not started at RCPT if no rule needed it then. The policy may have changed since.
         let dns = Arc::clone(&self.front.eval_context.dns);
+        // SPF was not started at RCPT if no rule needed it then, but the policy may have changed.
         let spf = match &self.spf {
             Some(spf) => spf.clone(),
             None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.facts.sender)),
         };
+
         let header = content.edited.take_fields();
         let mut received = String::new();
         if body.is_ok() || filtering.needs_raw_header {
@@ -94,6 +96,7 @@ impl Session {
         if let Ok(body) = &body {
             filtering.scan(&[received.as_bytes(), &header].concat(), body);
         }
+
         let policy = self.policy();
         let reports = policy.options().dmarc_report_sender.is_some();
         let rules = Arc::clone(&policy);
@@ -101,6 +104,7 @@ impl Session {
         let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
         let now = self.front.clock.now();
         let site = Site { dns, server: server.clone(), trusts, is_tested, now, reports };
+
         let checks = MessageChecks {
             sender: SenderCheck::new(site, spf, original),
             server,
@@ -128,12 +132,12 @@ impl Inspection {
     }
 
     /// Copies a body, as a new message.
-    pub(super) async fn copy(&self, body: &dyn Arrived) -> Result<NewBody, String> {
+    pub(super) async fn copy(&self, body: &dyn Arrived) -> Result<NewBody, BodyError> {
         self.0.filtering.new_bodies.copy(body).await
     }
 
     /// Copies the body that a filter has sent.
-    pub(super) async fn copy_new_body(&self, filter: &str) -> Result<NewBody, String> {
+    pub(super) async fn copy_new_body(&self, filter: &str) -> Result<NewBody, BodyError> {
         let body = self.0.filtering.new_bodies.so_far(filter).await?;
         self.copy(&*body).await
     }
@@ -167,7 +171,10 @@ impl Inspection {
                 edit => mail.apply(edit, &mut changes.disposition, qualify_domain),
             }
         }
-        changes.authors = changes_author.then(|| Authors::of(changes.header.as_bytes()));
+
+        if changes_author {
+            changes.authors = Some(Authors::of(changes.header.as_bytes()));
+        }
         changes.authentication = checks.sender.authentication(is_sealable);
         changes
     }
@@ -200,15 +207,19 @@ impl RecipientFilters for Inspection {
 
     async fn split(&self, groups: &mut Groups, group: usize) {
         let milters = self.0.milters.lock().await;
-        let fate = |number: usize| {
-            let refusals = milters.iter().map(|(_, opinion)| {
-                let refused = opinion.refused.iter().find(|(refused, _)| *refused == number);
-                refused.map(|(_, refusal)| refusal.verdict.name())
-            });
-            refusals.collect::<Vec<_>>()
-        };
         if milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) {
-            groups.split(group, fate);
+            groups.split(group, |recipient| {
+                milters
+                    .iter()
+                    .map(|(_, opinion)| refusal_name(opinion, recipient))
+                    .collect::<Vec<_>>()
+            });
         }
     }
+}
+
+/// Returns the name of the verdict with which a milter has refused the recipient with this number.
+fn refusal_name(opinion: &Opinion, recipient: usize) -> Option<&'static str> {
+    let (_, refusal) = opinion.refused.iter().find(|(number, _)| *number == recipient)?;
+    Some(refusal.verdict.name())
 }

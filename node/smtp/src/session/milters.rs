@@ -18,7 +18,7 @@ use tokio::{sync::Mutex, time::timeout};
 
 use super::{
     RULES_DEADLINE, Session,
-    facts::{shown_recipient, shown_sender},
+    facts::{recipient_for_filters, sender_for_filters},
 };
 use crate::Rejection;
 
@@ -36,12 +36,19 @@ impl Session {
         }
     }
 
+    fn has_milters(&self) -> bool {
+        self.milters.is_some()
+    }
+
     /// Asks about the connection or a greeting. As in Postfix, the client can go on after a refusal
     /// and gets it in reply to MAIL, unless it closes the connection. Returns the reply that
     /// replaces the usual one.
     pub(super) async fn greet_milters(&mut self, event: Event<'_>) -> Option<Reply> {
         self.milter_refusal = None;
-        let facts = self.milters.is_some().then(|| self.facts())?;
+        if !self.has_milters() {
+            return None;
+        }
+        let facts = self.facts();
         let refusal = self.ask_milters(event, &facts).await?;
         let (stage, reply) = match event {
             Event::Connect if refusal.closes() => ("connect", refusal),
@@ -56,40 +63,51 @@ impl Session {
         Some(reply)
     }
 
+    /// Returns the reply to MAIL if a milter refuses the sender.
     pub(super) async fn ask_milters_about_sender(
         &mut self,
         sender: &str,
         parameters: &MailParameters,
     ) -> Option<Reply> {
         self.choose_milters(Stage::Mail).await;
-        let mut facts = self.milters.is_some().then(|| self.facts())?;
-        facts.sender = shown_sender(sender, parameters);
+        if !self.has_milters() {
+            return None;
+        }
+        let mut facts = self.facts();
+        facts.sender = sender_for_filters(sender, parameters);
         self.milter_refusal = self.ask_milters(Event::Mail, &facts).await;
         self.milter_refusal.clone()
     }
 
-    /// `refused` is the reply of the rules, if they have refused the recipient. Some milters want
-    /// to hear of that.
+    /// Returns the reply to RCPT if a milter refuses the recipient. `refused` is set if the rules
+    /// have already refused it, which some milters want to be told.
     pub(super) async fn ask_milters_about_recipient(
         &mut self,
         mail: &MailTransaction,
         recipient: &Recipient,
         refused: Option<&Reply>,
     ) -> Option<Reply> {
-        let mut facts = self.milters.is_some().then(|| self.facts_of_message(mail, None))?;
-        facts.recipients.push(shown_recipient(recipient));
+        if !self.has_milters() {
+            return None;
+        }
+        let mut facts = self.facts_of_message(mail, None);
+        facts.recipients.push(recipient_for_filters(recipient));
         let event = refused.map_or(Event::Rcpt, Event::RefusedRcpt);
         let reply = self.ask_milters(event, &facts).await?;
         self.milter_refusal = Some(reply.clone());
         Some(reply)
     }
 
+    /// Returns the reply to DATA if a milter refuses the message before its content.
     pub(super) async fn ask_milters_about_data(
         &mut self,
         mail: &MailTransaction,
         id: MessageId,
     ) -> Option<Reply> {
-        let facts = self.milters.is_some().then(|| self.facts_of_message(mail, Some(id)))?;
+        if !self.has_milters() {
+            return None;
+        }
+        let facts = self.facts_of_message(mail, Some(id));
         self.ask_milters(Event::Data, &facts).await
     }
 

@@ -75,7 +75,7 @@ pub(super) struct Ends {
     /// The listener is the one for the node's own programs.
     pub(super) is_at_local_smtp: bool,
     /// The client is a balancer that connects for itself, most likely for a health check.
-    pub(super) is_check: bool,
+    pub(super) is_health_check: bool,
 }
 
 /// State of a session.
@@ -104,6 +104,7 @@ impl State {
 struct Session {
     front: Arc<FrontEnd>,
     wire: Wire,
+    /// Copies the dialogue to operators who trace this client.
     tap: Tap,
     dialogue: Dialogue,
     /// Set during a transaction, which a drain waits for.
@@ -111,7 +112,7 @@ struct Session {
     /// Started at the first accepted recipient, if rules may need its result.
     spf: Option<SpfCheck>,
     /// The client is a balancer that has sent no more than a greeting.
-    is_check: bool,
+    is_health_check: bool,
     /// A rule disabled PIPELINING.
     pipelining_off: bool,
     /// A rule disabled the check that the client waits for replies.
@@ -119,7 +120,7 @@ struct Session {
     /// The client must wait for the reply to the current command.
     waits: bool,
     /// The client has sent something without waiting for a reply.
-    is_hasty: bool,
+    sent_early_input: bool,
     /// The events that rates have counted for the current message.
     charges: Vec<Charge>,
     /// The banner was sent.
@@ -142,7 +143,7 @@ pub(super) async fn serve(front: Arc<FrontEnd>, stream: Box<dyn Transport>, ends
     let client = SocketAddr::new(ends.client.ip().to_canonical(), ends.client.port());
     let mut connection = Connection::new(client, server, ends.service);
     connection.is_at_local_smtp = ends.is_at_local_smtp;
-    serve_connection(front, stream, connection, ends.is_check).await;
+    serve_connection(front, stream, connection, ends.is_health_check).await;
 }
 
 /// Serves a client about which something is already known: it may have authenticated, or use TLS.
@@ -154,7 +155,7 @@ async fn serve_connection(
     front: Arc<FrontEnd>,
     stream: Box<dyn Transport>,
     connection: Connection,
-    is_check: bool,
+    is_health_check: bool,
 ) {
     let mut session = Session {
         tap: Tap::new(front.tracer.clone(), Direction::In, connection.client.ip()),
@@ -163,11 +164,11 @@ async fn serve_connection(
         dialogue: Dialogue::new(connection),
         open: None,
         spf: None,
-        is_check,
+        is_health_check,
         pipelining_off: false,
         sync_off: false,
         waits: false,
-        is_hasty: false,
+        sent_early_input: false,
         charges: Vec::new(),
         greeted: false,
         quit: false,
@@ -177,21 +178,23 @@ async fn serve_connection(
         auth_failures: 0,
         verb: "connect",
     };
+
     let ended = {
         let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
         Scope::of(Task::Session).catch(run).await
     };
     session.open = None;
-    let last = match ended {
+    let last_reply = match ended {
         Ok(Ok(())) => None,
         Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
         Err(Panicked) => {
             Some(Reply::new(421, reply::SYSTEM_LATER, "Internal error, try again later"))
         }
     };
-    if let Some(reply) = last {
+    if let Some(reply) = last_reply {
         let _ = session.say(reply.closing(), State::Closed).await;
     }
+
     session.note("closed");
     if session.wire.flush().await.is_ok() {
         session.wire.close().await;
@@ -200,22 +203,26 @@ async fn serve_connection(
 }
 
 impl Session {
+    /// Greets the client, and handles its commands until the session ends.
     async fn run(&mut self) {
         Dialogue::look_up_ends(self);
         let mut state = match self.greet().await {
             Ok(state) => state,
             Err(lost) => return self.lost(&lost, false).await,
         };
+
         while !matches!(state, State::Closed) {
             let in_transaction = state.in_transaction();
             let next = self.step(state).await;
-            if self.open.is_some() && !next.as_ref().is_ok_and(State::in_transaction) {
+            let is_outside_transaction = !next.as_ref().is_ok_and(State::in_transaction);
+            if self.open.is_some() && is_outside_transaction {
                 self.open = None;
                 self.spf = None;
             }
-            if !self.charges.is_empty() && !next.as_ref().is_ok_and(State::in_transaction) {
+            if !self.charges.is_empty() && is_outside_transaction {
                 self.refund(0).await;
             }
+
             state = match next {
                 Ok(state) => state,
                 Err(lost) => return self.lost(&lost, in_transaction).await,
@@ -232,6 +239,7 @@ impl Session {
         }
     }
 
+    /// Reads and handles the input that `state` expects, and returns the next state.
     async fn step(&mut self, state: State) -> Result<State, Lost> {
         match state {
             // The work on content needs by far the largest future. Boxed, it is not copied for each
@@ -278,6 +286,7 @@ impl Session {
         }
     }
 
+    /// Parses a command line and executes it.
     async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
         if self.login.as_ref().is_some_and(Login::has_expired) {
             return Err(Lost::Revoked);
@@ -288,8 +297,9 @@ impl Session {
             self.tap.heard(names(&self.dialogue.connection), &line);
         }
         faults::provoke("session", &line);
+
         self.verb = command::verb(&line);
-        self.is_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
+        self.is_health_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
         let verb = self.verb;
         let next = match Dialogue::parse(self, verb, &line).await {
             Ok(command) => {
@@ -341,7 +351,7 @@ impl Session {
     /// Handles a line that does not have the form of a command.
     async fn bad_line(&mut self, line: &Line, state: State) -> Result<State, Lost> {
         self.verb = "other";
-        self.is_check = false;
+        self.is_health_check = false;
         let reply = match line {
             Line::BareLineEnd => {
                 let text = "Command has a bare CR or LF; lines must end with CRLF";
@@ -389,9 +399,9 @@ impl Session {
         // Checked after the rules, so that this also catches clients that talk during a delay.
         let early = self.waits && !reply.closes() && self.wire.has_early_input();
         // Boxed, so that the future of every reply does not grow.
-        let reply = if early { Box::pin(self.reply_to_haste(reply)).await } else { reply };
+        let reply = if early { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
         let mut reply = self.soften(reply);
-        if self.is_hasty && self.waits && self.verb == "DATA" && reply.is_error() {
+        if self.sent_early_input && self.waits && self.verb == "DATA" && reply.is_error() {
             // The content follows anyway, and its lines must not be executed as commands.
             reply = reply.closing();
         }
@@ -401,7 +411,7 @@ impl Session {
         Ok(if reply.closes() { State::Closed } else { next })
     }
 
-    /// Sends a reply before the last one to a command.
+    /// Sends a reply that is not the last one to its command, as PRDR does for each recipient.
     async fn add(&mut self, reply: Reply) -> Result<(), Lost> {
         let reply = self.soften(reply);
         self.show(&reply);
@@ -423,14 +433,15 @@ impl Session {
             log: vec![format!("rules of {stage:?} took too long")],
             ..Decision::default()
         });
+
         self.pipelining_off |= decision.pipelining_off;
         self.sync_off |= decision.enforce_sync_off;
         self.charges.extend_from_slice(&decision.rate_charges);
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
         }
-        if let Some((user, reason)) =
-            self.dialogue.connection.authenticated.as_ref().zip(decision.lock_user.as_ref())
+        if let Some(user) = &self.dialogue.connection.authenticated
+            && let Some(reason) = &decision.lock_user
         {
             (self.front.lock_user)(user, reason);
         }
@@ -457,7 +468,7 @@ impl Session {
         if self.greeted {
             self.check(Stage::NotQuit, &Transaction::default()).await;
         }
-        if !self.is_check {
+        if !self.is_health_check {
             self.front.events.connection_lost(&self.peer(), &lost.to_string(), in_transaction);
         }
         self.tap.end_of_content(names(&self.dialogue.connection));

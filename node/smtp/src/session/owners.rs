@@ -16,9 +16,18 @@ pub(super) fn record(envelope: &mut Envelope, accepted: Vec<Recipient>, policy: 
     if accepted.is_empty() {
         return;
     }
-    let remaining: HashSet<&str> = envelope.recipients.iter().map(|it| &*it.address).collect();
-    for recipient in accepted.into_iter().filter(|it| !remaining.contains(&*it.address)) {
+
+    let remaining: HashSet<&str> =
+        envelope.recipients.iter().map(|recipient| &*recipient.address).collect();
+    for recipient in accepted {
+        if remaining.contains(&*recipient.address) {
+            continue;
+        }
         let address = recipient.as_given().to_owned();
-        envelope.replaced.push(Recipient { address, owner: recipient.owner, ..<_>::default() });
+        envelope.replaced.push(Recipient {
+            address,
+            owner: recipient.owner,
+            ..Recipient::default()
+        });
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     Rejection,
     content::{Content, Failure},
     filtering::Filtering,
-    new_body::{NewBody, NewMessages},
+    new_body::{BodyError, NewBody, ReplacementBodies},
     wire::Lost,
 };
 
@@ -49,11 +49,11 @@ impl Receiving {
     /// Uses the body that a filter has sent instead of that of the client.
     pub(super) async fn replace_body(
         &mut self,
-        body: Result<NewBody, String>,
+        body: Result<NewBody, BodyError>,
     ) -> Result<(), Reply> {
         let body = body.map_err(|error| {
             tracing::warn!(id = %self.id, "cannot replace the body: {error}");
-            Failure::Spool(error).reply()
+            Failure::Spool(error.to_string()).reply()
         })?;
         self.id = body.writer.id();
         self.content.replace_body(body).await;
@@ -103,25 +103,21 @@ impl Session {
 
     /// Reads content up to the final dot.
     pub(super) async fn data(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
-        let all = async {
+        let read_all = async {
             while !receiving.content.ended() {
                 let input = self.wire.content(|| receiving.content.shrink()).await?;
                 let used = receiving.content.feed(input).await;
                 self.wire.consume(used);
                 self.tap.count(used);
-                if receiving.content.is_hopeless() {
+                if receiving.content.is_far_over_limit() {
                     return Ok::<_, Lost>(false);
                 }
             }
             Ok(true)
         };
-        match timeout(DATA_TIME_MAX, all).await {
-            Ok(complete) => {
-                if !complete? {
-                    return self.hopeless(receiving).await;
-                }
-            }
-            Err(_) => return Err(Lost::TimedOut),
+        let is_complete = timeout(DATA_TIME_MAX, read_all).await.map_err(|_| Lost::TimedOut)??;
+        if !is_complete {
+            return self.close_oversized(receiving).await;
         }
         self.finish(receiving).await
     }
@@ -142,13 +138,14 @@ impl Session {
             let reply = Reply::new(502, reply::BAD_COMMAND, "BDAT is not available; use DATA");
             return self.skip_chunk(size, reply, state).await;
         }
+
         let receiving = match state {
             State::Chunks(receiving) => Ok(receiving),
             State::Envelope(mail) => match mail.lacks_recipients() {
                 None => self
                     .begin_content(mail, ContentReader::chunks)
                     .await
-                    .map_err(|r| (r, State::Ready)),
+                    .map_err(|reply| (reply, State::Ready)),
                 Some(reply) => Err((reply, State::Envelope(mail))),
             },
             state => Err((MailTransaction::missing(), state)),
@@ -168,6 +165,7 @@ impl Session {
         }
     }
 
+    /// Reads one BDAT chunk of `size` octets, and replies to it.
     async fn chunk(
         &mut self,
         mut receiving: Box<Receiving>,
@@ -182,10 +180,11 @@ impl Session {
             self.wire.consume(used);
             self.tap.count(used);
             left -= used as u64;
-            if receiving.content.is_hopeless() {
-                return self.hopeless(receiving).await;
+            if receiving.content.is_far_over_limit() {
+                return self.close_oversized(receiving).await;
             }
         }
+
         if last {
             return self.finish(receiving).await;
         }
@@ -226,21 +225,24 @@ impl Session {
     /// that pipelines has sent the command anyway, and must not take a temporary refusal for a
     /// permanent one.
     fn repeated_refusal(&self, state: &State) -> Option<Reply> {
-        let is_empty = match state {
+        let lacks_recipients = match state {
             State::Ready => true,
             State::Envelope(mail) => mail.lacks_recipients().is_some(),
             _ => false,
         };
-        self.milter_refusal.clone().filter(|_| is_empty)
+        if lacks_recipients { self.milter_refusal.clone() } else { None }
     }
 
-    /// Refuses a bounce about mail that its recipient has not sent: that would have had a tag.
+    /// Refuses a bounce to an untagged address of a user whose mail always leaves with a BATV tag.
     fn forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
         // The tag was checked and removed before the message went to a content filter.
         let is_bounce = mail.facts.sender.is_empty() && !self.dialogue.personality.is_reinjection;
-        let mut recipients = mail.recipients.iter().filter(|_| is_bounce);
+        if !is_bounce {
+            return None;
+        }
+
         let now = self.front.clock.now();
-        let forged = recipients.find(|to| {
+        let forged = mail.recipients.iter().find(|to| {
             let user = self.front.tagged.forged(&to.address, now);
             user.is_some_and(|user| self.policy().tags(&user))
         })?;
@@ -264,6 +266,7 @@ impl Session {
             self.reject("predata", &mail, &reply, "");
             return Err(reply);
         }
+
         let writer = match timeout(COMMIT_DEADLINE, self.front.intake.begin()).await {
             Ok(Ok(writer)) => writer,
             Ok(Err(error)) => return Err(self.spool_failed(&mail, error)),
@@ -275,13 +278,15 @@ impl Session {
             self.reject("predata", &mail, &reply, "");
             return Err(reply);
         }
+
         let front = Arc::clone(&self.front);
         let (editor, needs) =
             mail.begin_content(self, id, &front.host_name, front.clock.now()).await;
         let line_ends = self.line_ends(&mail).await;
         let limit = self.dialogue.personality.size_limit;
         let filtering = needs.map(|needs| {
-            let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));
+            let new_bodies =
+                Arc::new(ReplacementBodies::new(Arc::clone(&self.front.intake), limit));
             let facts = self.facts_of_message(&mail, Some(id));
             Filtering::new(
                 self.front.filters.clone(),
@@ -307,6 +312,7 @@ impl Session {
         self.reject("data", &receiving.mail, reply, &receiving.content.edited.facts.message_id);
     }
 
+    /// Reports the refusal of a whole message to the log and the metrics.
     fn reject(&self, stage: &'static str, mail: &MailTransaction, reply: &Reply, message_id: &str) {
         let recipient = match mail.recipients.as_slice() {
             [only] => Some(only.address.as_str()),
@@ -322,7 +328,7 @@ impl Session {
 
     /// Ends the session of a client that is far beyond the limit, because reading on would be
     /// useless.
-    async fn hopeless(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+    async fn close_oversized(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.abort().await;
         let failure = receiving.content.failure().unwrap_or(&Failure::Limit(ExceededLimit::Size));
@@ -333,7 +339,7 @@ impl Session {
 
     /// Handles complete content: the decision, the commit, and the reply.
     async fn finish(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
-        let dot = self.front.clock.instant();
+        let content_ended = self.front.clock.instant();
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.content.finish().await;
         let sender = Some(receiving.mail.facts.sender.as_str());
@@ -344,6 +350,7 @@ impl Session {
         }
         self.wire.shrink();
         self.dialogue.count_message();
+
         let outcome = match receiving.content.failure() {
             Some(failure) => {
                 if let Failure::Spool(error) = failure {
@@ -361,11 +368,12 @@ impl Session {
                 reply.into()
             }
         };
+
         for reply in each {
             self.add(reply).await?;
         }
-        self.count_act(&receiving.mail.facts.sender, &reply, receiving.mail.bad_mail);
-        let elapsed = self.front.clock.instant().saturating_duration_since(dot);
+        self.count_for_reputation(&receiving.mail.facts.sender, &reply, receiving.mail.bad_mail);
+        let elapsed = self.front.clock.instant().saturating_duration_since(content_ended);
         metrics::histogram!("ppsw_smtp_message_seconds").record(elapsed.as_secs_f64());
         self.say(reply, State::Ready).await
     }

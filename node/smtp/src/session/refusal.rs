@@ -1,4 +1,5 @@
-//! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
+//! Logs refusals, and *softens* them where necessary, which means that a permanent one becomes
+//! temporary. That happens while soft bounce is on, and in the grace period after a push.
 
 use ppsw_base::{Owner, Recipient};
 use ppsw_mail::smtp::reply::Reply;
@@ -13,7 +14,10 @@ use crate::events::{RefusedMail, Rejection};
 
 /// Describes a transaction for an offline evaluation.
 fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
-    let certificate = connection.certificate.as_ref().filter(|it| it.verification_error.is_none());
+    let certificate = connection
+        .certificate
+        .as_ref()
+        .filter(|certificate| certificate.verification_error.is_none());
     let client = Client {
         name: connection.client_name.clone(),
         server: Some(connection.server.ip()),
@@ -21,7 +25,7 @@ fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -
         service: Some(connection.service),
         user: connection.authenticated.clone(),
         tls: connection.tls.is_some(),
-        certificate: certificate.and_then(|it| it.names.first().cloned()),
+        certificate: certificate.and_then(|certificate| certificate.names.first().cloned()),
         ..Client::new(connection.client.ip())
     };
     Envelope {
@@ -33,7 +37,7 @@ fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -
 }
 
 impl Session {
-    /// Returns the reply that the client gets instead of this one.
+    /// Makes a permanent refusal temporary if soft bounce is on.
     pub(super) fn soften(&self, reply: Reply) -> Reply {
         if self.softens(&reply) { reply.softened() } else { reply }
     }
@@ -46,15 +50,18 @@ impl Session {
     /// grace period lasts. The versions are compared offline, so that no rate is counted twice and
     /// no other host is asked.
     #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
-    pub(super) async fn spare(
+    pub(super) async fn soften_during_grace(
         &mut self,
         reply: Reply,
         sender: &str,
         recipient: Option<&str>,
     ) -> Reply {
-        let grace = self.front.rules.grace().filter(|_| reply.code() >= 500);
-        let Some((grace, running)) = grace else { return reply };
+        let Some((grace, running)) = self.front.rules.grace() else { return reply };
         let Some(baseline) = &grace.baseline else { return reply };
+        if reply.code() < 500 {
+            return reply;
+        }
+
         let envelope = envelope_of(&self.dialogue.connection, sender, recipient);
         if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
             return reply;
@@ -77,19 +84,25 @@ impl Session {
     ) {
         metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
         self.record_refusal(rejection);
+
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
         let policy = self.policy();
-        let accounts = match (recipients, rejection.recipient) {
-            ([], Some(address)) => Vec::from_iter(policy.owner(address).logged()),
-            _ => recipients.iter().map(|it| it.owner.logged().unwrap_or_default()).collect(),
+        let accounts = match rejection.recipient {
+            Some(address) if recipients.is_empty() => {
+                Vec::from_iter(policy.owner(address).logged())
+            }
+            _ => recipients
+                .iter()
+                .map(|recipient| recipient.owner.logged().unwrap_or_default())
+                .collect(),
         };
         let user = self.dialogue.connection.authenticated.as_ref();
         let mail = RefusedMail {
             recipients,
             message_id,
             accounts,
-            sender_owner: rejection.sender.map_or(Owner::Unrecorded, |it| policy.owner(it)),
+            sender_owner: rejection.sender.map_or(Owner::Unrecorded, |sender| policy.owner(sender)),
             user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
         };
         self.front.events.rejected_for(&self.peer(), &rejection, mail);

@@ -1,4 +1,7 @@
-//! Mail that a content filter returns. It has the rights of its original, and none of the filter.
+//! Reinjection: mail that a content filter hands back by SMTP.
+//!
+//! A message goes to the filter with a *ticket* in its header, by which its original is found when
+//! it returns. It then gets the rights of that original. The filter itself has no right to relay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,8 +30,12 @@ impl Session {
     pub(super) fn refusal_of_reinjected(&self, to: &str) -> Option<Reply> {
         let is_possible = !self.dialogue.personality.is_reinjection
             || self.is_in_own_domain(to)
-            || self.front.activity.tickets.any(|it| it.is_for(to) || it.is_from(to));
-        (!is_possible).then(|| deferral(NO_RELAYING))
+            || self
+                .front
+                .activity
+                .tickets
+                .any(|original| original.is_for(to) || original.is_from(to));
+        if is_possible { None } else { Some(deferral(NO_RELAYING)) }
     }
 
     /// Returns the original of a message that comes back. `None` for all other mail, including the
@@ -38,8 +45,10 @@ impl Session {
         receiving: &Receiving,
     ) -> Result<Option<Arc<Original>>, Reply> {
         let tickets = &self.front.activity.tickets;
-        let ticket = receiving.content.edited.ticket.as_deref();
-        let found = ticket.map_or(Ok(None), |it| tickets.find(it, &self.front.host_name));
+        let found = match receiving.content.edited.ticket.as_deref() {
+            Some(ticket) => tickets.find(ticket, &self.front.host_name),
+            None => Ok(None),
+        };
         if !self.dialogue.personality.is_reinjection {
             let text = "A content filter must return mail to a personality with reinjection";
             return if matches!(found, Ok(Some(_))) { Err(deferral(text)) } else { Ok(None) };
@@ -50,14 +59,19 @@ impl Session {
         let original = found.map_err(|OtherNode| {
             deferral("A content filter must return mail to the node that has sent it")
         })?;
+
         let is_bounce = receiving.mail.facts.sender.is_empty();
-        let is_allowed = |to: &str| match &original {
-            _ if self.is_in_own_domain(to) => true,
-            Some(original) => original.is_for(to),
-            None => is_bounce && tickets.any(|it| it.is_from(to)),
-        };
-        if !receiving.mail.recipients.iter().all(|to| is_allowed(&to.address)) {
-            return Err(deferral(NO_RELAYING));
+        for Recipient { address, .. } in &receiving.mail.recipients {
+            if self.is_in_own_domain(address) {
+                continue;
+            }
+            let may_relay = match &original {
+                Some(original) => original.is_for(address),
+                None => is_bounce && tickets.any(|original| original.is_from(address)),
+            };
+            if !may_relay {
+                return Err(deferral(NO_RELAYING));
+            }
         }
         Ok(original)
     }
@@ -68,8 +82,8 @@ impl Session {
     }
 }
 
-/// Waits a moment for the feature level. Otherwise the first messages of a new cluster would be deferred
-/// until their next retry.
+/// Waits briefly until all nodes are known to support reinjection. Otherwise the first messages of
+/// a new cluster would be deferred until their next retry.
 pub(super) async fn await_level(supports: &Supports) {
     let deadline = Instant::now() + LEVEL_WAIT;
     while !supports(REINJECTION_LEVEL) && Instant::now() < deadline {
@@ -77,7 +91,8 @@ pub(super) async fn await_level(supports: &Supports) {
     }
 }
 
-/// The filter passes the reply on, so the original waits in the queue until the fault is corrected.
+/// Returns a temporary refusal. The filter passes it on, so the original waits in the queue until
+/// the fault is corrected.
 fn deferral(text: &'static str) -> Reply {
     Reply::new(451, reply::POLICY_LATER, text)
 }
@@ -94,6 +109,7 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         filters: old.filters.max(new.filters),
         ..new
     });
+
     envelope.origin.clone_from(&original.origin);
     envelope.user_owner = original.user_owner.clone();
     if original.is_from(&envelope.sender) {
@@ -103,6 +119,7 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
     if envelope.label.is_empty() {
         envelope.label.clone_from(&original.label);
     }
+
     for recipient in &mut envelope.recipients {
         let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);
         if !sent.is_empty() && !AddrSpec::new(sent).is_same(&recipient.address) {

@@ -374,7 +374,7 @@ impl Bench {
             server: "127.10.1.1:2525".parse().unwrap(),
             service: self.service,
             is_at_local_smtp: false,
-            is_check: false,
+            is_health_check: false,
         };
         let task = tokio::spawn(serve(Arc::clone(&self.front), Box::new(far), ends));
         Client { stream: Box::new(near), input: Vec::new(), task }
@@ -397,8 +397,10 @@ impl Bench {
 
     pub(crate) fn accepted(&self) -> Vec<(Envelope, String)> {
         let accepted = self.spool.accepted.lock().unwrap();
-        let text = |b: &Vec<u8>| String::from_utf8_lossy(b).into_owned();
-        accepted.iter().map(|(envelope, body)| (envelope.clone(), text(body))).collect()
+        accepted
+            .iter()
+            .map(|(envelope, body)| (envelope.clone(), String::from_utf8_lossy(body).into_owned()))
+            .collect()
     }
 
     pub(crate) fn events(&self) -> Vec<String> {

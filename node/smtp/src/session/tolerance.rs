@@ -1,4 +1,5 @@
-//! The allowances for the site's own clients that concern the byte stream and the rates.
+//! Leniency towards the site's own clients. Unlike strangers, they may end lines with a bare LF,
+//! may send without waiting for a reply, and are not charged against rate limits for refused mail.
 
 use ppsw_base::SenderKind;
 use ppsw_mail::smtp::{
@@ -37,15 +38,15 @@ impl Session {
         }
     }
 
-    /// Decides about a client that has not waited for a reply.
-    pub(super) async fn excuses_haste(&mut self) -> bool {
-        self.is_hasty = true;
+    /// Notes that the client has not waited for a reply, and returns whether that is tolerated.
+    pub(super) async fn tolerates_early_input(&mut self) -> bool {
+        self.sent_early_input = true;
         self.sync_off || Dialogue::tolerates(self, Tolerance::Sync, None).await
     }
 
     /// Returns the reply to a command for which the client has not waited.
-    pub(super) async fn reply_to_haste(&mut self, reply: Reply) -> Reply {
-        if self.excuses_haste().await {
+    pub(super) async fn reply_to_early_input(&mut self, reply: Reply) -> Reply {
+        if self.tolerates_early_input().await {
             return reply;
         }
         let text = "SMTP synchronization error: wait for the reply to each command";
@@ -54,12 +55,14 @@ impl Session {
         reply
     }
 
-    /// Takes back the counts after the first `kept`, whose mail was not accepted. Those of
-    /// strangers stay, because their rates must also limit guessing.
-    pub(super) async fn refund(&mut self, kept: usize) {
-        let charges = self.charges.split_off(kept);
+    /// Takes back the rate charges from the index `start` on, because their mail was not accepted.
+    /// Strangers get no refund, because their rates must also limit the guessing of addresses.
+    pub(super) async fn refund(&mut self, start: usize) {
+        let charges = self.charges.split_off(start);
         if !charges.is_empty() && Dialogue::tolerates(self, Tolerance::Rates, None).await {
-            charges.into_iter().for_each(|charge| self.front.eval_context.rates.refund(charge));
+            for charge in charges {
+                self.front.eval_context.rates.refund(charge);
+            }
         }
     }
 }
