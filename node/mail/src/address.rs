@@ -22,8 +22,10 @@ impl<'a> AddrSpec<'a> {
     /// Returns the address at the start of a text that may go on after a space.
     #[must_use]
     pub fn leading(text: &'a str) -> &'a str {
-        let rest = Self(text).domain();
-        rest.find(' ').map_or(text, |end| &text[..text.len() - rest.len() + end])
+        let after_at = Self(text).domain();
+        let Some(domain_length) = after_at.find(' ') else { return text };
+        let domain_start = text.len() - after_at.len();
+        &text[..domain_start + domain_length]
     }
 
     /// Returns the local part and the domain, if there is an `@`.
@@ -95,6 +97,7 @@ impl<'a> AddrSpec<'a> {
         spellings
     }
 
+    /// Replaces the local part. A borrowed `local` stands for the unchanged one.
     fn with_local(self, local: Cow<'a, str>) -> Cow<'a, str> {
         match local {
             Cow::Borrowed(_) => Cow::Borrowed(self.0),
@@ -125,8 +128,8 @@ impl<'a> AddrSpec<'a> {
 
 /// Returns the canonical form of a domain. Borrows it if nothing changes, which is the usual case.
 ///
-/// Everything that can be in an address stays valid: underscores, address literals, and labels that no registry would
-/// accept only become lower case. In a pattern, labels with `*` are kept.
+/// Everything that can be in an address stays valid: underscores, address literals, and labels that
+/// no registry would accept only become lower case. In a pattern, labels with `*` are kept.
 #[must_use]
 pub fn canonical(domain: &str) -> Cow<'_, str> {
     let domain = without_root(domain);
@@ -140,8 +143,8 @@ pub fn canonical(domain: &str) -> Cow<'_, str> {
     Cow::Owned(without_root(&name).to_owned())
 }
 
-/// Returns an address with the canonical form of its domain. Only the destination knows the meaning of the local
-/// part, so that is kept.
+/// Returns an address with the canonical form of its domain. Only the destination knows the meaning
+/// of the local part, so that is kept.
 #[must_use]
 pub fn canonical_address(address: &str) -> Cow<'_, str> {
     let Some((local, domain)) = AddrSpec(address).parts() else { return Cow::Borrowed(address) };
@@ -165,6 +168,7 @@ fn to_dns(domain: &str) -> String {
     labels.map(label_to_dns).collect::<Vec<_>>().join(".")
 }
 
+/// Converts a label to its A-label. One that has none only becomes lower case.
 fn label_to_dns(label: &str) -> String {
     // `%41` would be decoded to "A", because this is the parser for URLs.
     if !label.is_ascii() && !label.contains(['*', '%']) {

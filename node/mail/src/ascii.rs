@@ -10,9 +10,11 @@ pub fn ascii_address(address: &str) -> Option<Cow<'_, str>> {
     if address.is_ascii() {
         return Some(Cow::Borrowed(address));
     }
+    let (local, domain) = AddrSpec::new(address).parts()?;
     // `url::Host` takes `%` for the beginning of an encoded byte.
-    let (local, domain) =
-        AddrSpec::new(address).parts().filter(|(_, domain)| !domain.contains('%'))?;
+    if domain.contains('%') {
+        return None;
+    }
     match url::Host::parse(domain) {
         Ok(url::Host::Domain(domain)) if local.is_ascii() => {
             Some(Cow::Owned(format!("{local}@{domain}")))
@@ -30,8 +32,10 @@ pub fn preferably_ascii(address: &str) -> Cow<'_, str> {
 /// Returns an address in ASCII for people to read. A local part that has no such form is escaped.
 #[must_use]
 pub fn escaped_address(address: &str) -> Cow<'_, str> {
-    let escaped = || percent_escaped(&canonical_address(address)).into_owned().into();
-    ascii_address(address).unwrap_or_else(escaped)
+    if let Some(ascii) = ascii_address(address) {
+        return ascii;
+    }
+    Cow::Owned(percent_escaped(&canonical_address(address)).into_owned())
 }
 
 /// Converts text to ASCII, with `%C3%A9` for `é`.

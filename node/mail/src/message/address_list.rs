@@ -35,10 +35,11 @@ pub enum Recipients {
     AreAllWords,
 }
 
+/// A token with its position in the list.
 type Word = (Token, Range<usize>);
 
 /// An address in a list.
-struct Listed {
+struct ListedAddress {
     words: Vec<Word>,
     /// The place behind the previous address at which a comma is missing.
     missing_comma: Option<usize>,
@@ -47,9 +48,23 @@ struct Listed {
     has_unquoted_name: bool,
 }
 
-impl Listed {
+impl ListedAddress {
     fn has_domain(&self) -> bool {
         self.words.iter().any(|(token, _)| *token == Token::Special(b'@'))
+    }
+
+    /// Returns the address without folds and comments. Adjacent words are separated by one space.
+    fn text(self, list: &[u8]) -> String {
+        let mut text = Vec::new();
+        let mut follows_word = false;
+        for (token, range) in self.words {
+            if follows_word && is_word(token) {
+                text.push(b' ');
+            }
+            follows_word = is_word(token);
+            text.extend(list[range].iter().filter(|byte| !matches!(byte, b'\r' | b'\n')));
+        }
+        String::from_utf8_lossy(&text).into_owned()
     }
 }
 
@@ -57,17 +72,7 @@ impl Listed {
 /// that the caller can report those that are malformed.
 #[must_use]
 pub fn listed_addresses(list: &[u8]) -> Vec<String> {
-    let text = |listed: Listed| {
-        let (mut text, mut after_word) = (Vec::new(), false);
-        for (token, range) in listed.words {
-            if std::mem::replace(&mut after_word, is_word(token)) && is_word(token) {
-                text.push(b' ');
-            }
-            text.extend(list[range].iter().filter(|byte| !matches!(byte, b'\r' | b'\n')));
-        }
-        String::from_utf8_lossy(&text).into_owned()
-    };
-    split(list).into_iter().map(text).collect()
+    split(list).into_iter().map(|listed| listed.text(list)).collect()
 }
 
 /// Returns a header in which the addresses have a domain. `header` must not include the body.
@@ -75,26 +80,39 @@ pub fn listed_addresses(list: &[u8]) -> Vec<String> {
 pub fn qualified_header(header: &[u8], domain: &str, recipients: Recipients) -> Vec<u8> {
     let mut out = Vec::with_capacity(header.len());
     for field in fields(header) {
-        let found = name_and_value(field.bytes).filter(|(name, _)| has_addresses(name));
-        let Some(((kind, _), colon)) = found.zip(memchr::memchr(b':', field.bytes)) else {
+        if let Some((name, _)) = name_and_value(field.bytes)
+            && has_addresses(name)
+            && let Some(colon) = memchr::memchr(b':', field.bytes)
+        {
+            let (name_with_colon, value) = field.bytes.split_at(colon + 1);
+            out.extend_from_slice(name_with_colon);
+            write_qualified(value, addresses(name, value, recipients), domain, &mut out);
+        } else {
             out.extend_from_slice(field.bytes);
-            continue;
-        };
-        let (name, value) = field.bytes.split_at(colon + 1);
-        out.extend_from_slice(name);
-        let mut copied = 0;
-        for Listed { words, missing_comma, .. } in addresses(kind, value, recipients) {
-            let end = words.last().filter(|_| is_dotted(&words, true)).map(|(_, last)| last.end);
-            for (at, added) in [(missing_comma, [",", ""]), (end, ["@", domain])] {
-                let Some(at) = at else { continue };
-                out.extend_from_slice(&value[copied..at]);
-                out.extend_from_slice(added.concat().as_bytes());
-                copied = at;
-            }
         }
-        out.extend_from_slice(&value[copied..]);
     }
     out
+}
+
+/// Copies the value of a field to `out`, and adds the commas and domains that its addresses lack.
+fn write_qualified(value: &[u8], addresses: Vec<ListedAddress>, domain: &str, out: &mut Vec<u8>) {
+    let mut copied = 0;
+    for ListedAddress { words, missing_comma, .. } in addresses {
+        if let Some(at) = missing_comma {
+            out.extend_from_slice(&value[copied..at]);
+            out.push(b',');
+            copied = at;
+        }
+        if let Some((_, last)) = words.last()
+            && is_dotted(&words, true)
+        {
+            out.extend_from_slice(&value[copied..last.end]);
+            out.push(b'@');
+            out.extend_from_slice(domain.as_bytes());
+            copied = last.end;
+        }
+    }
+    out.extend_from_slice(&value[copied..]);
 }
 
 /// Calls `replace` for each address of a header that has no domain, and returns the new header.
@@ -107,11 +125,14 @@ pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String
             continue;
         }
         let start = field.range.start + colon + 1;
-        for Listed { words, .. } in split(&header[start..field.range.end]) {
-            let Some((first, last)) = words.first().zip(words.last()) else { continue };
-            let range = start + first.1.start..start + last.1.end;
-            let name = str::from_utf8(&header[range.clone()]).ok();
-            if let Some(new) = name.filter(|_| is_dotted(&words, true)).and_then(&replace) {
+        for ListedAddress { words, .. } in split(&header[start..field.range.end]) {
+            let Some((_, first)) = words.first() else { continue };
+            let Some((_, last)) = words.last() else { continue };
+            let range = start + first.start..start + last.end;
+            if let Ok(name) = str::from_utf8(&header[range.clone()])
+                && is_dotted(&words, true)
+                && let Some(new) = replace(name)
+            {
                 out.extend_from_slice(&header[copied..range.start]);
                 out.extend_from_slice(new.as_bytes());
                 copied = range.end;
@@ -134,13 +155,16 @@ fn is_one_of(name: &[u8], fields: &[&str]) -> bool {
     fields.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Returns the addresses of a field, without the words of a name that lacks its quotes, as in `Berg, Anna <anna@…>`.
-fn addresses(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<Listed> {
+/// Returns the addresses of a field. It leaves out words that may belong to a display name without
+/// quotes, such as `Berg` in `Berg, Anna <anna@…>`.
+fn addresses(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAddress> {
     let all = split(value);
     let is_author = is_one_of(name, &AUTHOR_FIELDS);
     if all.len() == 1 || !is_author && recipients == Recipients::AreAllWords {
         return all;
     }
+
+    // The list is read backwards, because only what follows a word shows that it is part of a name.
     let mut certain = Vec::new();
     let mut is_before_name = false;
     let mut is_before_word = false;
@@ -153,7 +177,7 @@ fn addresses(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<Listed> {
         };
         is_before_word = follows_word;
         if listed.is_in_brackets || !is_author && !is_before_name {
-            certain.push(Listed { missing_comma: None, ..listed });
+            certain.push(ListedAddress { missing_comma: None, ..listed });
         }
     }
     certain.reverse();
@@ -164,7 +188,7 @@ const fn is_word(token: Token) -> bool {
     !matches!(token, Token::Special(_))
 }
 
-fn split(list: &[u8]) -> Vec<Listed> {
+fn split(list: &[u8]) -> Vec<ListedAddress> {
     let mut splitter = Splitter::default();
     let mut tokens = Tokens { text: list, at: 0 };
     let mut end = 0;
@@ -174,7 +198,7 @@ fn split(list: &[u8]) -> Vec<Listed> {
                 end = range.end;
                 splitter.push(token, range);
             }
-            // An open comment takes the rest. An open quotation makes a malformed address of it.
+            // An unclosed comment hides the rest. An unclosed quote makes it a malformed address.
             Err(_) => {
                 let rest = list[end..].trim_ascii_start();
                 if !rest.starts_with(b"(") {
@@ -191,7 +215,7 @@ fn split(list: &[u8]) -> Vec<Listed> {
 /// Collects tokens until it is clear whether they are addresses or a name.
 #[derive(Default)]
 struct Splitter {
-    found: Vec<Listed>,
+    found: Vec<ListedAddress>,
     words: Vec<Word>,
     /// One of the words is an `@`.
     has_at: bool,
@@ -203,12 +227,13 @@ struct Splitter {
 
 impl Splitter {
     fn push(&mut self, token: Token, range: Range<usize>) {
-        let is_at = |word: &Word| word.0 == Token::Special(b'@');
-        let in_route = self.in_brackets && self.words.first().is_some_and(is_at);
+        let in_route =
+            self.in_brackets && matches!(self.words.first(), Some((Token::Special(b'@'), _)));
         match token {
             Token::Comment => {}
             Token::Special(b'<') => {
-                self.has_unquoted_name = self.words.first().is_some_and(|it| it.0 != Token::Quoted);
+                self.has_unquoted_name =
+                    self.words.first().is_some_and(|(first, _)| *first != Token::Quoted);
                 self.drop_words();
                 self.in_brackets = true;
             }
@@ -243,7 +268,7 @@ impl Splitter {
         for words in words.chunk_by(|a, b| is_in_brackets || !(is_word(a.0) && is_word(b.0))) {
             let end = words.last().map(|(_, last)| last.end);
             let missing_comma = std::mem::replace(&mut self.previous_end, end);
-            self.found.push(Listed {
+            self.found.push(ListedAddress {
                 words: words.to_vec(),
                 missing_comma,
                 is_in_brackets,

@@ -48,29 +48,35 @@ const FIELDS: [(&str, AddressField); 6] = [
 const LINE_BYTES: usize = 78;
 
 /// Calls `replace` for each address of a header block, which must not include the body, and returns
-/// the new header. `None`: nothing has changed.
+/// the new header, or `None` if nothing has changed.
 pub fn replace_addresses(
     header: &[u8],
     mut replace: impl FnMut(AddressField, &str) -> Option<Replacement>,
 ) -> Option<Vec<u8>> {
     let mut out = Vec::new();
-    let (mut copied, mut left) = (0, HEADER_ADDRESSES_MAX);
+    let mut copied = 0;
+    let mut entries_left = HEADER_ADDRESSES_MAX;
     for RawField { bytes: field, range } in fields(header) {
-        let Some((kind, value)) = kind_of(field) else { continue };
-        let Some(entries) = entries(&field[value..], left) else { continue };
-        left -= entries.len();
-        let edits = entries.iter().filter_map(|entry| {
-            let Entry::Address(item) = entry else { return None };
-            let new = replace(kind, &item.address)?;
-            Some((item, new))
-        });
-        let edits: Vec<_> = edits.collect();
+        let Some((kind, value_start)) = kind_of(field) else { continue };
+        let value = &field[value_start..];
+        let Some(entries) = entries(value, entries_left) else { continue };
+        entries_left -= entries.len();
+
+        let mut edits = Vec::new();
+        for entry in &entries {
+            if let Entry::Address(item) = entry
+                && let Some(new) = replace(kind, &item.address)
+            {
+                edits.push((item, new));
+            }
+        }
         if edits.is_empty() {
             continue;
         }
-        out.extend_from_slice(&header[copied..range.start + value]);
-        let new = edited(&field[value..], &edits);
-        out.extend(if has_long_line(&new, value) { folded(&new, value) } else { new });
+
+        out.extend_from_slice(&header[copied..range.start + value_start]);
+        let new = edited(value, &edits);
+        out.extend(if has_long_line(&new, value_start) { folded(&new, value_start) } else { new });
         copied = range.end;
     }
     if copied == 0 {
@@ -84,7 +90,7 @@ pub fn replace_addresses(
 fn kind_of(field: &[u8]) -> Option<(AddressField, usize)> {
     let colon = memchr::memchr(b':', field)?;
     let name = field[..colon].trim_ascii_end();
-    let name = match name.split_at_checked(7) {
+    let name = match name.split_at_checked("resent-".len()) {
         Some((resent, rest)) if resent.eq_ignore_ascii_case(b"resent-") => rest,
         _ => name,
     };
@@ -114,6 +120,7 @@ pub(super) struct Item {
     comments: Vec<Range<usize>>,
 }
 
+/// Applies replacements to a value. Comments inside a replaced address are moved behind it.
 fn edited(value: &[u8], edits: &[(&Item, Replacement)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 16 * edits.len());
     let mut copied = 0;
@@ -133,21 +140,23 @@ fn edited(value: &[u8], edits: &[(&Item, Replacement)]) -> Vec<u8> {
     out
 }
 
-/// Whether a line of the field is too long. `name`: length of the field name, which precedes the
-/// value in the first line.
-fn has_long_line(value: &[u8], name: usize) -> bool {
-    let mut before = name;
-    value.split_inclusive(|b| *b == b'\n').any(|line| {
-        let length = before + line.trim_ascii_end().len();
-        before = 0;
-        length > HEADER_LINE_BYTES_MAX
-    })
+/// Whether a line of the field is too long. The value begins at `start_column`, after the name.
+fn has_long_line(value: &[u8], start_column: usize) -> bool {
+    let mut column = start_column;
+    for line in value.split_inclusive(|b| *b == b'\n') {
+        if column + line.trim_ascii_end().len() > HEADER_LINE_BYTES_MAX {
+            return true;
+        }
+        column = 0;
+    }
+    false
 }
 
-/// Folds the value after commas. `name`: length of the field name.
-fn folded(value: &[u8], name: usize) -> Vec<u8> {
+/// Folds a value after commas. It begins at `start_column`, after the name of its field.
+fn folded(value: &[u8], start_column: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + value.len() / 16);
-    let (mut copied, mut column) = (0, name);
+    let mut copied = 0;
+    let mut column = start_column;
     let commas = commas(value);
     for (number, comma) in commas.iter().enumerate() {
         let chunk = &value[copied..=*comma];
@@ -157,8 +166,9 @@ fn folded(value: &[u8], name: usize) -> Vec<u8> {
             Some(at) => chunk.len() - at - 1,
             None => column + chunk.len(),
         };
-        let next = commas.get(number + 1).map_or(value.len(), |next| next + 1);
-        let next = value[copied..next].split(|b| *b == b'\n').next().unwrap_or_default();
+
+        let next_end = commas.get(number + 1).map_or(value.len(), |next| next + 1);
+        let next = value[copied..next_end].split(|b| *b == b'\n').next().unwrap_or_default();
         if !next.trim_ascii().is_empty() && column + next.trim_ascii_end().len() > LINE_BYTES {
             out.extend_from_slice(b"\r\n\t");
             column = 1;
@@ -171,7 +181,8 @@ fn folded(value: &[u8], name: usize) -> Vec<u8> {
 /// Offsets of the commas that separate addresses.
 fn commas(value: &[u8]) -> Vec<usize> {
     let mut tokens = Tokens { text: value, at: 0 };
-    let (mut found, mut in_brackets) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut in_brackets = false;
     while let Some(Ok((token, range))) = tokens.next() {
         match token {
             Token::Special(b'<') => in_brackets = true,
@@ -183,9 +194,9 @@ fn commas(value: &[u8]) -> Vec<usize> {
     found
 }
 
-/// Splits a value into its entries. Returns `None` if there are more than `most`, or if a comment, a
-/// quoted string or a literal is not closed.
-pub(super) fn entries(value: &[u8], most: usize) -> Option<Vec<Entry>> {
+/// Splits a value into its entries. Returns `None` if there are more than `entries_max`, or if a
+/// comment, a quoted string or a literal is not closed.
+pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
     let mut found = Vec::new();
     let mut mailbox = Mailbox::default();
     let mut tokens = Tokens { text: value, at: 0 };
@@ -194,27 +205,26 @@ pub(super) fn entries(value: &[u8], most: usize) -> Option<Vec<Entry>> {
         if matches!(token, Token::Special(b'<' | b':')) && !mailbox.in_brackets {
             found.extend(mailbox.name_with_at().map(Entry::NameWithAt));
         }
-        let ends = match token {
-            Token::Special(b',' | b';') => !mailbox.in_brackets,
+        match token {
+            Token::Special(b',' | b';') if !mailbox.in_brackets => {
+                found.extend(std::mem::take(&mut mailbox).entry(value));
+            }
             Token::Special(b':') if !mailbox.in_brackets => {
                 // The words before the colon were the name of a group.
-                found.extend(mailbox.closed.then_some(Entry::Malformed));
+                if mailbox.closed {
+                    found.push(Entry::Malformed);
+                }
                 mailbox = Mailbox::default();
                 continue;
             }
-            _ => false,
-        };
-        if ends {
-            found.extend(std::mem::take(&mut mailbox).entry(value));
-        } else {
-            mailbox.push(token, range);
+            _ => mailbox.push(token, range),
         }
-        if found.len() > most {
+        if found.len() > entries_max {
             return None;
         }
     }
     found.extend(mailbox.entry(value));
-    (found.len() <= most).then_some(found)
+    if found.len() > entries_max { None } else { Some(found) }
 }
 
 /// Collects the tokens between two commas.
@@ -228,6 +238,7 @@ struct Mailbox {
     in_brackets: bool,
     /// A closing bracket was seen.
     closed: bool,
+    /// A bracket is misplaced, or a word follows the closing one.
     broken: bool,
 }
 
@@ -244,7 +255,8 @@ impl Mailbox {
             }
             Token::Special(b'>') => {
                 self.broken |= !self.in_brackets;
-                (self.in_brackets, self.closed) = (false, true);
+                self.in_brackets = false;
+                self.closed = true;
             }
             // The end of a source route (RFC 5322 §4.4).
             Token::Special(b':') => self.words.clear(),
@@ -261,28 +273,36 @@ impl Mailbox {
 
     /// Returns the range of the words so far, if one of them is an `@`.
     fn name_with_at(&self) -> Option<Range<usize>> {
-        let range = self.words.first()?.1.start..self.words.last()?.1.end;
-        (self.has_at() && !self.closed).then_some(range)
+        if self.closed || !self.has_at() {
+            return None;
+        }
+        let (_, first) = self.words.first()?;
+        let (_, last) = self.words.last()?;
+        Some(first.start..last.end)
     }
 
     /// Returns `None` for mere words, such as the first half of `Smith, John <j@example.org>`.
     fn entry(self, value: &[u8]) -> Option<Entry> {
-        let is_more = self.has_at() || self.in_brackets || self.closed;
-        is_more.then(|| self.item(value).map_or(Entry::Malformed, Entry::Address))
+        if !self.has_at() && !self.in_brackets && !self.closed {
+            return None;
+        }
+        Some(self.item(value).map_or(Entry::Malformed, Entry::Address))
     }
 
     /// Returns the address if the tokens form a valid one.
     fn item(self, value: &[u8]) -> Option<Item> {
         let at = self.words.iter().position(|(token, _)| *token == Token::Special(b'@'))?;
-        let (local, domain) = (&self.words[..at], &self.words[at + 1..]);
+        let local = &self.words[..at];
+        let domain = &self.words[at + 1..];
         let one_literal = matches!(domain, [(Token::Literal, _)]);
-        let good = !self.broken
+        let is_valid = !self.broken
             && !self.in_brackets
             && is_dotted(local, true)
             && (one_literal || is_dotted(domain, false));
-        if !good {
+        if !is_valid {
             return None;
         }
+
         let bare = local.first()?.1.start..domain.last()?.1.end;
         let mut address = Vec::with_capacity(bare.len());
         for (_, range) in &self.words {
@@ -296,17 +316,21 @@ impl Mailbox {
 
 /// Whether the words are separated by dots. Dots in wrong places are accepted, because such
 /// addresses exist (`a..b@docomo.ne.jp`).
-pub(super) fn is_dotted(words: &[(Token, Range<usize>)], quoted: bool) -> bool {
-    let mut after_word = false;
-    words.iter().all(|(token, _)| match token {
-        Token::Atom => !std::mem::replace(&mut after_word, true),
-        Token::Quoted => quoted && !std::mem::replace(&mut after_word, true),
-        Token::Special(b'.') => {
-            after_word = false;
-            true
+pub(super) fn is_dotted(words: &[(Token, Range<usize>)], allows_quoted: bool) -> bool {
+    let mut has_word = false;
+    let mut follows_word = false;
+    for (token, _) in words {
+        match token {
+            Token::Special(b'.') => follows_word = false,
+            Token::Quoted if !allows_quoted => return false,
+            Token::Atom | Token::Quoted if !follows_word => {
+                has_word = true;
+                follows_word = true;
+            }
+            _ => return false,
         }
-        _ => false,
-    }) && words.iter().any(|(token, _)| !matches!(token, Token::Special(_)))
+    }
+    has_word
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,10 +350,10 @@ pub(super) struct Tokens<'a> {
 }
 
 /// A comment, quoted string or literal is not closed.
-pub(super) struct Endless;
+pub(super) struct Unclosed;
 
 impl Tokens<'_> {
-    pub(super) fn next(&mut self) -> Option<Result<(Token, Range<usize>), Endless>> {
+    pub(super) fn next(&mut self) -> Option<Result<(Token, Range<usize>), Unclosed>> {
         while self.text.get(self.at).is_some_and(|byte| is_blank(*byte)) {
             self.at += 1;
         }
@@ -337,23 +361,22 @@ impl Tokens<'_> {
         let first = *self.text.get(start)?;
         self.at += 1;
         let token = match first {
-            b'(' => self.up_to(b')', Some(b'(')).then_some(Token::Comment),
-            b'"' => self.up_to(b'"', None).then_some(Token::Quoted),
-            b'[' => self.up_to(b']', None).then_some(Token::Literal),
-            _ if is_special(first) => Some(Token::Special(first)),
+            b'(' => self.skip_past(b')', Some(b'(')).map(|()| Token::Comment),
+            b'"' => self.skip_past(b'"', None).map(|()| Token::Quoted),
+            b'[' => self.skip_past(b']', None).map(|()| Token::Literal),
+            _ if is_special(first) => Ok(Token::Special(first)),
             _ => {
                 let rest = &self.text[self.at..];
                 let length = rest.iter().position(|byte| is_blank(*byte) || is_special(*byte));
                 self.at += length.unwrap_or(rest.len());
-                Some(Token::Atom)
+                Ok(Token::Atom)
             }
         };
-        Some(token.map(|token| (token, start..self.at)).ok_or(Endless))
+        Some(token.map(|token| (token, start..self.at)))
     }
 
-    /// Moves behind the closing delimiter `end`. `nests`: the opening delimiter, if pairs may be
-    /// nested. Returns false if the end is missing.
-    fn up_to(&mut self, end: u8, nests: Option<u8>) -> bool {
+    /// Moves past the closing delimiter `end`. If pairs may be nested, `nests` is the opening one.
+    fn skip_past(&mut self, end: u8, nests: Option<u8>) -> Result<(), Unclosed> {
         let mut depth = 1_usize;
         while let Some(byte) = self.text.get(self.at) {
             self.at += 1;
@@ -362,14 +385,14 @@ impl Tokens<'_> {
             } else if *byte == end {
                 depth -= 1;
                 if depth == 0 {
-                    return true;
+                    return Ok(());
                 }
             } else if Some(*byte) == nests {
                 depth += 1;
             }
         }
         self.at = self.text.len();
-        false
+        Err(Unclosed)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The one reading of `From`, which DMARC, signing, rules and mailing lists share.
+//! Parses `From`. DMARC, signing, rules and mailing lists all use this parser, so that they agree
+//! about who the author is.
 //!
 //! Mail programs show something for almost any `From`. So this parser never guesses: a field either
 //! has a clear meaning, or it is unreadable, and every domain in it counts as a claim.
@@ -10,7 +11,8 @@ use super::{
 };
 use crate::AddrSpec;
 
-/// Most authors and most domains of a message. Real mail has one, and each domain costs DNS queries.
+/// The maximum number of authors, and of their domains. Real mail has one, and each domain costs
+/// DNS queries.
 const AUTHORS_MAX: usize = 8;
 
 /// Longest field that is parsed: more than eight addresses with encoded names need.
@@ -51,7 +53,9 @@ impl Authors {
     #[must_use]
     pub fn of(header: &[u8]) -> Self {
         let mut authors = Self::default();
-        field_values(header, "From").for_each(|value| authors.add_field(value));
+        for value in field_values(header, "From") {
+            authors.add_field(value);
+        }
         authors
     }
 
@@ -86,9 +90,12 @@ impl Authors {
     }
 
     fn all_domains(&self) -> impl Iterator<Item = &str> {
-        let own =
-            self.addresses.iter().filter_map(|address| Some(AddrSpec::new(address).parts()?.1));
-        own.filter(|domain| !domain.starts_with('[')).chain(self.claimed.iter().map(String::as_str))
+        self.addresses
+            .iter()
+            .filter_map(|address| AddrSpec::new(address).parts())
+            .map(|(_, domain)| domain)
+            .filter(|domain| !domain.starts_with('['))
+            .chain(self.claimed.iter().map(String::as_str))
     }
 
     pub(super) fn add_field(&mut self, value: &[u8]) {
@@ -100,31 +107,28 @@ impl Authors {
         if value.len() > FIELD_BYTES_MAX {
             return self.worsen(FromForm::Excessive);
         }
+
         let repaired = without_stray_quote(value);
-        if self.add_addresses(repaired.as_deref().unwrap_or(value)).is_none() {
+        if !self.add_addresses(repaired.as_deref().unwrap_or(value)) {
             self.worsen(FromForm::Unreadable);
             self.add_claims(&decoded(value), false);
         }
         if self.addresses.len() > 1 || !self.claimed.is_empty() {
-            self.limit();
+            self.enforce_limit();
         }
     }
 
-    /// Returns `None` if the value is unreadable.
-    fn add_addresses(&mut self, value: &[u8]) -> Option<()> {
-        let (mut found, mut is_clear) = (false, true);
-        for entry in entries(value, usize::MAX)? {
+    /// Adds the addresses in the value of a field. Returns false if the value is unreadable.
+    fn add_addresses(&mut self, value: &[u8]) -> bool {
+        let Some(entries) = entries(value, usize::MAX) else { return false };
+        let mut has_address = false;
+        let mut is_clear = true;
+        for entry in entries {
             match entry {
                 Entry::Address(item) => match normalised(item.address) {
                     Some(address) => {
-                        found = true;
-                        let is_same =
-                            |known: &String| AddrSpec::new(known).is_spelled_like(&address);
-                        if self.addresses.len() <= AUTHORS_MAX
-                            && !self.addresses.iter().any(is_same)
-                        {
-                            self.addresses.push(address);
-                        }
+                        has_address = true;
+                        self.add_address(address);
                     }
                     None => is_clear = false,
                 },
@@ -135,14 +139,23 @@ impl Authors {
                 Entry::Malformed => is_clear = false,
             }
         }
-        (found && is_clear).then_some(())
+        has_address && is_clear
+    }
+
+    fn add_address(&mut self, address: String) {
+        let is_known =
+            self.addresses.iter().any(|known| AddrSpec::new(known).is_spelled_like(&address));
+        // One more than the maximum is stored, so that `enforce_limit` sees the excess.
+        if !is_known && self.addresses.len() <= AUTHORS_MAX {
+            self.addresses.push(address);
+        }
     }
 
     /// Adds the domain after each `@` of a text. In a display name, `Team @ Acme` claims nothing.
     fn add_claims(&mut self, text: &str, is_name: bool) {
         for after in text.split('@').skip(1) {
-            let ends = |c: char| c.is_whitespace() || "<>()[],;:\"".contains(c);
-            let word = after.trim_start().split(ends).next().unwrap_or_default().to_lowercase();
+            let word =
+                after.trim_start().split(ends_domain).next().unwrap_or_default().to_lowercase();
             let domain = valid_end(word.trim_end_matches(|c| !is_domain_char(c)));
             let counts = if is_name { domain.contains('.') } else { !domain.is_empty() };
             let is_new = !self.claimed.iter().any(|known| known == domain);
@@ -152,10 +165,11 @@ impl Authors {
         }
     }
 
-    fn limit(&mut self) {
+    fn enforce_limit(&mut self) {
         if self.addresses.len() > AUTHORS_MAX || self.domains().len() > AUTHORS_MAX {
             self.worsen(FromForm::Excessive);
-            (self.addresses, self.claimed) = (Vec::new(), Vec::new());
+            self.addresses = Vec::new();
+            self.claimed = Vec::new();
         }
     }
 
@@ -168,7 +182,8 @@ impl Authors {
 /// one. Only one domain may appear, so that no mail program can show another author.
 fn without_stray_quote(value: &[u8]) -> Option<Vec<u8>> {
     let quote = memchr::memchr(b'"', value)?;
-    let (name, rest) = (&value[..quote], &value[quote + 1..]);
+    let name = &value[..quote];
+    let rest = &value[quote + 1..];
     let is_stray = name.last().is_some_and(u8::is_ascii_alphanumeric)
         && !rest.contains(&b'"')
         && !name.contains(&b'<')
@@ -179,19 +194,21 @@ fn without_stray_quote(value: &[u8]) -> Option<Vec<u8>> {
     Some([name, rest].concat())
 }
 
-/// Returns an address with its domain in lower case and without a final dot. `None`: it is invalid.
+/// Returns an address with its domain in lower case and without a final dot, if it is valid.
 fn normalised(mut address: String) -> Option<String> {
     if address.ends_with('.') {
         address.pop();
     }
-    let at = AddrSpec::new(&address).parts()?.0.len() + 1;
-    address[at..].make_ascii_lowercase();
-    let domain = &address[at..];
+    let (local, _) = AddrSpec::new(&address).parts()?;
+    let domain_start = local.len() + 1;
+    address[domain_start..].make_ascii_lowercase();
+
+    let domain = &address[domain_start..];
     let is_literal = domain.starts_with('[') && domain.ends_with(']');
     let is_valid = address.len() <= ADDRESS_BYTES_MAX
         && !address.contains(char::is_control)
         && (is_literal || !domain.is_empty() && valid_end(domain) == domain);
-    is_valid.then_some(address)
+    if is_valid { Some(address) } else { None }
 }
 
 /// Returns the longest run of labels at the end of a text that is a valid domain.
@@ -213,13 +230,15 @@ fn valid_end(text: &str) -> &str {
     &text[text.len() - length..]
 }
 
+fn ends_domain(c: char) -> bool {
+    c.is_whitespace() || "<>()[],;:\"".contains(c)
+}
+
 fn is_domain_char(c: char) -> bool {
-    c.is_ascii_alphanumeric()
-        || matches!(c, '-' | '_')
-        || !(c.is_ascii()
-            || c.is_control()
-            || c.is_whitespace()
-            || c == char::REPLACEMENT_CHARACTER)
+    if c.is_ascii() {
+        return c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    }
+    !c.is_control() && !c.is_whitespace() && c != char::REPLACEMENT_CHARACTER
 }
 
 #[cfg(test)]

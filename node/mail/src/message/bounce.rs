@@ -27,6 +27,9 @@ pub use returned::{RETURNED_HEADER_BYTES_MAX, RETURNED_MESSAGE_BYTES_MAX, Return
 /// Space for the recipients in one report. If they need more, several reports are sent.
 const RECIPIENTS_BYTES_MAX: usize = 32 * 1024;
 
+/// An allowance for the field names and fixed sentences that each recipient adds to a report.
+const RECIPIENT_OVERHEAD_BYTES: usize = 400;
+
 /// Lines are wrapped at this length, unless a single word is longer.
 const LINE_BYTES: usize = 76;
 /// Longer words are cut, because a line may have at most 998 bytes (RFC 5322 §2.1.1).
@@ -126,23 +129,16 @@ pub struct Report<'a> {
 #[must_use]
 pub fn divide(recipients: &[Reported]) -> Vec<&[Reported]> {
     let mut out = Vec::new();
-    let (mut start, mut bytes) = (0, 0);
+    let mut start = 0;
+    let mut bytes = 0;
     for (index, recipient) in recipients.iter().enumerate() {
-        // Each recipient appears in the text and in the status part, where a text that is not ASCII
-        // may be three times as long.
-        let diagnostic = recipient.reply.as_ref().unwrap_or(&recipient.text);
-        let copies = if diagnostic.is_ascii() { 1 } else { 3 };
-        let more = recipient.text.len()
-            + copies * diagnostic.len()
-            + 2 * recipient.recipient.len()
-            + recipient.original.len()
-            + 2 * recipient.output.len()
-            + 400;
-        if index > start && bytes + more > RECIPIENTS_BYTES_MAX {
+        let size = recipient.estimated_size();
+        if index > start && bytes + size > RECIPIENTS_BYTES_MAX {
             out.push(&recipients[start..index]);
-            (start, bytes) = (index, 0);
+            start = index;
+            bytes = 0;
         }
-        bytes += more;
+        bytes += size;
     }
     out.push(&recipients[start..]);
     out
@@ -152,11 +148,15 @@ pub fn divide(recipients: &[Reported]) -> Vec<&[Reported]> {
 /// warnings.
 #[must_use]
 pub fn wants_warning(content: &[u8]) -> bool {
-    let values =
-        |name| field_values(header_and_body(content).0, name).map(<[u8]>::to_ascii_lowercase);
-    !values("Precedence").any(|value| matches!(&*value, b"bulk" | b"list" | b"junk"))
-        && values("Auto-Submitted").all(|value| value.starts_with(b"no"))
-        && values("List-Id").next().is_none()
+    let (header, _) = header_and_body(content);
+    !lowercase_values(header, "Precedence")
+        .any(|value| matches!(&*value, b"bulk" | b"list" | b"junk"))
+        && lowercase_values(header, "Auto-Submitted").all(|value| value.starts_with(b"no"))
+        && field_values(header, "List-Id").next().is_none()
+}
+
+fn lowercase_values(header: &[u8], name: &str) -> impl Iterator<Item = Vec<u8>> {
+    field_values(header, name).map(<[u8]>::to_ascii_lowercase)
 }
 
 impl Report<'_> {
@@ -171,17 +171,20 @@ impl Report<'_> {
         };
         let own_subject = self.wording.and_then(|own| own.subject.as_deref());
         let subject = &self.with_deadline(own_subject.unwrap_or(subject));
+
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
         let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
         let bytes = self.render(message.header());
-        // It quotes the message (RFC 8689 §5).
+
+        // The report quotes the message, so it inherits its demand for TLS (RFC 8689 §5).
         let mut envelope = Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) };
         self.envelope.address_to_sender(&mut envelope);
         (envelope, Bytes::from(bytes))
     }
 
-    fn render(&self, mut header: HeaderBuilder) -> Vec<u8> {
+    /// Returns a MIME boundary that does not occur in the returned message.
+    fn boundary(&self) -> String {
         let mut boundary = format!("report-{}", self.id);
         let original = self.returned.bytes();
         if memchr::memmem::find(original, boundary.as_bytes()).is_some() {
@@ -190,19 +193,28 @@ impl Report<'_> {
             original.hash(&mut hasher);
             let _ = write!(boundary, "-{:x}", hasher.finish());
         }
+        boundary
+    }
+
+    /// Completes the header, and appends the explanation, the status and the original message.
+    fn render(&self, mut header: HeaderBuilder) -> Vec<u8> {
+        let boundary = self.boundary();
         self.add_fields(&mut header, &boundary);
         let mut out = header.body("This is a message in MIME format: a delivery report.\r\n");
         out += &HeaderBuilder::part(&boundary).text_content().body("");
         self.explain(&mut out);
+
         // Addresses that are not ASCII need their own content type (RFC 6533 §4), which few
         // programs understand. Texts do not need it.
-        let (report, encoding, shown): (_, _, fn(&str) -> String) =
-            match self.recipients.iter().all(Reported::is_ascii) {
-                true => ("message/delivery-status", "7bit", ascii),
-                false => ("message/global-delivery-status", "8bit", plain),
-            };
-        out +=
-            &HeaderBuilder::part(&boundary).content(&[report], encoding).body(&self.status(shown));
+        let mut status_part = HeaderBuilder::part(&boundary);
+        if self.recipients.iter().all(Reported::is_ascii) {
+            status_part.content(&["message/delivery-status"], "7bit");
+            out += &status_part.body(&self.status(ascii));
+        } else {
+            status_part.content(&["message/global-delivery-status"], "8bit");
+            out += &status_part.body(&self.status(plain));
+        }
+
         let mut bytes = out.into_bytes();
         self.add_original(&boundary, &mut bytes);
         bytes.extend_from_slice(format!("\r\n--{boundary}--\r\n").as_bytes());
@@ -214,24 +226,27 @@ impl Report<'_> {
         let original = self.returned.bytes();
         // Use the `global` types only if the header needs them: some clients request SMTPUTF8 for
         // every message.
-        let global = self.envelope.smtputf8 && !header_and_body(original).0.is_ascii();
-        let kind = match (self.returned, global) {
-            (Returned::Nothing, _) => return,
-            (Returned::Message(_), false) => "message/rfc822",
-            (Returned::Message(_), true) => "message/global",
-            (Returned::Header(_), false) => "text/rfc822-headers",
-            (Returned::Header(_), true) => "message/global-headers",
+        let is_global = self.envelope.smtputf8 && !header_and_body(original).0.is_ascii();
+        let kind = match self.returned {
+            Returned::Nothing => return,
+            Returned::Message(_) if is_global => "message/global",
+            Returned::Message(_) => "message/rfc822",
+            Returned::Header(_) if is_global => "message/global-headers",
+            Returned::Header(_) => "text/rfc822-headers",
         };
-        let part = |encoding| HeaderBuilder::part(boundary).content(&[kind], encoding).body("");
+
+        let mut part = HeaderBuilder::part(boundary);
         if !returned::needs_no_encoding(original) {
-            out.extend_from_slice(part("base64").as_bytes());
+            out.extend_from_slice(part.content(&[kind], "base64").body("").as_bytes());
             for line in original.chunks(LINE_BYTES / 4 * 3) {
                 out.extend_from_slice(STANDARD.encode(line).as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
             return;
         }
-        out.extend_from_slice(part(if original.is_ascii() { "7bit" } else { "8bit" }).as_bytes());
+
+        let encoding = if original.is_ascii() { "7bit" } else { "8bit" };
+        out.extend_from_slice(part.content(&[kind], encoding).body("").as_bytes());
         out.extend_from_slice(original);
         if !original.ends_with(b"\n") {
             out.extend_from_slice(b"\r\n");
@@ -344,35 +359,42 @@ impl Report<'_> {
         });
     }
 
-    /// Returns the part for programs (RFC 3464 §2.2, §2.3). `shown` converts texts to the character
-    /// set of this part.
-    fn status(&self, shown: fn(&str) -> String) -> String {
+    /// Returns the part for programs (RFC 3464 §2.2, §2.3). `sanitise` converts texts to the
+    /// character set of this part.
+    fn status(&self, sanitise: fn(&str) -> String) -> String {
         let mut out = String::new();
         if !self.envelope.envelope_id.is_empty() {
             let id = xtext::decode(&self.envelope.envelope_id);
-            let _ = write!(out, "Original-Envelope-Id: {}\r\n", shown(&id));
+            let _ = write!(out, "Original-Envelope-Id: {}\r\n", sanitise(&id));
         }
-        let _ = write!(out, "Reporting-MTA: dns; {}\r\n", shown(self.reporter));
+        let _ = write!(out, "Reporting-MTA: dns; {}\r\n", sanitise(self.reporter));
         if !self.envelope.origin.helo.is_empty() {
-            let from = shown(&self.envelope.origin.helo);
+            let from = sanitise(&self.envelope.origin.helo);
             let _ = write!(out, "Received-From-MTA: dns; {from}\r\n");
         }
         let _ = write!(out, "Arrival-Date: {}\r\n", rfc5322_date(self.envelope.received));
         for reported in self.recipients {
-            self.recipient_status(reported, shown, &mut out);
+            self.recipient_status(reported, sanitise, &mut out);
         }
         out
     }
 
-    fn recipient_status(&self, reported: &Reported, shown: fn(&str) -> String, out: &mut String) {
+    fn recipient_status(
+        &self,
+        reported: &Reported,
+        sanitise: fn(&str) -> String,
+        out: &mut String,
+    ) {
         out.push_str("\r\n");
         if let Some((kind, address)) = reported.original() {
-            let _ = write!(out, "Original-Recipient: {}; {}\r\n", shown(kind), shown(&address));
+            let _ =
+                write!(out, "Original-Recipient: {}; {}\r\n", sanitise(kind), sanitise(&address));
         }
         let final_recipient = &reported.recipient;
         // Addresses that are not ASCII have their own type (RFC 6533 §3).
         let kind = if final_recipient.is_ascii() { "rfc822" } else { "utf-8" };
-        let _ = write!(out, "Final-Recipient: {kind}; {}\r\n", shown(final_recipient));
+        let _ = write!(out, "Final-Recipient: {kind}; {}\r\n", sanitise(final_recipient));
+
         // A failure may have a code of class 4, if a temporary problem lasted too long (RFC 3463
         // §2).
         let (action, status) = match self.kind {
@@ -384,15 +406,16 @@ impl Report<'_> {
         };
         let _ = write!(out, "Action: {action}\r\nStatus: {status}\r\n");
         if let Some(remote) = &reported.remote {
-            let _ = write!(out, "Remote-MTA: dns; {}\r\n", shown(remote));
+            let _ = write!(out, "Remote-MTA: dns; {}\r\n", sanitise(remote));
         }
+
         // The type `smtp` is only for the exact reply of a server (RFC 3461 §9.2).
         let text = match &reported.reply {
-            Some(reply) => format!("smtp; {}", shown(reply)),
+            Some(reply) => format!("smtp; {}", sanitise(reply)),
             None if reported.forwarding == Forwarding::ToSeveral => {
                 "x-ppswitch; the message has not reached every member".to_owned()
             }
-            None => format!("x-ppswitch; {}", shown(&reported.text)),
+            None => format!("x-ppswitch; {}", sanitise(&reported.text)),
         };
         let _ = write!(out, "Diagnostic-Code: {}", wrap(&text, "", "    "));
         if let Kind::Delayed { until } = self.kind {
@@ -402,6 +425,20 @@ impl Report<'_> {
 }
 
 impl Reported {
+    /// Estimates how many bytes this recipient adds to a report.
+    fn estimated_size(&self) -> usize {
+        // Each recipient appears in the text and in the status part, where a text that is not ASCII
+        // may be three times as long.
+        let diagnostic = self.reply.as_ref().unwrap_or(&self.text);
+        let expansion = if diagnostic.is_ascii() { 1 } else { 3 };
+        self.text.len()
+            + expansion * diagnostic.len()
+            + 2 * self.recipient.len()
+            + self.original.len()
+            + 2 * self.output.len()
+            + RECIPIENT_OVERHEAD_BYTES
+    }
+
     /// Decodes `ORCPT=` into the type of the address and the address.
     fn original(&self) -> Option<(&str, String)> {
         let (kind, address) = self.original.split_once(';')?;
@@ -422,10 +459,17 @@ impl Reported {
 /// Converts a text to a single line of ASCII. Escapes other characters as RFC 6533 §3 does in
 /// addresses.
 fn ascii(text: &str) -> String {
-    let mut out = plain(text);
-    if !out.is_ascii() {
-        let other = |c: char| format!("\\x{{{:X}}}", u32::from(c));
-        out = out.chars().map(|c| if c.is_ascii() { c.into() } else { other(c) }).collect();
+    let line = plain(text);
+    if line.is_ascii() {
+        return line;
+    }
+    let mut out = String::new();
+    for character in line.chars() {
+        if character.is_ascii() {
+            out.push(character);
+        } else {
+            let _ = write!(out, "\\x{{{:X}}}", u32::from(character));
+        }
     }
     out
 }
@@ -455,13 +499,10 @@ pub fn wrap(text: &str, first: &str, other: &str) -> String {
 
 /// Cuts a word into pieces of at most [`WORD_BYTES`].
 fn pieces(word: &str) -> Vec<&str> {
-    let (mut out, mut rest) = (Vec::new(), word);
+    let mut out = Vec::new();
+    let mut rest = word;
     while rest.len() > WORD_BYTES {
-        let mut end = WORD_BYTES;
-        while !rest.is_char_boundary(end) {
-            end -= 1;
-        }
-        let (piece, more) = rest.split_at(end);
+        let (piece, more) = rest.split_at(rest.floor_char_boundary(WORD_BYTES));
         out.push(piece);
         rest = more;
     }

@@ -23,7 +23,8 @@ pub(super) struct Delimiter {
 }
 
 impl Boundaries {
-    /// Also returns whether the types of the part have a boundary, and none that is too long.
+    /// Collects the boundaries of a part's media types. Also returns whether they are usable, which
+    /// means that there is at least one, and that none is too long.
     pub(super) fn of<'a>(kinds: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
         let mut open = Vec::new();
         let mut is_complete = true;
@@ -50,12 +51,15 @@ impl Boundaries {
 
     /// Recognises a line, which is given without the hyphens before it and the white space after it.
     pub(super) fn find(&self, line: &[u8]) -> Option<Delimiter> {
-        let position = |text: &[u8]| self.open.iter().position(|boundary| boundary == text);
-        if let Some(index) = position(line) {
+        if let Some(index) = self.index_of(line) {
             return Some(Delimiter { index, closes: false });
         }
-        let index = position(line.strip_suffix(b"--")?)?;
+        let index = self.index_of(line.strip_suffix(b"--")?)?;
         Some(Delimiter { index, closes: true })
+    }
+
+    fn index_of(&self, text: &[u8]) -> Option<usize> {
+        self.open.iter().position(|boundary| boundary == text)
     }
 
     /// Notes a line that [`Self::find`] has just recognised. Returns false if the body has used another

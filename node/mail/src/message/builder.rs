@@ -42,7 +42,8 @@ impl HeaderBuilder {
     pub fn items(&mut self, name: &str, items: &[&str]) -> &mut Self {
         self.begin(name);
         for (number, item) in items.iter().enumerate() {
-            self.push(&[&one_line(item)], (number > 0).then_some('\t'));
+            let indent = if number == 0 { None } else { Some('\t') };
+            self.push(&[&one_line(item)], indent);
         }
         self.end()
     }
@@ -57,15 +58,16 @@ impl HeaderBuilder {
         self.begin(name);
         let display = plain(display);
         let display = display.trim();
-        let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(char::is_alphanumeric);
         let quoted = format!("\"{}\"", display.replace('\\', "\\\\").replace('"', "\\\""));
         if needs_encoding(&quoted) {
             self.encoded(display);
         } else if !display.is_empty() {
             self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
         }
+
         let address = preferably_ascii(address);
-        self.push(&["<", &one_line(&address), ">"], (!display.is_empty()).then_some(' '));
+        let indent = if display.is_empty() { None } else { Some(' ') };
+        self.push(&["<", &one_line(&address), ">"], indent);
         self.end()
     }
 
@@ -119,16 +121,20 @@ impl HeaderBuilder {
             self.column = 0;
         }
         self.text.push(indent.unwrap_or(' '));
-        chunks.iter().for_each(|chunk| self.text.push_str(chunk));
+        for chunk in chunks {
+            self.text.push_str(chunk);
+        }
         self.column += 1 + length;
     }
 
+    /// Adds free text, which is folded between words, or encoded if necessary.
     fn words(&mut self, text: &str) -> &mut Self {
         if needs_encoding(text) {
             return self.encoded(text);
         }
         for (number, word) in text.split(' ').enumerate() {
-            self.push(&[word], (number > 0).then_some(' '));
+            let indent = if number == 0 { None } else { Some(' ') };
+            self.push(&[word], indent);
         }
         self
     }
@@ -137,12 +143,17 @@ impl HeaderBuilder {
         while !text.is_empty() {
             let (chunk, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
             self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(chunk), "?="], Some(' '));
-            // Nothing else fits on this line for sure.
+            // The line counts as full, so that the next word begins a new one.
             self.column = LINE_BYTES;
             text = rest;
         }
         self
     }
+}
+
+/// Whether a word of a display name is safe without quotes.
+fn is_atom(word: &str) -> bool {
+    !word.is_empty() && word.chars().all(char::is_alphanumeric)
 }
 
 /// Checks whether a reader would get a different text, or too long a line, if it were not encoded.
@@ -185,6 +196,7 @@ pub fn tagged_subject(tag: &str, value: &[u8]) -> Vec<u8> {
     with_copy(HeaderBuilder::default().begin("Subject").words(&tag), value)
 }
 
+/// Completes a field with a received value. Each line is indented, so none can start a new field.
 fn with_copy(begun: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
     let mut field = begun.finish().into_bytes();
     let lines = value.trim_ascii().split(|byte| matches!(byte, b'\r' | b'\n'));

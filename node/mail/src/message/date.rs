@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{Timestamp, tz::TimeZone};
 use ppsw_base::{UnixMs, units};
 
-/// `2026-11-23T20:00:00.123Z` (RFC 3339).
+/// Formats a time as in RFC 3339: `2026-11-23T20:00:00.123Z`.
 #[must_use]
 pub fn rfc3339(time: UnixMs) -> String {
     format(time, "%Y-%m-%dT%H:%M:%S.%3fZ")
@@ -53,7 +53,7 @@ impl Stamps {
             self.last = None;
         }
         self.last.get_or_insert_with(|| {
-            let time = timestamp(time).map_or(UnixMs(0), |_| time);
+            let time = if timestamp(time).is_some() { time } else { UnixMs(0) };
             Second {
                 number: time.0 / 1000,
                 rfc3339: format(time, "%Y-%m-%dT%H:%M:%S."),
@@ -63,9 +63,9 @@ impl Stamps {
     }
 }
 
-fn format(time: UnixMs, how: &str) -> String {
+fn format(time: UnixMs, pattern: &str) -> String {
     let timestamp = timestamp(time).unwrap_or(Timestamp::UNIX_EPOCH);
-    timestamp.to_zoned_datetime(TimeZone::UTC).strftime(how).to_string()
+    timestamp.to_zoned_datetime(TimeZone::UTC).strftime(pattern).to_string()
 }
 
 fn timestamp(time: UnixMs) -> Option<Timestamp> {
@@ -76,9 +76,10 @@ fn timestamp(time: UnixMs) -> Option<Timestamp> {
 /// nodes could not load them, and `1M` would be a month.
 pub fn parse_exim_time(text: &str) -> Option<Duration> {
     const UNITS: [char; 5] = ['s', 'm', 'h', 'd', 'w'];
-    let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    if !text.strip_suffix(UNITS)?.split(UNITS).all(is_number) {
-        return None;
+    for number in text.strip_suffix(UNITS)?.split(UNITS) {
+        if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
     }
     units::parse_duration(text).ok()
 }

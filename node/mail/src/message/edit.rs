@@ -9,12 +9,7 @@ const VALUE_BYTES_MAX: usize = 4_096;
 /// have become question marks.
 #[must_use]
 pub fn field(name: &str, value: &str) -> String {
-    let shown = |character: char| match character {
-        ' '..='~' => character,
-        _ if character.is_whitespace() => ' ',
-        _ => '?',
-    };
-    let value: String = value.chars().take(VALUE_BYTES_MAX).map(shown).collect();
+    let value: String = value.chars().take(VALUE_BYTES_MAX).map(to_printable).collect();
     let mut field = HeaderBuilder::default();
     field.begin(name);
     for word in value.split(' ').filter(|word| !word.is_empty()) {
@@ -24,6 +19,14 @@ pub fn field(name: &str, value: &str) -> String {
         }
     }
     field.end().finish()
+}
+
+fn to_printable(character: char) -> char {
+    match character {
+        ' '..='~' => character,
+        _ if character.is_whitespace() => ' ',
+        _ => '?',
+    }
 }
 
 /// Longest field that a filter adds, such as a signature or a list of rules.
@@ -50,6 +53,7 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
                 field.push(b'\t');
             }
         }
+
         for byte in line {
             // The first byte of a character in UTF-8 tells how many belong together.
             let width = (byte.leading_ones() as usize).clamp(1, 4);
@@ -68,15 +72,16 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
 /// §2.2): its first word, after any comments.
 #[must_use]
 pub fn claimed_server(value: &[u8]) -> &[u8] {
-    let (mut depth, mut start) = (0_u32, None);
+    let mut comment_depth = 0_u32;
+    let mut start = None;
     let mut escaped = false;
     for (at, byte) in value.iter().enumerate() {
         match byte {
-            _ if std::mem::take(&mut escaped) => {}
-            b'\\' if depth > 0 => escaped = true,
-            b'(' if start.is_none() => depth = depth.saturating_add(1),
-            b')' if depth > 0 => depth -= 1,
-            _ if depth > 0 => {}
+            _ if escaped => escaped = false,
+            b'\\' if comment_depth > 0 => escaped = true,
+            b'(' if start.is_none() => comment_depth = comment_depth.saturating_add(1),
+            b')' if comment_depth > 0 => comment_depth -= 1,
+            _ if comment_depth > 0 => {}
             b'"' if start.is_none() => {
                 let rest = &value[at + 1..];
                 return &rest[..memchr::memchr(b'"', rest).unwrap_or(rest.len())];

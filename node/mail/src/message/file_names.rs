@@ -14,6 +14,7 @@ pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
     let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
     let lenient = MediaType::read_leniently(&prepared(value)).unwrap_or_default();
     let all = lenient.into_parameters().chain(parameters::read(value).into_iter().flatten());
+    // The keys that end with an underscore come from `prepared`.
     let names = all.filter(|(key, _)| matches!(&**key, "filename" | "name" | "filenam_" | "nam_"));
     let mut names: Vec<String> = names.map(|(_, name)| name).collect();
     names.dedup();

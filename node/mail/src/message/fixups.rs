@@ -84,25 +84,25 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
     let mut has_message_id = false;
     for field in fields(header) {
         let Some((name, value)) = name_and_value(field.bytes) else { continue };
-        let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
-        if is("Received") {
+        if is_named(name, "Received") {
             facts.received_count = facts.received_count.saturating_add(1);
-        } else if is("DKIM-Signature") {
-            (facts.signed, facts.has_dkim) = (true, true);
-        } else if is("From") {
+        } else if is_named(name, "DKIM-Signature") {
+            facts.signed = true;
+            facts.has_dkim = true;
+        } else if is_named(name, "From") {
             facts.authors.add_field(value);
-        } else if is("Sender") {
+        } else if is_named(name, "Sender") {
             facts.agents.add_field(value);
-        } else if is(TICKET_FIELD) {
+        } else if is_named(name, TICKET_FIELD) {
             facts.has_ticket = true;
-        } else if is("TLS-Required") {
+        } else if is_named(name, "TLS-Required") {
             facts.tls_optional |= value.trim_ascii().eq_ignore_ascii_case(b"no");
-        } else if is("Content-Type") {
+        } else if is_named(name, "Content-Type") {
             // RFC 1847: the type of S/MIME and OpenPGP signatures.
             let signed = b"multipart/signed";
             let kind = value.get(..signed.len());
             facts.signed |= kind.is_some_and(|kind| kind.eq_ignore_ascii_case(signed));
-        } else if is("Message-ID") && !has_message_id {
+        } else if is_named(name, "Message-ID") && !has_message_id {
             has_message_id = true;
             facts.message_id = String::from_utf8_lossy(value).into_owned();
             facts.message_id.retain(|c| !c.is_control());
@@ -113,52 +113,47 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
     facts
 }
 
+#[inline]
+fn is_named(name: &[u8], wanted: &str) -> bool {
+    name.eq_ignore_ascii_case(wanted.as_bytes())
+}
+
 /// Completes a submitted message. Adds `Date`, `Message-ID` and `From` if they are missing. Unless
 /// `sender_retain` is set, the message gets a `Sender` field only for an authenticated user whom
 /// `From` does not name. If the message was resent, changes only the fields of the last resending.
 /// Returns fields to put before `header`.
-pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
+pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
     let block = Block::last(header);
-    let has = |field: usize| !block.fields[field].is_empty();
-    let mut added = HeaderBuilder::default();
-    let mut add = |field: usize, value: &str| {
-        added.field(&[block.prefix, NAMES[field]].concat(), value);
-    };
-    if !has(DATE) {
-        add(DATE, by.date);
-    }
-    if !has(MESSAGE_ID) {
-        add(MESSAGE_ID, &format!("<E{}@{}>", by.id, by.host_name));
-    }
-    if !has(FROM) {
-        let sender = Some(by.envelope_sender).filter(|s| !s.is_empty());
-        if let Some(author) = by.authenticated.or(sender) {
-            add(FROM, &preferably_ascii(author));
-        }
-    }
-    let is_agent = has(FROM) && !block.names_user(FROM, header, by);
-    let is_login = block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*by });
-    let keeps_sender =
-        by.sender_retain || has(FROM) && !is_login && block.names_user(SENDER, header, by);
-    if let Some(user) = by.authenticated.filter(|_| is_agent && !keeps_sender) {
-        add(SENDER, user);
+    let mut added = block.missing_fields(submitter);
+
+    let is_agent = block.has(FROM) && !block.names_user(FROM, header, submitter);
+    let is_login = block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*submitter });
+    let keeps_sender = submitter.sender_retain
+        || (block.has(FROM) && !is_login && block.names_user(SENDER, header, submitter));
+    if is_agent
+        && !keeps_sender
+        && let Some(user) = submitter.authenticated
+    {
+        added.field(&block.name(SENDER), user);
     }
     let mut added = added.finish();
-    if block.prefix.is_empty() && (keeps_sender || !has(SENDER)) {
+    if block.prefix.is_empty() && (keeps_sender || !block.has(SENDER)) {
         return added;
     }
+
     // New fields of a resending must be next to its other fields.
-    let (before, after) = header.split_at(block.at);
-    let mut repaired = before.to_vec();
+    let mut repaired = header[..block.at].to_vec();
     if !block.prefix.is_empty() {
         repaired.extend_from_slice(std::mem::take(&mut added).as_bytes());
     }
-    let mut at = block.at;
-    for wrong in block.fields[SENDER].iter().filter(|_| !keeps_sender) {
-        repaired.extend_from_slice(&header[at..wrong.start]);
-        at = wrong.end;
+    let mut copied = block.at;
+    if !keeps_sender {
+        for old_sender in &block.fields[SENDER] {
+            repaired.extend_from_slice(&header[copied..old_sender.start]);
+            copied = old_sender.end;
+        }
     }
-    repaired.extend_from_slice(&after[at - block.at..]);
+    repaired.extend_from_slice(&header[copied..]);
     *header = repaired;
     added
 }
@@ -167,7 +162,7 @@ impl Block {
     /// Returns the fields of the last resending, which come first in the header. If the message was
     /// not resent, returns its original fields.
     fn last(header: &[u8]) -> Self {
-        let mut own = Self::default();
+        let mut original = Self::default();
         let mut resent: Option<Self> = None;
         let mut ended = false;
         for RawField { bytes, range } in fields(header) {
@@ -175,14 +170,13 @@ impl Block {
             let (prefix, rest) = name.split_at(name.len().min(RESENT.len()));
             let resends = prefix.eq_ignore_ascii_case(RESENT.as_bytes());
             let name = if resends { rest } else { name };
-            let Some(field) = NAMES.iter().position(|n| name.eq_ignore_ascii_case(n.as_bytes()))
-            else {
+            let Some(field) = NAMES.iter().position(|known| is_named(name, known)) else {
                 // Each server adds its `Received` field before the fields of an earlier resending.
                 ended |= resent.is_some() && name.eq_ignore_ascii_case(b"Received");
                 continue;
             };
             if !resends {
-                own.fields[field].push(range);
+                original.fields[field].push(range);
             } else if !ended {
                 let block = resent.get_or_insert_with(|| Self {
                     prefix: RESENT,
@@ -196,19 +190,48 @@ impl Block {
                 }
             }
         }
-        resent.unwrap_or(own)
+        resent.unwrap_or(original)
+    }
+
+    fn has(&self, field: usize) -> bool {
+        !self.fields[field].is_empty()
+    }
+
+    /// Returns the name that a field has in this block, such as `Date` or `Resent-Date`.
+    fn name(&self, field: usize) -> String {
+        [self.prefix, NAMES[field]].concat()
+    }
+
+    /// Writes those of `Date`, `Message-ID` and `From` that the block lacks.
+    fn missing_fields(&self, submitter: &Submitter<'_>) -> HeaderBuilder {
+        let mut added = HeaderBuilder::default();
+        if !self.has(DATE) {
+            added.field(&self.name(DATE), submitter.date);
+        }
+        if !self.has(MESSAGE_ID) {
+            added.field(
+                &self.name(MESSAGE_ID),
+                &format!("<E{}@{}>", submitter.id, submitter.host_name),
+            );
+        }
+        if !self.has(FROM) {
+            let sender = Some(submitter.envelope_sender).filter(|sender| !sender.is_empty());
+            if let Some(author) = submitter.authenticated.or(sender) {
+                added.field(&self.name(FROM), &preferably_ascii(author));
+            }
+        }
+        added
     }
 
     /// Whether a field names the authenticated user and nobody else.
-    fn names_user(&self, field: usize, header: &[u8], by: &Submitter<'_>) -> bool {
-        let (Some(user), [range]) = (by.authenticated, &self.fields[field][..]) else {
-            return false;
-        };
+    fn names_user(&self, field: usize, header: &[u8], submitter: &Submitter<'_>) -> bool {
+        let Some(user) = submitter.authenticated else { return false };
+        let [range] = &self.fields[field][..] else { return false };
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };
         let mut named = Authors::default();
         named.add_field(value);
         let [only] = named.addresses() else { return false };
-        AddrSpec::new(only).is_same(user) || by.own_addresses.contains(only)
+        AddrSpec::new(only).is_same(user) || submitter.own_addresses.contains(only)
     }
 }
 
@@ -218,7 +241,7 @@ mod tests {
 
     fn submit(header: &str, user: Option<&str>, sender_retain: bool) -> (String, String) {
         let mut header = header.as_bytes().to_vec();
-        let by = Submitter {
+        let submitter = Submitter {
             authenticated: user,
             own_addresses: &["alias@d.org".to_owned()],
             envelope_sender: "env@x.org",
@@ -227,7 +250,7 @@ mod tests {
             host_name: "h.org",
             date: "DATE",
         };
-        let added = fix_up(&mut header, &by);
+        let added = fix_up(&mut header, &submitter);
         (added, String::from_utf8(header).unwrap())
     }
 

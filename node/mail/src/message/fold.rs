@@ -42,36 +42,48 @@ struct Break {
     space: bool,
 }
 
+impl Break {
+    fn plain(at: usize) -> Self {
+        Self { at, end: b"\r\n", space: false }
+    }
+
+    fn with_space(at: usize) -> Self {
+        Self { at, end: b"\r\n", space: true }
+    }
+}
+
 impl LineFolder {
     /// Takes the next chunk and returns the output: first the new bytes, then an unchanged part of
     /// the chunk.
     pub fn feed<'a>(&mut self, chunk: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
-        let mut made = Vec::new();
+        let mut out = Vec::new();
         let header = self.short_header(chunk);
         let (fields, mut rest) = chunk.split_at(header);
-        // Nearly all messages: nothing is changed, and nothing is copied but an incomplete line.
+
+        // In the usual case nothing changes, and only an incomplete last line is copied.
         if !self.is_header() && self.held.is_empty() {
             let lines = short_lines(rest);
             if rest.len() - lines < WHOLE_LINE_BYTES_MAX {
                 self.held.extend_from_slice(&rest[lines..]);
-                return (made, &chunk[..header + lines]);
+                return (out, &chunk[..header + lines]);
             }
         }
-        made.extend_from_slice(fields);
+
+        out.extend_from_slice(fields);
         while self.is_header() && !rest.is_empty() {
-            rest = self.line(rest, &mut made);
+            rest = self.line(rest, &mut out);
         }
         if !self.held.is_empty() {
-            rest = self.line(rest, &mut made);
+            rest = self.line(rest, &mut out);
         }
         loop {
             let (lines, begun) = rest.split_at(short_lines(rest));
             if begun.len() < WHOLE_LINE_BYTES_MAX {
                 self.held.extend_from_slice(begun);
-                return (made, lines);
+                return (out, lines);
             }
-            made.extend_from_slice(lines);
-            rest = self.line(begun, &mut made);
+            out.extend_from_slice(lines);
+            rest = self.line(begun, &mut out);
         }
     }
 
@@ -111,27 +123,27 @@ impl LineFolder {
 
     /// Appends to the held line until its end or the end of the chunk. Returns the rest of the
     /// chunk.
-    fn line<'a>(&mut self, mut chunk: &'a [u8], made: &mut Vec<u8>) -> &'a [u8] {
+    fn line<'a>(&mut self, mut chunk: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         loop {
             let room = WHOLE_LINE_BYTES_MAX - self.held.len();
             let (piece, behind) = chunk.split_at(chunk.len().min(room));
             if let Some(end) = memchr::memchr(b'\n', piece) {
                 let (piece, behind) = chunk.split_at(end + 1);
                 self.held.extend_from_slice(piece);
-                self.end_line(made);
+                self.end_line(out);
                 return behind;
             }
             self.held.extend_from_slice(piece);
             if self.held.len() < WHOLE_LINE_BYTES_MAX {
                 return behind;
             }
-            self.break_line(made);
+            self.break_line(out);
             chunk = behind;
         }
     }
 
     /// Passes on the held line, which is complete and short enough.
-    fn end_line(&mut self, made: &mut Vec<u8>) {
+    fn end_line(&mut self, out: &mut Vec<u8>) {
         let blank = self.held.iter().all(u8::is_ascii_whitespace);
         let broken = std::mem::take(&mut self.broken);
         if self.is_header() {
@@ -143,17 +155,17 @@ impl LineFolder {
                 return self.held.clear();
             }
         }
-        made.append(&mut self.held);
+        out.append(&mut self.held);
     }
 
     /// Passes on as much of a long line as fits on one line.
-    fn break_line(&mut self, made: &mut Vec<u8>) {
+    fn break_line(&mut self, out: &mut Vec<u8>) {
         let Some(Break { at, end, space }) = self.find_break() else {
             // The header line is only white space: shorten it to one character.
             return self.held.truncate(1);
         };
-        made.extend_from_slice(&self.held[..at]);
-        made.extend_from_slice(end);
+        out.extend_from_slice(&self.held[..at]);
+        out.extend_from_slice(end);
         self.held.drain(..at);
         if space {
             self.held.insert(0, b' ');
@@ -161,33 +173,40 @@ impl LineFolder {
         self.broken = true;
     }
 
+    /// Chooses where to break the held line. Returns `None` for a header line without any text.
     fn find_break(&self) -> Option<Break> {
         let line = &self.held[..];
-        let before = |at| Some(Break { at, end: b"\r\n", space: false });
-        let behind = |at| Some(Break { at, end: b"\r\n", space: true });
         if self.part == Part::QuotedBody {
             let at = between_characters(line, LINE_BYTES_MAX - 1);
             return Some(Break { at, end: b"=\r\n", space: false });
         }
-        let text = line.iter().position(|byte| !matches!(byte, b' ' | b'\t'));
-        let text = text.filter(|text| *text < LINE_BYTES_MAX);
-        if let Some(text) = text
-            && let Some(at) = memchr::memrchr2(b' ', b'\t', &line[text + 1..=LINE_BYTES_MAX])
+
+        let text_start = line.iter().position(|byte| !matches!(byte, b' ' | b'\t'));
+        let text_start = text_start.filter(|start| *start < LINE_BYTES_MAX);
+        if let Some(start) = text_start
+            && let Some(at) = memchr::memrchr2(b' ', b'\t', &line[start + 1..=LINE_BYTES_MAX])
         {
-            return before(text + 1 + at);
+            return Some(Break::plain(start + 1 + at));
         }
+
         if !self.is_header() {
             let at = between_characters(line, LINE_BYTES_MAX);
             // Add a space only if the next line would begin with a character that may be misread.
-            return if is_misread(line[at]) { behind(at) } else { before(at) };
+            return Some(if is_misread(line[at]) {
+                Break::with_space(at)
+            } else {
+                Break::plain(at)
+            });
         }
+
         // The header has no white space here, so a space must be added. Prefer a position between
         // two items.
-        let text = text?;
-        match memchr::memrchr2(b',', b';', &line[text..LINE_BYTES_MAX]) {
-            Some(at) => behind(text + at + 1),
-            None => behind(between_characters(line, LINE_BYTES_MAX)),
-        }
+        let start = text_start?;
+        let at = match memchr::memrchr2(b',', b';', &line[start..LINE_BYTES_MAX]) {
+            Some(separator) => start + separator + 1,
+            None => between_characters(line, LINE_BYTES_MAX),
+        };
+        Some(Break::with_space(at))
     }
 }
 
@@ -206,16 +225,19 @@ pub(super) fn short_lines(text: &[u8]) -> usize {
 
 /// The last good position up to `last` to break a line within a word.
 fn between_characters(line: &[u8], last: usize) -> usize {
-    let good = |at: &usize| {
-        let hex = |at: usize| line.get(at).is_some_and(u8::is_ascii_hexdigit);
-        // Do not split `=XX` of quoted-printable.
-        let encoded = (line[at - 1] == b'=' && hex(*at) && hex(at + 1))
-            || (line[at - 2] == b'=' && hex(at - 1) && hex(*at));
-        // Do not split a UTF-8 character: these are continuation bytes.
-        let inside = matches!(line[*at], 0x80..=0xBF);
-        !encoded && !inside && !is_misread(line[*at])
-    };
-    (last - SEARCH_BYTES..=last).rev().find(good).unwrap_or(last)
+    let mut candidates = last - SEARCH_BYTES..=last;
+    candidates.rfind(|at| can_break_before(line, *at)).unwrap_or(last)
+}
+
+fn can_break_before(line: &[u8], at: usize) -> bool {
+    let splits_escape = starts_with_escape(&line[at - 1..]) || starts_with_escape(&line[at - 2..]);
+    let is_utf8_continuation = matches!(line[at], 0x80..=0xBF);
+    !splits_escape && !is_utf8_continuation && !is_misread(line[at])
+}
+
+/// Whether a text begins with `=XX`, an escape of quoted-printable.
+fn starts_with_escape(text: &[u8]) -> bool {
+    matches!(text, [b'=', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
 }
 
 /// Whether this byte at the start of a line may look like the end of the message or of a MIME part.
@@ -225,7 +247,8 @@ fn is_misread(byte: u8) -> bool {
 
 fn says_quoted_printable(field: &[u8]) -> bool {
     let Some(colon) = memchr::memchr(b':', field) else { return false };
-    let (name, value) = (field[..colon].trim_ascii_end(), field[colon + 1..].trim_ascii());
+    let name = field[..colon].trim_ascii_end();
+    let value = field[colon + 1..].trim_ascii();
     name.eq_ignore_ascii_case(b"Content-Transfer-Encoding")
         && value.eq_ignore_ascii_case(b"quoted-printable")
 }

@@ -13,28 +13,28 @@ const SIGNATURE_MARKS: [&str; 4] = [
     "-----begin pgp signed message",
 ];
 
-/// Longer than each of these.
+/// How much of a chunk is kept for the next search. It exceeds each of the [`SIGNATURE_MARKS`].
 const MARK_BYTES_MAX: usize = 32;
 
 /// Searches a message for a line that is too long for SMTP.
 #[derive(Debug, Default)]
 pub struct LongLineScan {
     /// The length of the incomplete line at the end.
-    begun: usize,
+    line_length: usize,
     pub has_found: bool,
 }
 
 impl LongLineScan {
     pub fn add(&mut self, chunk: &[u8]) {
         let Some(end) = memchr::memchr(b'\n', chunk) else {
-            self.begun += chunk.len();
-            self.has_found |= self.begun >= WHOLE_LINE_BYTES_MAX;
+            self.line_length += chunk.len();
+            self.has_found |= self.line_length >= WHOLE_LINE_BYTES_MAX;
             return;
         };
-        self.has_found |= self.begun + end >= WHOLE_LINE_BYTES_MAX;
+        self.has_found |= self.line_length + end >= WHOLE_LINE_BYTES_MAX;
         let rest = &chunk[end + 1..];
-        self.begun = rest.len() - short_lines(rest);
-        self.has_found |= self.begun >= WHOLE_LINE_BYTES_MAX;
+        self.line_length = rest.len() - short_lines(rest);
+        self.has_found |= self.line_length >= WHOLE_LINE_BYTES_MAX;
     }
 }
 

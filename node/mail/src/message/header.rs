@@ -35,30 +35,38 @@ impl Header {
         self.splice(self.added..self.added, field.as_ref());
     }
 
-    /// Inserts a complete field before the one with the number `at`, from 0, or behind the last one.
+    /// Inserts a complete field at the index `at`, or at the end if there are fewer fields.
     pub fn insert(&mut self, at: usize, field: &(impl AsRef<[u8]> + ?Sized)) {
         let start = fields(&self.text).nth(at).map_or(self.text.len(), |found| found.range.start);
         self.splice(start..start, field.as_ref());
     }
 
-    /// Replaces the field with this name and number, from 1, by a complete field or by nothing. If
-    /// there is none, the new field becomes the last one.
+    /// Replaces the `number`th field with this name, counting from 1, by a complete field or by
+    /// nothing. If there is no such field, the new one is appended.
     pub fn replace(&mut self, name: &str, number: usize, field: &(impl AsRef<[u8]> + ?Sized)) {
-        let named = fields(&self.text).filter(|found| found.value_of(name).is_some());
-        let mut ranges = named.map(|found| found.range);
-        let found = number.checked_sub(1).and_then(move |skip| ranges.nth(skip));
-        self.splice(found.unwrap_or(self.text.len()..self.text.len()), field.as_ref());
+        let end = self.text.len();
+        let range = self.range_of(name, number).unwrap_or(end..end);
+        self.splice(range, field.as_ref());
+    }
+
+    fn range_of(&self, name: &str, number: usize) -> Option<Range<usize>> {
+        let index = number.checked_sub(1)?;
+        let field = fields(&self.text).filter(|field| field.value_of(name).is_some()).nth(index)?;
+        Some(field.range)
     }
 
     /// Removes the fields with this name whose value is unwanted, but not those that were added.
     pub fn remove(&mut self, name: &str, mut is_unwanted: impl FnMut(&[u8]) -> bool) {
-        self.edit(|field| field.value_of(name).is_some_and(&mut is_unwanted).then(Vec::new));
+        self.edit(|field| {
+            let value = field.value_of(name)?;
+            if is_unwanted(value) { Some(Vec::new()) } else { None }
+        });
     }
 
     /// Replaces each field for which `change` returns other bytes, but not those that were added.
     pub fn edit(&mut self, mut change: impl FnMut(&RawField<'_>) -> Option<Vec<u8>>) {
-        let own = self.text.split_off(self.added);
-        for field in fields(&own) {
+        let received = self.text.split_off(self.added);
+        for field in fields(&received) {
             self.text.extend_from_slice(change(&field).as_deref().unwrap_or(field.bytes));
         }
     }

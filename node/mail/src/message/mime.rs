@@ -60,7 +60,8 @@ pub(super) struct Body {
     pub(super) encoding: Encoding,
     pub(super) charset: Option<String>,
     pub(super) is_attachment: bool,
-    /// It is an attachment only because its disposition is unknown (RFC 2183 §2.8). Some programs show it anyway.
+    /// It is an attachment only because its disposition is unknown (RFC 2183 §2.8). Some programs
+    /// show it anyway.
     pub(super) has_odd_disposition: bool,
     /// The part belongs to a message within this one.
     pub(super) is_enclosed: bool,
@@ -94,7 +95,9 @@ impl Parts {
     /// Notes that a limit has kept a header, or a piece of one, from being read.
     fn reach_limit(&mut self, fault: &'static str) {
         self.fault.get_or_insert(fault);
-        self.excerpts.iter_mut().for_each(|excerpts| excerpts.is_incomplete = true);
+        if let Some(excerpts) = &mut self.excerpts {
+            excerpts.is_incomplete = true;
+        }
     }
 
     fn note_fault_of(&mut self, container: Option<usize>, fault: &'static str) {
@@ -112,7 +115,7 @@ impl Parts {
 /// The context in which a part appears.
 #[derive(Clone, Copy, Debug, Default)]
 struct Level {
-    /// Number of multiparts and messages.
+    /// The number of multiparts and messages around the part.
     depth: usize,
     /// One of them is a message.
     is_enclosed: bool,
@@ -203,20 +206,21 @@ impl MimeScan {
             let (line, rest) = bytes.split_at(end);
             bytes = rest;
             self.offset += line.len();
+
             let needs_all =
                 self.header.is_some() || self.encoded.is_some() || self.parts.wants_lines();
             let max = if needs_all { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
-            let kept = &line[..line.len().min(max.saturating_sub(self.line.len()))];
+            let truncated = &line[..line.len().min(max.saturating_sub(self.line.len()))];
             if !line.ends_with(b"\n") {
-                self.line.extend_from_slice(kept);
+                self.line.extend_from_slice(truncated);
                 continue;
             }
             if self.line.is_empty() {
-                self.take(kept);
+                self.take_line(truncated);
             } else {
                 let mut line = std::mem::take(&mut self.line);
-                line.extend_from_slice(kept);
-                self.take(&line);
+                line.extend_from_slice(truncated);
+                self.take_line(&line);
             }
             self.line_start = self.offset;
         }
@@ -237,7 +241,7 @@ impl MimeScan {
 
     fn end(&mut self) {
         let line = std::mem::take(&mut self.line);
-        self.take(&line);
+        self.take_line(&line);
         self.end_part();
     }
 
@@ -246,23 +250,28 @@ impl MimeScan {
         if let Some(encoded) = self.encoded.take() {
             let (_, mut inner) = *encoded;
             inner.end();
-            (self.parts, self.headers, self.is_full) = (inner.parts, inner.headers, inner.is_full);
+            self.parts = inner.parts;
+            self.headers = inner.headers;
+            self.is_full = inner.is_full;
         }
         self.is_text = false;
     }
 
-    /// Takes a line, perhaps cut.
-    fn take(&mut self, line: &[u8]) {
+    /// Handles one line, which may have been truncated.
+    fn take_line(&mut self, line: &[u8]) {
         if std::mem::take(&mut self.is_after_blank) && !continues_header(line) {
             self.end_header(self.line_start);
             if self.is_full {
                 return;
             }
         }
-        if line.starts_with(b"--") && self.boundary(line.trim_ascii_end()) {
-            self.parts.excerpts.iter_mut().for_each(|excerpts| excerpts.add_boundary(line));
+        if line.starts_with(b"--") && self.take_boundary(line.trim_ascii_end()) {
+            if let Some(excerpts) = &mut self.parts.excerpts {
+                excerpts.add_boundary(line);
+            }
             return;
         }
+
         let Some(header) = &mut self.header else { return self.take_body(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
@@ -272,7 +281,9 @@ impl MimeScan {
             }
             return header.extend_from_slice(line);
         }
-        // Such a line is an obsolete fold (RFC 5322 §4.2), but careless programs end a header with it.
+
+        // A line of white space is an obsolete fold (RFC 5322 §4.2), but careless programs end a
+        // header with it.
         self.is_after_blank = !header.is_empty() && matches!(line.first(), Some(b' ' | b'\t'));
         if !self.is_after_blank {
             self.end_header(self.offset);
@@ -286,7 +297,9 @@ impl MimeScan {
     }
 
     fn take_body(&mut self, line: &[u8]) {
-        self.parts.excerpts.iter_mut().for_each(|excerpts| excerpts.add_line(line));
+        if let Some(excerpts) = &mut self.parts.excerpts {
+            excerpts.add_line(line);
+        }
         if let Some((decoder, inner)) = self.encoded.as_deref_mut() {
             match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
                 Some(bytes) => inner.add(&bytes),
@@ -302,8 +315,9 @@ impl MimeScan {
         }
     }
 
-    /// Whether a line begins or ends a part. A boundary also ends all multiparts inside its own.
-    fn boundary(&mut self, line: &[u8]) -> bool {
+    /// Handles a line if it is a boundary, and returns whether it is. A boundary also ends all
+    /// multiparts inside its own.
+    fn take_boundary(&mut self, line: &[u8]) -> bool {
         let mut open = self.boundaries.iter().enumerate().rev();
         let found = open.find_map(|(at, (boundaries, _))| Some((at, boundaries.find(&line[2..])?)));
         let Some((at, delimiter)) = found else { return false };
@@ -311,6 +325,7 @@ impl MimeScan {
         if let Some(part) = self.parts.list.last_mut() {
             part.body.end.get_or_insert(self.line_start);
         }
+
         let (boundaries, level) = &mut self.boundaries[at];
         if !boundaries.pass(delimiter) {
             self.parts.note_fault_of(level.parent, "a multipart with two boundaries");
@@ -318,7 +333,7 @@ impl MimeScan {
         self.level = *level;
         let still_open = at + usize::from(!boundaries.is_empty());
         self.boundaries.truncate(still_open);
-        self.header = (!delimiter.closes).then(Vec::new);
+        self.header = if delimiter.closes { None } else { Some(Vec::new()) };
         self.header_start = self.offset;
         true
     }
@@ -327,16 +342,7 @@ impl MimeScan {
     fn begin(&mut self, header: &[u8], body_start: usize) {
         self.headers += 1;
         if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
-            let fault = "more than 1,000 parts";
-            self.parts.reach_limit(fault);
-            // Programs may show one of the alternatives that are not read.
-            for (_, level) in &self.boundaries {
-                let container = level.parent.and_then(|index| self.parts.containers.get(index));
-                if container.is_some_and(|it| it.content_type == "multipart/alternative") {
-                    self.parts.note_fault_of(level.parent, fault);
-                }
-            }
-            self.is_full = true;
+            self.stop_at_part_limit();
             return;
         }
         if self.headers > 1
@@ -346,6 +352,7 @@ impl MimeScan {
                 if self.level.is_message { Section::NestedHeader } else { Section::PartHeader };
             excerpts.add_header(section, header);
         }
+
         let Fields { kind, first_kind, disposition, encoding, names } = self.read(header);
         let has_odd_disposition = is_unknown_disposition(&disposition);
         let body = Body {
@@ -361,27 +368,48 @@ impl MimeScan {
             is_named: !names.is_empty(),
             is_scheduling: kind
                 .parameter("method")
-                .is_some_and(|it| !it.eq_ignore_ascii_case("publish")),
+                .is_some_and(|method| !method.eq_ignore_ascii_case("publish")),
             boundaries: Vec::new(),
             fault: self.header_fault.take(),
         };
         let part = Part { content_type: format!("{}/{}", kind.main, kind.sub), names, body };
-        let (kind, part) = match &first_kind {
-            _ if has_parts(&kind) => (&kind, part),
+
+        if has_parts(&kind) {
+            self.begin_container(part, &kind, first_kind.as_ref());
+        } else if let Some(first) = &first_kind
+            && has_parts(first)
+        {
             // Many programs go by the first of two types, and so find parts in this one.
-            Some(first) if has_parts(first) => {
-                let content_type = format!("{}/{}", first.main, first.sub);
-                self.parts.list.push(part.clone());
-                (first, Part { content_type, ..part })
+            let content_type = format!("{}/{}", first.main, first.sub);
+            self.parts.list.push(part.clone());
+            self.begin_container(Part { content_type, ..part }, first, Some(first));
+        } else {
+            self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
+            self.parts.list.push(part);
+        }
+    }
+
+    fn stop_at_part_limit(&mut self) {
+        let fault = "more than 1,000 parts";
+        self.parts.reach_limit(fault);
+        // Programs may show one of the alternatives that are not read.
+        for (_, level) in &self.boundaries {
+            let container = level.parent.and_then(|index| self.parts.containers.get(index));
+            if container.is_some_and(|part| part.content_type == "multipart/alternative") {
+                self.parts.note_fault_of(level.parent, fault);
             }
-            _ => {
-                self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
-                return self.parts.list.push(part);
-            }
-        };
+        }
+        self.is_full = true;
+    }
+
+    /// Descends into a multipart or an attached message of the type `kind`. If the part has several
+    /// types, the boundary of `first_kind` is recognised too.
+    fn begin_container(&mut self, part: Part, kind: &MediaType, first_kind: Option<&MediaType>) {
+        let encoding = part.body.encoding;
         let is_message = kind.main == "message";
         let index = self.parts.containers.len();
         self.parts.containers.push(part);
+
         let is_decoded = is_message
             && matches!(encoding, Encoding::Base64 | Encoding::QuotedPrintable)
             && self.level.encoded_depth < ENCODED_DEPTH_MAX;
@@ -396,11 +424,13 @@ impl MimeScan {
             self.parts.note_fault_of(Some(index), fault);
             return;
         }
+
         self.level.depth += 1;
         self.level.parent = Some(index);
         self.level.is_digest = !is_message && kind.sub == "digest";
         self.level.is_message = is_message;
         self.level.is_enclosed |= is_message;
+
         if is_decoded {
             let inner = Self {
                 parts: std::mem::take(&mut self.parts),
@@ -416,7 +446,8 @@ impl MimeScan {
             self.header = Some(Vec::new());
             return;
         }
-        let (boundaries, is_usable) = Boundaries::of([kind].into_iter().chain(&first_kind));
+
+        let (boundaries, is_usable) = Boundaries::of([kind].into_iter().chain(first_kind));
         if !is_usable {
             self.parts.note_fault_of(Some(index), "a multipart without a usable boundary");
         }
@@ -434,23 +465,28 @@ impl MimeScan {
     /// Reads the header of a part. Of repeated fields, the last one counts, but all give names, and the
     /// first type is kept too.
     fn read(&mut self, header: &[u8]) -> Fields {
-        let (mut kind, mut disposition, mut encoding) = (None, None, None);
+        let mut kind = None;
+        let mut disposition = None;
+        let mut encoding = None;
         let mut names = Vec::new();
         let mut first_kind = None;
         for field in fields(header) {
             let Some((name, value)) = name_and_value(field.bytes) else { continue };
-            let is = |wanted: &str| name.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes());
-            if is("Content-Type") {
+            let name = name.trim_ascii();
+            if name.eq_ignore_ascii_case(b"Content-Type") {
                 if let Some(earlier) = kind.replace(value) {
                     first_kind.get_or_insert(earlier);
                     self.note_header_fault("a part with two types");
                 }
-            } else if is("Content-Disposition") {
+            } else if name.eq_ignore_ascii_case(b"Content-Disposition") {
                 disposition = Some(value);
             } else {
-                encoding = is("Content-Transfer-Encoding").then_some(value).or(encoding);
+                if name.eq_ignore_ascii_case(b"Content-Transfer-Encoding") {
+                    encoding = Some(value);
+                }
                 continue;
             }
+
             if value.len() > PARAMETERS_BYTES_MAX {
                 self.note_header_fault(LONG_HEADER);
             }
@@ -458,10 +494,13 @@ impl MimeScan {
                 self.parts.fault.get_or_insert(MANY_NAMES);
             }
         }
-        let default = self.level.is_digest.then_some(b"message/rfc822".as_slice());
+
+        if kind.is_none() && self.level.is_digest {
+            kind = Some(b"message/rfc822".as_slice());
+        }
         let disposition = disposition.and_then(MediaType::read).unwrap_or_default();
         Fields {
-            kind: MediaType::or_plain(kind.or(default)),
+            kind: MediaType::or_plain(kind),
             first_kind: first_kind.and_then(MediaType::read),
             disposition: disposition.main,
             encoding: encoding.map(Encoding::read).unwrap_or_default(),

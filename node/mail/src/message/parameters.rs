@@ -61,6 +61,7 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
         let is_encoded = suffix.is_empty() || suffix.ends_with('*');
         extended.entry(name.to_owned()).or_default().push(Section { number, is_encoded, text });
     }
+
     let mut joined = Vec::new();
     for (name, mut sections) in extended {
         sections.sort_by_key(|section| section.number);
@@ -81,10 +82,9 @@ fn variant(name: &str, tokens: &[Token<'_>], read: &[u8]) -> Option<Vec<u8>> {
         // A comment at the end counts as text.
         text(&[tokens, &[Token::Quoted(b"")]].concat()).trim_ascii_end().to_vec()
     } else {
-        let is_in_token = |byte: &u8| !b" \t()<>@,:\\/[]?=".contains(byte);
-        read.iter().copied().take_while(is_in_token).collect()
+        read.iter().copied().take_while(|byte| !b" \t()<>@,:\\/[]?=".contains(byte)).collect()
     };
-    (!variant.is_empty() && variant != read).then_some(variant)
+    if variant.is_empty() || variant == read { None } else { Some(variant) }
 }
 
 /// Returns the values that the sorted sections of one name stand for.
@@ -107,40 +107,47 @@ fn joined(sections: &[Section]) -> String {
             bytes.extend_from_slice(text);
         }
     }
+
+    // An encoded value has the form `charset'language'text`.
     let has_charset = sections.first().is_some_and(|first| first.is_encoded);
     let mut pieces = bytes.splitn(3, |byte| *byte == b'\'');
-    let (Some(charset), Some(text), true) = (pieces.next(), pieces.nth(1), has_charset) else {
-        return String::from_utf8_lossy(&bytes).into_owned();
-    };
-    match charset_decoder(charset) {
-        Some(decode) => decode(text),
-        None => String::from_utf8_lossy(text).into_owned(),
+    if has_charset
+        && let Some(charset) = pieces.next()
+        && let Some(text) = pieces.nth(1)
+    {
+        return match charset_decoder(charset) {
+            Some(decode) => decode(text),
+            None => String::from_utf8_lossy(text).into_owned(),
+        };
     }
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Decodes `%41`. Any other percent sign stays.
 fn add_unescaped(mut text: &[u8], bytes: &mut Vec<u8>) {
-    let digit = |at: Option<&u8>| char::from(*at?).to_digit(16);
     while let Some((first, rest)) = text.split_first() {
-        text = match (first, digit(rest.first()), digit(rest.get(1))) {
-            (b'%', Some(high), Some(low)) => {
-                bytes.push((high * 16 + low) as u8);
-                &rest[2..]
-            }
-            _ => {
-                bytes.push(*first);
-                rest
-            }
-        };
+        if let [b'%', high, low, after_escape @ ..] = text
+            && let Some(high) = char::from(*high).to_digit(16)
+            && let Some(low) = char::from(*low).to_digit(16)
+        {
+            bytes.push((high * 16 + low) as u8);
+            text = after_escape;
+        } else {
+            bytes.push(*first);
+            text = rest;
+        }
     }
 }
 
+/// Returns the name of a parameter in lower case, without gaps and quoted strings.
 fn name(tokens: &[Token<'_>]) -> String {
-    let letter = |token: &Token<'_>| match token {
-        Token::Byte(byte) => Some(char::from(byte.to_ascii_lowercase())),
-        Token::Gap(_) | Token::Quoted(_) => None,
-    };
-    tokens.iter().filter_map(letter).collect()
+    let mut name = String::new();
+    for token in tokens {
+        if let Token::Byte(byte) = token {
+            name.push(char::from(byte.to_ascii_lowercase()));
+        }
+    }
+    name
 }
 
 /// Returns a value without its quotes. Gaps within it stay, because programs that forget the quotes
@@ -197,12 +204,18 @@ fn tokens(mut value: &[u8]) -> Vec<Token<'_>> {
 
 /// Returns the length of the comment with which a text begins, if it has an end.
 fn comment_length(text: &[u8]) -> Option<usize> {
-    let mut depth = 0;
-    let end = unescaped(text).find(|(_, byte)| {
-        depth += isize::from(*byte == b'(') - isize::from(*byte == b')');
-        depth == 0
-    });
-    end.map(|(at, _)| at + 1)
+    let mut depth = 0_isize;
+    for (at, byte) in unescaped(text) {
+        match byte {
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(at + 1);
+        }
+    }
+    None
 }
 
 /// Returns the bytes that follow no backslash, with their offsets.

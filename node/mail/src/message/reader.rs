@@ -63,8 +63,8 @@ impl<'a> RawField<'a> {
     /// Returns the value if the field has this name.
     #[must_use]
     pub fn value_of(&self, name: &str) -> Option<&'a [u8]> {
-        let (found, value) = name_and_value(self.bytes)?;
-        found.eq_ignore_ascii_case(name.as_bytes()).then_some(value)
+        let (field_name, value) = name_and_value(self.bytes)?;
+        if field_name.eq_ignore_ascii_case(name.as_bytes()) { Some(value) } else { None }
     }
 }
 

@@ -40,6 +40,7 @@ impl Trace<'_> {
         let (server, server_port) = address_and_port(&origin.server);
         let name = comment(&origin.client_name);
         let space = if name.is_empty() { "" } else { " " };
+
         let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
         field.begin("Received");
         let helo = percent_escaped(domain(&origin.helo));
@@ -49,14 +50,16 @@ impl Trace<'_> {
         let service = comment(self.service_name);
         let host = percent_escaped(self.host_name);
         field.word(&["by ", &host, " (", &service, " [", &server, "]:", server_port, ")"]);
+
         field.word(&["with ", &origin.protocol]);
         let shows_user = !self.hides_client && !origin.authenticated.is_empty();
-        if let Some(mechanism) = self.mechanism.filter(|_| shows_user) {
+        if shows_user && let Some(mechanism) = self.mechanism {
             field.word(&["(", mechanism, ":", &comment(&origin.authenticated), ")"]);
         }
         if !origin.tls.is_empty() {
             field.word(&["(", &comment(&origin.tls), ")"]);
         }
+
         field.word(&["id ", &self.id.to_string(), " (ppswitch ", env!("CARGO_PKG_VERSION"), ")"]);
         if let Some(recipient) = self.recipient.and_then(ascii_address) {
             field.word(&["for <", &recipient, ">"]);
@@ -90,8 +93,7 @@ fn domain(helo: &str) -> &str {
 
 /// Escapes a text for use in a comment (RFC 5322 §3.2.2).
 fn comment(text: &str) -> Cow<'_, str> {
-    let plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'(' | b')' | b'\\');
-    if text.as_bytes().iter().all(plain) {
+    if text.bytes().all(is_comment_text) {
         return Cow::Borrowed(text);
     }
     let mut out = String::with_capacity(text.len());
@@ -102,6 +104,10 @@ fn comment(text: &str) -> Cow<'_, str> {
         out.push(if c.is_control() { '?' } else { c });
     }
     Cow::Owned(out)
+}
+
+fn is_comment_text(byte: u8) -> bool {
+    matches!(byte, b' '..=b'~') && !matches!(byte, b'(' | b')' | b'\\')
 }
 
 #[cfg(test)]

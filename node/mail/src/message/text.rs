@@ -19,26 +19,25 @@ const PART_BYTES_MAX: usize = 256 * 1024;
 #[must_use]
 pub fn first_text(header: &[u8], body: &[u8]) -> String {
     let parts = parts(header, body);
-    let is_text = |part: &&Part| matches!(&*part.content_type, "text/plain" | "text/html");
-    let is_shown = |part: &&Part| !part.body.is_enclosed && !part.body.is_attachment;
-    match parts.iter().filter(is_shown).find(is_text) {
-        Some(part) if part.content_type == "text/html" => html_to_text(&text(part, body).0),
-        Some(part) => text(part, body).0,
+    if parts.is_empty() {
         // The structure is broken, so there is nothing better to show.
-        None if parts.is_empty() => {
-            String::from_utf8_lossy(&body[..body.len().min(PART_BYTES_MAX)]).into_owned()
-        }
-        None => String::new(),
+        return String::from_utf8_lossy(&body[..body.len().min(PART_BYTES_MAX)]).into_owned();
     }
+
+    let Some(part) = parts.iter().find(|part| is_inline_text(part) && !part.body.is_enclosed)
+    else {
+        return String::new();
+    };
+    let (text, _) = text(part, body);
+    if part.content_type == "text/html" { html_to_text(&text) } else { text }
 }
 
 /// Returns the complete lines at the beginning of the part of a delivery status notification that
 /// programs read (RFC 3464, RFC 6533). Reports within an attached message do not count.
 #[must_use]
 pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
-    let is_status =
-        |part: &Part| !part.body.is_enclosed && part.content_type.ends_with("delivery-status");
-    let (mut text, may_be_cut) = text(&parts(header, body).into_iter().find(is_status)?, body);
+    let part = parts(header, body).into_iter().find(is_delivery_status)?;
+    let (mut text, may_be_cut) = text(&part, body);
     if may_be_cut {
         // A cut address could be that of somebody else.
         text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
@@ -46,23 +45,29 @@ pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
     Some(text)
 }
 
-/// Returns the decoded content of each part that is no text for people, in a complete message.
+/// Returns the decoded content of each part of a complete message, except for its inline texts.
 pub fn files<'a>(header: &[u8], body: &'a [u8]) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
-    let is_file = |part: &Part| {
-        !matches!(&*part.content_type, "text/plain" | "text/html") || part.body.is_attachment
-    };
     parts(header, body)
         .into_iter()
-        .filter(is_file)
+        .filter(|part| !is_inline_text(part))
         .map(move |part| decoded(&part, raw(&part, body)))
 }
 
-fn raw<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
-    body.get(part.body.start..part.body.end.unwrap_or(usize::MAX).min(body.len()))
-        .unwrap_or_default()
+fn is_inline_text(part: &Part) -> bool {
+    matches!(&*part.content_type, "text/plain" | "text/html") && !part.body.is_attachment
 }
 
-/// Content that cannot be decoded stays as it is.
+fn is_delivery_status(part: &Part) -> bool {
+    !part.body.is_enclosed && part.content_type.ends_with("delivery-status")
+}
+
+/// Returns the encoded content of a part, as far as `body` contains it.
+fn raw<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
+    let end = part.body.end.unwrap_or(usize::MAX).min(body.len());
+    body.get(part.body.start..end).unwrap_or_default()
+}
+
+/// Removes the transfer encoding. Content that cannot be decoded stays as it is.
 fn decoded<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
     let decoded = match part.body.encoding {
         Encoding::Base64 => base64_decode(raw),

@@ -30,23 +30,23 @@ impl Encoding {
 pub(super) struct LineDecoder {
     encoding: Encoding,
     /// Characters of Base64 whose group of four continues in the next line.
-    open: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl LineDecoder {
     pub(super) const fn new(encoding: Encoding) -> Self {
-        Self { encoding, open: Vec::new() }
+        Self { encoding, pending: Vec::new() }
     }
 
     /// Returns the bytes that a line stands for, or `None` if it is not encoded correctly.
     pub(super) fn decode(&mut self, line: &[u8]) -> Option<Vec<u8>> {
         match self.encoding {
             Encoding::Base64 => {
-                // RFC 2045 §6.8: other characters are ignored.
-                let counts = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
-                self.open.extend(line.iter().filter(counts));
-                let rest = self.open.split_off(self.open.len() / 4 * 4);
-                base64_decode(&std::mem::replace(&mut self.open, rest))
+                // Characters outside the alphabet are ignored (RFC 2045 §6.8).
+                self.pending.extend(line.iter().filter(|byte| is_base64(**byte)));
+                let incomplete_group = self.pending.split_off(self.pending.len() / 4 * 4);
+                let complete_groups = std::mem::replace(&mut self.pending, incomplete_group);
+                base64_decode(&complete_groups)
             }
             Encoding::QuotedPrintable => {
                 let line = line.trim_ascii_end();
@@ -58,4 +58,8 @@ impl LineDecoder {
             Encoding::Identity | Encoding::Unknown => Some(line.to_vec()),
         }
     }
+}
+
+fn is_base64(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)
 }

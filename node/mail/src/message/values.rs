@@ -51,8 +51,10 @@ impl MediaType {
 
     /// Returns the value of a parameter in each reading that has it. Values may be repeated.
     pub(super) fn readings_of(&self, name: &str) -> impl Iterator<Item = &str> {
-        let found = self.readings.iter().filter_map(move |all| all.iter().find(|it| it.0 == name));
-        found.map(|(_, value)| value.as_str())
+        self.readings
+            .iter()
+            .filter_map(move |reading| reading.iter().find(|(key, _)| key == name))
+            .map(|(_, value)| value.as_str())
     }
 
     /// Returns the parameters of all readings, including repeated ones.
@@ -60,9 +62,12 @@ impl MediaType {
         self.readings.into_iter().flatten()
     }
 
+    /// Reads a value. If it is missing or unreadable, the type is `text/plain`.
     pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
-        let plain = || Self { main: "text".into(), sub: "plain".into(), readings: Vec::new() };
-        value.and_then(Self::read).unwrap_or_else(plain)
+        match value.and_then(Self::read) {
+            Some(kind) => kind,
+            None => Self { main: "text".into(), sub: "plain".into(), readings: Vec::new() },
+        }
     }
 
     pub(super) fn read(value: &[u8]) -> Option<Self> {
@@ -82,7 +87,8 @@ impl MediaType {
         let Some(unfolded) = Self::parse(&unfolded(value)) else { return as_written };
         let Some(mut kind) = as_written else { return Some(unfolded) };
         if kind.sub.is_empty() && !unfolded.sub.is_empty() {
-            (kind.main, kind.sub) = (unfolded.main, unfolded.sub);
+            kind.main = unfolded.main;
+            kind.sub = unfolded.sub;
         }
         kind.readings.extend(unfolded.readings);
         Some(kind)
@@ -97,7 +103,7 @@ impl MediaType {
         Some(Self {
             main: read.c_type.to_ascii_lowercase(),
             sub: read.c_subtype.unwrap_or_default().to_ascii_lowercase(),
-            readings: vec![parameters.map(|one| (one.name.into(), one.value.into())).collect()],
+            readings: vec![parameters.map(|pair| (pair.name.into(), pair.value.into())).collect()],
         })
     }
 }
@@ -112,14 +118,15 @@ pub fn field_texts(header: &[u8], name: &str) -> Vec<String> {
 #[must_use]
 pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
     let line = line(value);
-    let HeaderValue::Address(all) = MessageStream::new(&line).parse_address() else {
+    let HeaderValue::Address(list) = MessageStream::new(&line).parse_address() else {
         return Vec::new();
     };
-    let owned = |one: &mail_parser::Addr<'_>| Mailbox {
-        name: one.name().map(str::to_owned),
-        address: one.address().map(str::to_owned),
-    };
-    all.iter().map(owned).collect()
+    list.iter()
+        .map(|entry| Mailbox {
+            name: entry.name().map(str::to_owned),
+            address: entry.address().map(str::to_owned),
+        })
+        .collect()
 }
 
 /// Decodes a text with encoded words (RFC 2047).
@@ -142,16 +149,19 @@ pub fn without_open_words(text: &[u8]) -> Cow<'_, [u8]> {
     let mut safe = Cow::Borrowed(text);
     let mut open = 0;
     for at in memchr::memchr2_iter(b'?', b'\n', text).rev() {
-        match (text[at], text.get(at + 1)) {
-            (b'\n', Some(b' ' | b'\t')) => {}
-            (b'\n', _) | (_, Some(b'=')) => open = 0,
-            _ if text[..at].ends_with(b"=") => {
-                open += 1;
-                if open > OPEN_WORDS_MAX {
-                    safe.to_mut()[at] = b'_';
-                }
+        let next = text.get(at + 1);
+        if text[at] == b'\n' {
+            let is_fold = matches!(next, Some(b' ' | b'\t'));
+            if !is_fold {
+                open = 0;
             }
-            _ => {}
+        } else if next == Some(&b'=') {
+            open = 0;
+        } else if text[..at].ends_with(b"=") {
+            open += 1;
+            if open > OPEN_WORDS_MAX {
+                safe.to_mut()[at] = b'_';
+            }
         }
     }
     safe

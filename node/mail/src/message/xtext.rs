@@ -1,11 +1,14 @@
-//! Encodes and decodes values of SMTP parameters: xtext (RFC 3461 §4), and its counterpart in addresses of type
-//! `utf-8` (RFC 6533 §3). Invalid encodings are kept as they are. A decoded text may contain control
-//! characters.
+//! Encodes and decodes values of SMTP parameters: xtext (RFC 3461 §4), and its counterpart in
+//! addresses of type `utf-8` (RFC 6533 §3). Invalid encodings are kept as they are. A decoded text
+//! may contain control characters.
 
 use std::fmt::Write as _;
 
 /// The longest value of `ORCPT` (RFC 3461 §4.2), without its keyword.
 const ORCPT_BYTES_MAX: usize = 494;
+
+/// The number of hexadecimal digits of the highest Unicode code point.
+const CODE_POINT_DIGITS_MAX: usize = 6;
 
 /// Returns the value of `ORCPT` for an address, in ASCII. It is empty if the address is too long.
 #[must_use]
@@ -34,8 +37,7 @@ pub(crate) fn decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((byte, after)) = rest.split_first() {
-        let digits = after.get(..2).filter(|_| *byte == b'+').and_then(hexadecimal);
-        match digits.and_then(|code| u8::try_from(code).ok()) {
+        match escaped_byte(rest) {
             Some(code) => {
                 bytes.push(code);
                 rest = &after[2..];
@@ -55,11 +57,7 @@ pub(crate) fn decode_utf8(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once(r"\x{") {
         out.push_str(before);
-        let character = after.split_once('}').and_then(|(digits, behind)| {
-            let digits = Some(digits.as_bytes()).filter(|digits| digits.len() <= 6);
-            Some((digits.and_then(hexadecimal).and_then(char::from_u32)?, behind))
-        });
-        match character {
+        match escaped_character(after) {
             Some((character, behind)) => {
                 out.push(character);
                 rest = behind;
@@ -74,10 +72,28 @@ pub(crate) fn decode_utf8(text: &str) -> String {
     out
 }
 
+/// Decodes the `+XX` at the start of `text`.
+fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let digits = text.strip_prefix(b"+")?.get(..2)?;
+    u8::try_from(hexadecimal(digits)?).ok()
+}
+
+/// Decodes what follows `\x{`. Returns the character and the text after the closing brace.
+fn escaped_character(text: &str) -> Option<(char, &str)> {
+    let (digits, rest) = text.split_once('}')?;
+    if digits.len() > CODE_POINT_DIGITS_MAX {
+        return None;
+    }
+    let character = char::from_u32(hexadecimal(digits.as_bytes())?)?;
+    Some((character, rest))
+}
+
 fn hexadecimal(digits: &[u8]) -> Option<u32> {
-    let fine = !digits.is_empty() && digits.iter().all(u8::is_ascii_hexdigit);
-    let digits = std::str::from_utf8(digits).ok().filter(|_| fine)?;
-    u32::from_str_radix(digits, 16).ok()
+    // `from_str_radix` alone would accept a sign.
+    if !digits.iter().all(u8::is_ascii_hexdigit) {
+        return None;
+    }
+    u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 #[cfg(test)]

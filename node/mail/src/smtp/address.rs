@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 /// Longest domain in an address (RFC 5321 §4.5.3.1.2).
 pub const DOMAIN_BYTES_MAX: usize = 255;
 
+const LABEL_BYTES_MAX: usize = 63;
+
 /// Longest address: a local part of 64 octets and a domain of 255. RFC 5321 §4.5.3.1 requires no
 /// more than that of each, and 256 in total. But schemes such as SRS and VERP create longer local
 /// parts with shorter domains, so only the total is checked.
@@ -86,8 +88,11 @@ pub(super) fn qualified_path<'a>(
 ) -> Result<(Path, &'a str), PathError> {
     let text = if text.starts_with('<') { text } else { behind_name(text).unwrap_or(text) };
     let inner = text.strip_prefix('<');
-    let (local, rest) = local_part(skip_source_route(inner.unwrap_or(text))?)?;
-    let rest = inner.map_or(Some(rest), |_| rest.strip_prefix('>')).ok_or(PathError::LocalPart)?;
+    let (local, mut rest) = local_part(skip_source_route(inner.unwrap_or(text))?)?;
+    if inner.is_some() {
+        rest = rest.strip_prefix('>').ok_or(PathError::LocalPart)?;
+    }
+
     let address = format!("{local}@{domain}");
     if address.len() > ADDRESS_BYTES_MAX {
         return Err(PathError::TooLong);
@@ -98,7 +103,8 @@ pub(super) fn qualified_path<'a>(
 /// Finds the path in brackets after a display name. A bracket without a space or quote before it is
 /// something else, as in `AUTH=<>`.
 fn behind_name(text: &str) -> Option<&str> {
-    let (mut quoted, mut before) = (false, None);
+    let mut quoted = false;
+    let mut before = None;
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {
         match c {
@@ -161,6 +167,7 @@ fn skip_source_route(text: &str) -> Result<&str, PathError> {
     Ok(rest)
 }
 
+/// Splits `text` into the local part at its start and the rest.
 fn local_part(text: &str) -> Result<(&str, &str), PathError> {
     let end = if text.starts_with('"') {
         quoted_string(text).ok_or(PathError::LocalPart)?
@@ -195,15 +202,20 @@ fn is_atext(c: char) -> bool {
         || (!c.is_ascii() && !c.is_control())
 }
 
+/// Splits `text` into the domain or address literal at its start and the rest.
 fn domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
     if text.starts_with('[') {
         let end = text.find(']').ok_or(PathError::Literal)? + 1;
         let (literal, rest) = text.split_at(end);
         return if is_literal(literal) { Ok((literal, rest)) } else { Err(PathError::Literal) };
     }
+
     let end = text.find(['>', ',', ':', ' ']).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
-    let name = name.strip_suffix('.').filter(|_| dot == FinalDot::Removed).unwrap_or(name);
+    let name = match dot {
+        FinalDot::Removed => name.strip_suffix('.').unwrap_or(name),
+        FinalDot::Refused => name,
+    };
     if name.len() > DOMAIN_BYTES_MAX {
         return Err(PathError::DomainTooLong);
     }
@@ -213,27 +225,28 @@ fn domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
 /// Accepts labels of letters, digits and hyphens, of UTF-8, and of underscores, because such host
 /// names exist.
 pub fn is_domain(name: &str) -> bool {
-    !name.is_empty()
-        && name.split('.').all(|label| {
-            !label.is_empty()
-                && label.len() <= 63
-                && label.chars().all(|c| {
-                    c.is_ascii_alphanumeric()
-                        || c == '-'
-                        || c == '_'
-                        || (!c.is_ascii() && !c.is_control() && !c.is_whitespace())
-                })
-        })
+    !name.is_empty() && name.split('.').all(is_label)
 }
 
-/// `[192.0.2.1]` or `[IPv6:2001:db8::1]` (RFC 5321 §4.1.3).
+fn is_label(label: &str) -> bool {
+    !label.is_empty() && label.len() <= LABEL_BYTES_MAX && label.chars().all(is_label_char)
+}
+
+fn is_label_char(c: char) -> bool {
+    c.is_ascii_alphanumeric()
+        || c == '-'
+        || c == '_'
+        || (!c.is_ascii() && !c.is_control() && !c.is_whitespace())
+}
+
+/// Whether `text` is an address literal: `[192.0.2.1]` or `[IPv6:2001:db8::1]` (RFC 5321 §4.1.3).
 pub fn is_literal(text: &str) -> bool {
     let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) else {
         return false;
     };
-    match inner.get(..5).filter(|tag| tag.eq_ignore_ascii_case("IPv6:")) {
-        Some(_) => inner[5..].parse::<Ipv6Addr>().is_ok(),
-        None => inner.parse::<Ipv4Addr>().is_ok(),
+    match inner.split_at_checked("IPv6:".len()) {
+        Some((tag, ip)) if tag.eq_ignore_ascii_case("IPv6:") => ip.parse::<Ipv6Addr>().is_ok(),
+        _ => inner.parse::<Ipv4Addr>().is_ok(),
     }
 }
 

@@ -16,7 +16,7 @@ pub enum Class {
     Never = 5,
 }
 
-/// Codes that a rule, or the text of a refusal, specifies. `None`: use the default.
+/// The codes that a rule, or the text of a refusal, specifies. A missing one gets its default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Codes {
     pub reply: Option<u16>,
@@ -28,7 +28,9 @@ impl Enhanced {
 
     /// Creates a code from a text that is known to be valid.
     pub const fn new(code: &str) -> Self {
-        let (code, mut text, mut length) = (code.as_bytes(), [0; Self::BYTES_MAX], 0);
+        let code = code.as_bytes();
+        let mut text = [0; Self::BYTES_MAX];
+        let mut length = 0;
         while length < code.len() && length < Self::BYTES_MAX {
             text[length] = code[length];
             length += 1;
@@ -38,15 +40,12 @@ impl Enhanced {
 
     /// Parses a text that must be exactly one code of class 4 or 5.
     pub fn parse(text: &str) -> Option<Self> {
-        let number = |part: &str| {
-            (1..=3).contains(&part.len()) && part.bytes().all(|digit| digit.is_ascii_digit())
-        };
         let mut parts = text.split('.');
-        let good = matches!(parts.next(), Some("4" | "5"))
-            && parts.next().is_some_and(number)
-            && parts.next().is_some_and(number)
+        let is_valid = matches!(parts.next(), Some("4" | "5"))
+            && parts.next().is_some_and(is_sub_code)
+            && parts.next().is_some_and(is_sub_code)
             && parts.next().is_none();
-        good.then(|| Self::new(text))
+        if is_valid { Some(Self::new(text)) } else { None }
     }
 
     /// Finds the first code of class 4 or 5 in a text.
@@ -105,25 +104,27 @@ impl Codes {
 
     /// Splits off the codes at the start of a text, as Exim does: `550 5.1.1 text` or `550 text`.
     pub fn split(text: &str) -> Option<(Self, &str)> {
-        let word = |text| str::split_once(text, char::is_whitespace).unwrap_or((text, ""));
-        let (first, rest) = word(text);
+        let (first, rest) = split_first_word(text);
         let reply = reply_code(first)?;
-        let (second, behind) = word(rest);
+        let (second, behind) = split_first_word(rest);
         if let Some(enhanced) = Enhanced::parse(second) {
             let codes = Self { reply: Some(reply), enhanced: Some(enhanced) };
             return codes.class().map(|_| (codes, behind));
         }
-        is_refusal(reply).then_some((Self { reply: Some(reply), enhanced: None }, rest))
+        if !is_refusal(reply) {
+            return None;
+        }
+        Some((Self { reply: Some(reply), enhanced: None }, rest))
     }
 
     /// Returns `None` if there is no code, or if the two codes disagree.
     pub fn class(&self) -> Option<Class> {
         let reply = self.reply.map(|reply| if reply < 500 { Class::Later } else { Class::Never });
         let enhanced = self.enhanced.and_then(|enhanced| enhanced.class());
-        match (reply, enhanced) {
-            (Some(one), Some(other)) if one != other => None,
-            (one, other) => one.or(other),
+        if reply.is_some() && enhanced.is_some() && reply != enhanced {
+            return None;
         }
+        reply.or(enhanced)
     }
 
     /// Fills missing codes from `other`.
@@ -143,10 +144,21 @@ impl Codes {
     }
 }
 
+fn split_first_word(text: &str) -> (&str, &str) {
+    text.split_once(char::is_whitespace).unwrap_or((text, ""))
+}
+
+/// Whether `part` can be the subject or the detail of an enhanced code.
+fn is_sub_code(part: &str) -> bool {
+    (1..=3).contains(&part.len()) && part.bytes().all(|digit| digit.is_ascii_digit())
+}
+
 /// Parses a reply code from 400 to 599.
 fn reply_code(word: &str) -> Option<u16> {
-    let digits = word.len() == 3 && word.bytes().all(|digit| digit.is_ascii_digit());
-    word.parse().ok().filter(|code| digits && (400..600).contains(code))
+    if word.len() != 3 || !word.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    word.parse().ok().filter(|code| (400..600).contains(code))
 }
 
 /// Whether servers use this code to refuse mail. A text that begins with another number, such as

@@ -19,6 +19,9 @@ const ORIGINAL_RECIPIENT_BYTES_MAX: usize = 500;
 /// §3 allows 500).
 const AUTH_SENDER_BYTES_MAX: usize = 500;
 
+/// The most digits of a size (RFC 1870).
+const SIZE_DIGITS_MAX: usize = 20;
+
 /// A parsed command line.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command<'a> {
@@ -147,8 +150,8 @@ pub fn chunk_size(line: &[u8]) -> Option<u64> {
     }
 }
 
-/// Parses a line without its line end. `bare_addresses`: angle brackets are optional, a domain may
-/// end with a dot, and words after the name in EHLO or HELO are ignored.
+/// Parses a line without its line end. With `bare_addresses`, angle brackets are optional, a domain
+/// may end with a dot, and words after the name in EHLO or HELO are ignored.
 pub fn parse(line: &[u8], bare_addresses: bool) -> Result<Command<'_>, CommandError> {
     parse_qualifying(line, bare_addresses, None)
 }
@@ -159,32 +162,32 @@ pub fn parse_qualifying<'a>(
     bare_addresses: bool,
     domain: Option<&str>,
 ) -> Result<Command<'a>, CommandError> {
-    if line.iter().any(|b| b.is_ascii_control() && *b != b'\t') {
+    if has_control_characters(line) {
         return Err(CommandError::Control);
     }
     let line = str::from_utf8(line).map_err(|_| CommandError::NotUtf8)?;
     let line = line.trim_end_matches([' ', '\t']);
     let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
     let rest = rest.trim_start_matches([' ', '\t']);
-    let bare = |command, syntax| {
-        if rest.is_empty() { Ok(command) } else { Err(CommandError::Syntax(syntax)) }
-    };
     let path = PathParser { bare_addresses, domain };
-    let host =
-        rest.split_once([' ', '\t']).filter(|_| bare_addresses).map_or(rest, |(host, _)| host);
+    let host = match rest.split_once([' ', '\t']) {
+        Some((first_word, _)) if bare_addresses => first_word,
+        _ => rest,
+    };
+
     match name.to_ascii_uppercase().as_str() {
         "AUTH" => parse_auth(rest),
         "BDAT" => parse_bdat(rest),
-        "DATA" => bare(Command::Data, "DATA"),
+        "DATA" => without_arguments(Command::Data, "DATA", rest),
         "EHLO" => Ok(Command::Ehlo(hello_name(host, "EHLO")?)),
         "HELO" => Ok(Command::Helo(hello_name(host, "HELO")?)),
         "HELP" => Ok(Command::Help),
         "MAIL" => parse_mail(rest, path),
         "NOOP" => Ok(Command::Noop),
-        "QUIT" => bare(Command::Quit, "QUIT"),
+        "QUIT" => without_arguments(Command::Quit, "QUIT", rest),
         "RCPT" => parse_rcpt(rest, path),
-        "RSET" => bare(Command::Rset, "RSET"),
-        "STARTTLS" => bare(Command::StartTls, "STARTTLS"),
+        "RSET" => without_arguments(Command::Rset, "RSET", rest),
+        "STARTTLS" => without_arguments(Command::StartTls, "STARTTLS", rest),
         "VRFY" if rest.is_empty() => Err(CommandError::Syntax("VRFY user or address")),
         "VRFY" => Ok(Command::Vrfy),
         "EXPN" => Err(CommandError::NotImplemented("EXPN")),
@@ -197,17 +200,35 @@ pub fn parse_qualifying<'a>(
     }
 }
 
+fn has_control_characters(line: &[u8]) -> bool {
+    line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t')
+}
+
+/// Returns a command that takes no arguments, unless it was given some.
+fn without_arguments<'a>(
+    command: Command<'a>,
+    verb: &'static str,
+    arguments: &str,
+) -> Result<Command<'a>, CommandError> {
+    if arguments.is_empty() { Ok(command) } else { Err(CommandError::Syntax(verb)) }
+}
+
 /// Parses MAIL or RCPT after repairing its path. An address without a domain gets `domain`.
 pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static>> {
-    if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+    if has_control_characters(line) {
         return None;
     }
     let (_, rest) = str::from_utf8(line).ok()?.split_once([' ', '\t'])?;
-    let path = |keyword| repaired(after_keyword(rest.trim(), keyword)?);
     let paths = PathParser { bare_addresses: true, domain };
     match verb(line) {
-        "MAIL" => parse_mail(&format!("FROM:{}", path("FROM")?), paths).ok(),
-        "RCPT" => parse_rcpt(&format!("TO:{}", path("TO")?), paths).ok(),
+        "MAIL" => {
+            let path = repaired(after_keyword(rest.trim(), "FROM")?)?;
+            parse_mail(&format!("FROM:{path}"), paths).ok()
+        }
+        "RCPT" => {
+            let path = repaired(after_keyword(rest.trim(), "TO")?)?;
+            parse_rcpt(&format!("TO:{path}"), paths).ok()
+        }
         _ => None,
     }
 }
@@ -216,23 +237,21 @@ pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static
 /// odd forms such as `a..b`, so that the policy can decide about them. The name goes into the
 /// `Received` field, so characters that need quoting there are refused.
 fn hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, CommandError> {
-    let literal = text.starts_with('[');
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c) || !c.is_ascii();
-    let good = (1..=DOMAIN_BYTES_MAX).contains(&text.len())
-        && if literal {
-            is_literal(text) || is_loose_literal(text)
-        } else {
-            text.chars().all(plain)
-        };
     if text.is_empty() {
-        return Err(CommandError::Syntax(if verb == "EHLO" {
-            "EHLO hostname"
-        } else {
-            "HELO hostname"
-        }));
+        let syntax = if verb == "EHLO" { "EHLO hostname" } else { "HELO hostname" };
+        return Err(CommandError::Syntax(syntax));
     }
+    if text.len() > DOMAIN_BYTES_MAX {
+        return Err(CommandError::HelloName(verb));
+    }
+
+    let is_safe = if text.starts_with('[') {
+        is_literal(text) || is_loose_literal(text)
+    } else {
+        text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c) || !c.is_ascii())
+    };
     // A name in UTF-8 must be a valid domain (RFC 6531 §3.7.1 requires A-labels).
-    if good && (text.is_ascii() || is_domain(text)) {
+    if is_safe && (text.is_ascii() || is_domain(text)) {
         Ok(text)
     } else {
         Err(CommandError::HelloName(verb))
@@ -241,7 +260,7 @@ fn hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, CommandE
 
 /// Parses a greeting with any name or none. The name must go through [`defused_name`].
 pub fn parse_odd_hello(line: &[u8]) -> Option<Command<'_>> {
-    if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+    if has_control_characters(line) {
         return None;
     }
     let text = line.utf8_chunks().next()?.valid();
@@ -259,8 +278,10 @@ pub fn defused_name(name: &str) -> String {
     if hello_name(name, "HELO").is_ok() {
         return name.to_owned();
     }
-    let defused = |c: char| if c.is_ascii_alphanumeric() || "-_.*~^".contains(c) { c } else { '?' };
-    name.chars().take(DOMAIN_BYTES_MAX).map(defused).collect()
+    name.chars()
+        .take(DOMAIN_BYTES_MAX)
+        .map(|c| if c.is_ascii_alphanumeric() || "-_.*~^".contains(c) { c } else { '?' })
+        .collect()
 }
 
 /// Accepts an IPv6 literal without its tag, as in `[2001:db8::1]`: it is wrong but common.
@@ -271,12 +292,14 @@ fn is_loose_literal(text: &str) -> bool {
 }
 
 fn parse_auth(rest: &str) -> Result<Command<'_>, CommandError> {
+    const SYNTAX: CommandError = CommandError::Syntax("AUTH mechanism [initial-response]");
     let mut words = rest.split_ascii_whitespace();
-    let (mechanism, initial) = (words.next(), words.next());
-    match (mechanism, words.next()) {
-        (Some(mechanism), None) => Ok(Command::Auth { mechanism, initial }),
-        _ => Err(CommandError::Syntax("AUTH mechanism [initial-response]")),
+    let mechanism = words.next().ok_or(SYNTAX)?;
+    let initial = words.next();
+    if words.next().is_some() {
+        return Err(SYNTAX);
     }
+    Ok(Command::Auth { mechanism, initial })
 }
 
 fn parse_bdat(rest: &str) -> Result<Command<'_>, CommandError> {
@@ -295,14 +318,19 @@ fn parse_bdat(rest: &str) -> Result<Command<'_>, CommandError> {
 
 /// Parses digits. Numbers that are too large become `u64::MAX`, which exceeds every size limit.
 fn decimal(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.len() <= 20 && text.bytes().all(|b| b.is_ascii_digit());
-    digits.then(|| text.parse().unwrap_or(u64::MAX))
+    if text.is_empty() || text.len() > SIZE_DIGITS_MAX || !text.bytes().all(|b| b.is_ascii_digit())
+    {
+        return None;
+    }
+    Some(text.parse().unwrap_or(u64::MAX))
 }
 
 /// Strips `FROM:` or `TO:`. Blanks after the colon are wrong but common.
 fn after_keyword<'a>(rest: &'a str, keyword: &str) -> Option<&'a str> {
     let (word, path) = rest.split_at_checked(keyword.len())?;
-    let path = word.eq_ignore_ascii_case(keyword).then_some(path)?;
+    if !word.eq_ignore_ascii_case(keyword) {
+        return None;
+    }
     Some(path.trim_start().strip_prefix(':')?.trim_start())
 }
 
@@ -314,6 +342,7 @@ fn parameters(rest: &str) -> impl Iterator<Item = (String, Option<&str>)> {
     })
 }
 
+/// Stores the value of a parameter, which may be given only once. `None` stands for a bad value.
 fn set<T>(slot: &mut Option<T>, value: Option<T>, name: &'static str) -> Result<(), CommandError> {
     if slot.is_some() {
         return Err(CommandError::RepeatedParameter(name));
@@ -329,62 +358,70 @@ struct PathParser<'a> {
     domain: Option<&'a str>,
 }
 
+struct ParsedPath<'a> {
+    path: Path,
+    /// The text after the path.
+    rest: &'a str,
+    /// The client gave the address without its domain.
+    was_bare: bool,
+}
+
 impl PathParser<'_> {
-    /// Returns the path, the text after it, and whether the client gave it without a domain.
-    fn parse(self, text: &str) -> Result<(Path, &str, bool), PathError> {
+    fn parse(self, text: &str) -> Result<ParsedPath<'_>, PathError> {
         let path = if self.bare_addresses { parse_bare_path(text) } else { parse_path(text) };
         let was_bare = matches!(path, Err(PathError::NoDomain) | Ok((Path::Postmaster, _)));
-        let parsed = match (path, self.domain) {
-            (Err(PathError::NoDomain) | Ok((Path::Postmaster, _)), Some(domain)) => {
-                qualified_path(text, domain)
-            }
-            (path, _) => path,
+        let (path, rest) = match self.domain {
+            Some(domain) if was_bare => qualified_path(text, domain)?,
+            _ => path?,
         };
-        parsed.map(|(path, rest)| (path, rest, was_bare))
+        Ok(ParsedPath { path, rest, was_bare })
     }
 }
 
 fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("MAIL FROM:<reverse-path> [parameters]");
     let path = after_keyword(rest, "FROM").ok_or(SYNTAX)?;
-    let (sender, rest, was_bare) = paths.parse(path).map_err(CommandError::Sender)?;
+    let ParsedPath { path: sender, rest, was_bare } =
+        paths.parse(path).map_err(CommandError::Sender)?;
     if sender == Path::Postmaster {
         return Err(CommandError::Sender(PathError::NoDomain));
     }
     if !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
-    let mut found = MailParameters { was_bare, ..MailParameters::default() };
+
+    let mut parsed = MailParameters { was_bare, ..MailParameters::default() };
     for (key, value) in parameters(rest) {
         match key.as_str() {
-            "SIZE" => set(&mut found.size, value.and_then(decimal), "SIZE")?,
-            "BODY" => set(&mut found.eight_bit, value.and_then(body), "BODY")?,
+            "SIZE" => set(&mut parsed.size, value.and_then(decimal), "SIZE")?,
+            "BODY" => set(&mut parsed.eight_bit, value.and_then(body), "BODY")?,
             "SMTPUTF8" if value.is_none() => {
-                if std::mem::replace(&mut found.smtputf8, true) {
+                if std::mem::replace(&mut parsed.smtputf8, true) {
                     return Err(CommandError::RepeatedParameter("SMTPUTF8"));
                 }
             }
             "SMTPUTF8" => return Err(CommandError::BadParameter("SMTPUTF8")),
-            "REQUIRETLS" if value.is_none() && !found.requires_tls => found.requires_tls = true,
+            "REQUIRETLS" if value.is_none() && !parsed.requires_tls => parsed.requires_tls = true,
             "REQUIRETLS" => return Err(CommandError::BadParameter("REQUIRETLS")),
-            "PRDR" if value.is_none() && !found.prdr => found.prdr = true,
+            "PRDR" if value.is_none() && !parsed.prdr => parsed.prdr = true,
             "PRDR" => return Err(CommandError::BadParameter("PRDR")),
             "AUTH" => {
                 let value = value.and_then(|v| xtext(v, AUTH_SENDER_BYTES_MAX));
-                set(&mut found.auth, value, "AUTH")?;
+                set(&mut parsed.auth, value, "AUTH")?;
             }
-            "RET" => set(&mut found.return_headers_only, value.and_then(ret), "RET")?,
+            "RET" => set(&mut parsed.return_headers_only, value.and_then(ret), "RET")?,
             "ENVID" => {
                 let value = value.and_then(|v| xtext(v, ENVELOPE_ID_BYTES_MAX));
-                set(&mut found.envelope_id, value, "ENVID")?;
+                set(&mut parsed.envelope_id, value, "ENVID")?;
             }
             _ => return Err(CommandError::UnknownParameter("MAIL")),
         }
     }
-    Ok(Command::Mail { sender, parameters: found })
+    Ok(Command::Mail { sender, parameters: parsed })
 }
 
-/// BINARYMIME is not advertised (RFC 3030 §3), so it is refused like any unknown value.
+/// Parses BODY, and returns whether it is 8-bit. BINARYMIME is not advertised (RFC 3030 §3), so it
+/// is refused like any unknown value.
 fn body(value: &str) -> Option<bool> {
     match value.to_ascii_uppercase().as_str() {
         "7BIT" => Some(false),
@@ -393,6 +430,7 @@ fn body(value: &str) -> Option<bool> {
     }
 }
 
+/// Parses RET, and returns whether it asks for the header only.
 fn ret(value: &str) -> Option<bool> {
     match value.to_ascii_uppercase().as_str() {
         "FULL" => Some(false),
@@ -401,8 +439,12 @@ fn ret(value: &str) -> Option<bool> {
     }
 }
 
-/// RFC 3461 §4: printable ASCII without `=`, `+` only before two upper-case hex digits.
+/// Validates xtext: printable ASCII without `=`, and `+` only before two hex digits (RFC 3461 §4).
 fn xtext(value: &str, longest: usize) -> Option<String> {
+    if value.is_empty() || value.len() > longest {
+        return None;
+    }
+
     let bytes = value.as_bytes();
     let mut checked = value.to_owned();
     for (at, byte) in bytes.iter().enumerate() {
@@ -416,41 +458,48 @@ fn xtext(value: &str, longest: usize) -> Option<String> {
             _ => {}
         }
     }
-    (1..=longest).contains(&bytes.len()).then_some(checked)
+    Some(checked)
 }
 
 fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("RCPT TO:<forward-path> [parameters]");
     let path = after_keyword(rest, "TO").ok_or(SYNTAX)?;
-    let (recipient, rest, was_bare) = paths.parse(path).map_err(CommandError::Recipient)?;
+    let ParsedPath { path: recipient, rest, was_bare } =
+        paths.parse(path).map_err(CommandError::Recipient)?;
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
-    let mut found = RcptParameters { was_bare, ..RcptParameters::default() };
+
+    let mut parsed = RcptParameters { was_bare, ..RcptParameters::default() };
     for (key, value) in parameters(rest) {
         match key.as_str() {
-            "NOTIFY" => set(&mut found.notify, value.and_then(notify), "NOTIFY")?,
-            "ORCPT" => set(&mut found.original, value.and_then(original), "ORCPT")?,
+            "NOTIFY" => set(&mut parsed.notify, value.and_then(notify), "NOTIFY")?,
+            "ORCPT" => set(&mut parsed.original, value.and_then(original), "ORCPT")?,
             _ => return Err(CommandError::UnknownParameter("RCPT")),
         }
     }
-    Ok(Command::Rcpt { recipient, parameters: found })
+    Ok(Command::Rcpt { recipient, parameters: parsed })
 }
 
+/// Validates NOTIFY, and returns it in upper case.
 fn notify(value: &str) -> Option<String> {
     let value = value.to_ascii_uppercase();
     let mut words = value.split(',');
-    let good = value == "NEVER" || words.all(|w| ["SUCCESS", "FAILURE", "DELAY"].contains(&w));
-    good.then_some(value)
+    let is_valid =
+        value == "NEVER" || words.all(|word| ["SUCCESS", "FAILURE", "DELAY"].contains(&word));
+    if is_valid { Some(value) } else { None }
 }
 
+/// Validates ORCPT, which has the form `type;address`.
 fn original(value: &str) -> Option<String> {
     let (kind, address) = value.split_once(';')?;
-    let good = !kind.is_empty()
-        && kind.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-        && value.len() <= ORIGINAL_RECIPIENT_BYTES_MAX;
+    let is_valid_kind =
+        !kind.is_empty() && kind.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    if !is_valid_kind || value.len() > ORIGINAL_RECIPIENT_BYTES_MAX {
+        return None;
+    }
     let address = xtext(address, ORIGINAL_RECIPIENT_BYTES_MAX)?;
-    good.then(|| format!("{kind};{address}"))
+    Some(format!("{kind};{address}"))
 }
 
 #[cfg(test)]

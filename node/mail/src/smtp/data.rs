@@ -28,7 +28,7 @@ pub enum LineEnds {
 
 /// State of the reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum State {
     /// At the beginning of the content, or after CRLF.
     LineStart,
     /// After a dot at `LineStart`, which is held back.
@@ -52,13 +52,14 @@ enum At {
 /// Reads content in pieces. The result does not depend on their sizes.
 #[derive(Clone, Debug)]
 pub struct ContentReader {
-    at: At,
+    state: State,
     line_ends: LineEnds,
     /// True for DATA: dots are stuffed and end the content. False for BDAT: dots are content (RFC
     /// 3030 §2).
-    dots: bool,
+    is_dot_stuffed: bool,
+    /// A bare CR or LF was found that not every client may send.
     bare: bool,
-    /// Whether a dot after a bare LF can end the content. `None`: the first line will decide.
+    /// Whether a dot after a bare LF can end the content, or `None` until the first line decides.
     lf_begins_line: Option<bool>,
     separator: Separator,
 }
@@ -66,14 +67,21 @@ pub struct ContentReader {
 impl ContentReader {
     /// Creates a reader for DATA.
     pub fn data(line_ends: LineEnds) -> Self {
-        let lf_begins_line = (line_ends != LineEnds::Lf).then_some(false);
+        let lf_begins_line = if line_ends == LineEnds::Lf { None } else { Some(false) };
         let separator = Separator::default();
-        Self { at: At::LineStart, line_ends, dots: true, bare: false, lf_begins_line, separator }
+        Self {
+            state: State::LineStart,
+            line_ends,
+            is_dot_stuffed: true,
+            bare: false,
+            lf_begins_line,
+            separator,
+        }
     }
 
     /// Creates a reader for all BDAT chunks of one message.
     pub fn chunks(line_ends: LineEnds) -> Self {
-        Self { dots: false, lf_begins_line: Some(false), ..Self::data(line_ends) }
+        Self { is_dot_stuffed: false, lf_begins_line: Some(false), ..Self::data(line_ends) }
     }
 
     /// Whether the content must be refused because of a bare CR or LF.
@@ -93,30 +101,33 @@ impl ContentReader {
 
     /// Whether the final dot has been read (DATA only).
     pub fn ended(&self) -> bool {
-        self.at == At::End
+        self.state == State::End
     }
 
     /// Reads `input` up to its end or the end of the content, and appends the decoded bytes to
     /// `out`, at most twice the length of the input. Returns the number of bytes read; the rest are
     /// commands.
     pub fn read(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
-        if !self.dots {
+        if !self.is_dot_stuffed {
             self.separator.add(input);
         }
         out.reserve(input.len());
         let mut next = 0;
-        while next < input.len() && self.at != At::End {
+        while next < input.len() && self.state != State::End {
             next += self.plain(&input[next..], out);
             if next == input.len() {
                 break;
             }
-            if self.at == At::Inside || (self.at == At::LineStart && !self.dots) {
+
+            if self.state == State::Inside
+                || (self.state == State::LineStart && !self.is_dot_stuffed)
+            {
                 let rest = &input[next..];
                 let run = memchr::memchr2(b'\r', b'\n', rest).unwrap_or(rest.len());
                 self.emit(&rest[..run], out);
                 next += run;
                 if run > 0 {
-                    self.at = At::Inside;
+                    self.state = State::Inside;
                 }
                 if next == input.len() {
                     break;
@@ -130,9 +141,9 @@ impl ContentReader {
 
     /// Must be called after the last BDAT chunk: a CR at its end is a bare one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
-        if matches!(self.at, At::Cr | At::SecondCr) {
+        if matches!(self.state, State::Cr | State::SecondCr) {
             self.bare_line_end(out);
-            self.at = At::Inside;
+            self.state = State::Inside;
         }
     }
 
@@ -140,86 +151,93 @@ impl ContentReader {
     /// line begins with a dot. Almost all content consists of such blocks.
     fn plain(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
         let Some(first) = input.first() else { return 0 };
-        let begins = match self.at {
-            At::LineStart => *first != b'\n' && (*first != b'.' || !self.dots),
-            At::Inside => *first != b'\n',
-            At::Dot | At::DotCr | At::Cr | At::SecondCr | At::Lf | At::LfDot | At::End => false,
+        let begins = match self.state {
+            State::LineStart => *first != b'\n' && (*first != b'.' || !self.is_dot_stuffed),
+            State::Inside => *first != b'\n',
+            State::Dot
+            | State::DotCr
+            | State::Cr
+            | State::SecondCr
+            | State::Lf
+            | State::LfDot
+            | State::End => false,
         };
         if !begins || self.lf_begins_line.is_none() {
             return 0;
         }
         let length = plain_length(input);
         let Some(last) = input[..length].last() else { return 0 };
-        self.at = if *last == b'\n' { At::LineStart } else { At::Inside };
+        self.state = if *last == b'\n' { State::LineStart } else { State::Inside };
         self.emit(&input[..length], out);
         length
     }
 
+    /// Advances the state machine by one byte.
     fn step(&mut self, byte: u8, out: &mut Vec<u8>) {
-        self.at = match (self.at, byte) {
-            (At::DotCr, b'\n') => At::End,
-            (At::Dot, b'\n') if self.line_ends == LineEnds::Lf => At::End,
-            (At::Cr, b'\n') => {
+        self.state = match (self.state, byte) {
+            (State::DotCr, b'\n') => State::End,
+            (State::Dot, b'\n') if self.line_ends == LineEnds::Lf => State::End,
+            (State::Cr, b'\n') => {
                 self.lf_begins_line.get_or_insert(false);
                 self.emit(b"\r\n", out);
-                At::LineStart
+                State::LineStart
             }
             // The line is a dot without a proper CRLF. It is content, and the output must not let
             // another server take it for the end.
-            (At::DotCr, _) => {
+            (State::DotCr, _) => {
                 self.emit(b".", out);
                 self.bare_line_end(out);
                 return self.step(byte, out);
             }
             // A program has converted CRLF a second time. Two line ends would end the header there.
-            (At::SecondCr, b'\n') => {
+            (State::SecondCr, b'\n') => {
                 self.lf_begins_line.get_or_insert(false);
-                At::LineStart
+                State::LineStart
             }
-            (At::Cr | At::SecondCr, b'\r') => {
+            (State::Cr | State::SecondCr, b'\r') => {
                 self.bare_line_end(out);
-                At::SecondCr
+                State::SecondCr
             }
-            (At::Cr | At::SecondCr, _) => {
+            (State::Cr | State::SecondCr, _) => {
                 self.bare_line_end(out);
                 return self.step(byte, out);
             }
-            (At::Dot, b'\r') => At::DotCr,
-            (At::Dot, b'\n') => {
+            (State::Dot, b'\r') => State::DotCr,
+            (State::Dot, b'\n') => {
                 self.emit(b".", out);
                 self.bare_line_end(out);
-                At::Lf
+                State::Lf
             }
             // The stuffed dot is dropped (RFC 5321 §4.5.2).
-            (At::Dot, _) => {
+            (State::Dot, _) => {
                 self.emit(&[byte], out);
-                At::Inside
+                State::Inside
             }
-            (At::LineStart, b'.') if self.dots => At::Dot,
-            (At::LineStart | At::Inside, b'\r') => At::Cr,
-            (At::LineStart | At::Inside, b'\n') if !self.dots => {
+            (State::LineStart, b'.') if self.is_dot_stuffed => State::Dot,
+            (State::LineStart | State::Inside, b'\r') => State::Cr,
+            (State::LineStart | State::Inside, b'\n') if !self.is_dot_stuffed => {
                 self.emit(b"\r\n", out);
-                At::LineStart
+                State::LineStart
             }
-            (At::LineStart | At::Inside, b'\n') => {
+            (State::LineStart | State::Inside, b'\n') => {
                 self.bare_line_end(out);
-                if *self.lf_begins_line.get_or_insert(true) { At::LineStart } else { At::Lf }
+                if *self.lf_begins_line.get_or_insert(true) { State::LineStart } else { State::Lf }
             }
-            (At::Lf, b'.') => {
+            (State::Lf, b'.') => {
                 self.emit(b".", out);
-                At::LfDot
+                State::LfDot
             }
             // Libraries such as Python's smtplib stuff dots after a bare LF too.
-            (At::LfDot, b'.') => At::Inside,
-            (At::Lf | At::LfDot, _) => {
-                self.at = At::Inside;
+            (State::LfDot, b'.') => State::Inside,
+            (State::Lf | State::LfDot, _) => {
+                self.state = State::Inside;
                 return self.step(byte, out);
             }
-            (At::LineStart | At::Inside, _) => {
+            (State::LineStart | State::Inside, _) => {
                 self.emit(&[byte], out);
-                At::Inside
+                State::Inside
             }
-            (At::End, _) => At::End,
+            (State::End, _) => State::End,
         };
     }
 
@@ -228,7 +246,7 @@ impl ContentReader {
     fn bare_line_end(&mut self, out: &mut Vec<u8>) {
         self.bare = true;
         self.emit(b"\r\n", out);
-        self.at = At::Inside;
+        self.state = State::Inside;
     }
 
     fn emit(&self, bytes: &[u8], out: &mut Vec<u8>) {
@@ -243,10 +261,10 @@ impl ContentReader {
 /// must check the first byte, whose meaning depends on what came before.
 #[must_use]
 pub fn plain_length(content: &[u8]) -> usize {
-    let (blocks, followers) =
-        (content.as_chunks().0, content.get(1..).unwrap_or_default().as_chunks().0);
-    let both = blocks.iter().zip(followers);
-    let length = BLOCK_BYTES * both.take_while(|(block, next)| is_plain(block, next)).count();
+    let (blocks, _) = content.as_chunks();
+    let (shifted_blocks, _) = content.get(1..).unwrap_or_default().as_chunks();
+    let pairs = blocks.iter().zip(shifted_blocks);
+    let length = BLOCK_BYTES * pairs.take_while(|(block, next)| is_plain(block, next)).count();
     // A CR at the end is left for the next step, which sees its LF.
     length - usize::from(content[..length].ends_with(b"\r"))
 }

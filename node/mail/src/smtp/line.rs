@@ -38,8 +38,8 @@ pub struct LineReader {
 }
 
 impl LineReader {
-    /// Returns the next line, or `None` if its end has not arrived. `strict`: only CRLF is a valid
-    /// line end. Otherwise a bare CR or LF ends a line too.
+    /// Returns the next line, or `None` if its end has not arrived. With `strict`, only CRLF is
+    /// a valid line end. Otherwise a bare CR or LF ends a line too.
     pub fn next(&mut self, input: &mut BytesMut, strict: bool) -> Option<Line> {
         if input.first() == Some(&TLS_HANDSHAKE) && !self.skipping {
             return Some(Line::Tls);
@@ -56,12 +56,14 @@ impl LineReader {
             }
             return None;
         };
+
         self.scanned = 0;
         self.has_seen_crlf |= !end.bare;
         let mut line = input.split_to(end.after);
         if std::mem::take(&mut self.skipping) || line.len() > COMMAND_LINE_BYTES_MAX {
             return Some(Line::TooLong);
         }
+
         line.truncate(end.text);
         if strict && (end.bare || memchr::memchr(b'\r', &line).is_some()) {
             self.refused = Some(line).filter(|line| !line.contains(&b'\r'));

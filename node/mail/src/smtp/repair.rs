@@ -7,8 +7,8 @@ use crate::{
     local_part::{has_specials, quoted},
 };
 
-/// Returns the text after `FROM:` or `TO:` with a plain path at its start. `None`: the path does not
-/// name exactly one address. The result must still be parsed.
+/// Rewrites the text after `FROM:` or `TO:` so that it starts with a plain path, which must still
+/// be parsed. Returns `None` unless the path names exactly one address.
 pub(super) fn repaired(text: &str) -> Option<String> {
     let (tokens, parameters) = tokens(text)?;
     let mut address = String::new();
@@ -27,6 +27,7 @@ pub(super) fn repaired(text: &str) -> Option<String> {
             }
         }
     }
+
     let path = format!("<{address}>");
     if parse_bare_path(&path).is_err()
         && let Some((local, domain)) = AddrSpec::new(&address).parts()
@@ -78,14 +79,18 @@ fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
                 Token::Text(&rest[..length])
             }
             '\\' => {
-                length += rest[1..].chars().next().filter(|c| !"<>\"".contains(*c))?.len_utf8();
+                let escaped = rest[1..].chars().next().filter(|c| !"<>\"".contains(*c))?;
+                length += escaped.len_utf8();
                 Token::Text(&rest[1..length])
             }
             _ => Token::Text(&rest[..length]),
         });
         rest = &rest[length..];
     }
-    (depth == 0 && !tokens.is_empty()).then_some((tokens, rest))
+    if depth > 0 || tokens.is_empty() {
+        return None;
+    }
+    Some((tokens, rest))
 }
 
 /// Returns the length of the comment or the quoted string at the start of a text.
@@ -94,7 +99,9 @@ fn enclosed(text: &str, end: char) -> Option<usize> {
     let mut characters = text.char_indices().skip(1);
     while let Some((at, c)) = characters.next() {
         match c {
-            '\\' => drop(characters.next()),
+            '\\' => {
+                characters.next();
+            }
             '(' if end == ')' => depth += 1,
             _ if c != end => {}
             _ if depth == 0 => return Some(at + 1),

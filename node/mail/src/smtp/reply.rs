@@ -190,12 +190,12 @@ impl Reply {
 
     /// Returns one of [`CLASSES`].
     pub fn class(&self) -> &'static str {
-        let [done, more, later, never] = CLASSES;
+        let [success, intermediate, temporary, permanent] = CLASSES;
         match self.code / 100 {
-            2 => done,
-            3 => more,
-            4 => later,
-            _ => never,
+            2 => success,
+            3 => intermediate,
+            4 => temporary,
+            _ => permanent,
         }
     }
 
@@ -208,22 +208,18 @@ impl Reply {
             REPLY_LINE_BYTES_MAX - "250-".len() - enhanced.len() - space.len() - "\r\n".len();
         // Always three digits (RFC 5321 §4.2).
         let code = [100, 10, 1].map(|unit| b'0' + (self.code / unit % 10) as u8);
-        let mut line = |mark: &str, text: &str| {
-            out.put_slice(&code);
-            for part in [mark, enhanced, space, text, "\r\n"] {
-                out.put_slice(part.as_bytes());
-            }
-        };
+
         let clean = self.clean();
         let mut lines = clean.split('\n').peekable();
         while let Some(mut rest) = lines.next() {
             while rest.len() > room {
                 // The text is ASCII, so every index is a character boundary.
                 let cut = rest[..room].rfind(' ').filter(|at| *at > 0).unwrap_or(room);
-                line("-", &rest[..cut]);
+                write_line(out, code, ["-", enhanced, space, &rest[..cut]]);
                 rest = rest[cut..].trim_start();
             }
-            line(if lines.peek().is_some() { "-" } else { " " }, rest);
+            let separator = if lines.peek().is_some() { "-" } else { " " };
+            write_line(out, code, [separator, enhanced, space, rest]);
         }
     }
 
@@ -234,6 +230,15 @@ impl Reply {
         }
         Cow::Owned(self.text.replace(|c| !matches!(c, '\n' | ' '..='~'), "?"))
     }
+}
+
+/// Appends one line of a reply: its code, the `parts` that follow the code, and CRLF.
+fn write_line(out: &mut impl BufMut, code: [u8; 3], parts: [&str; 4]) {
+    out.put_slice(&code);
+    for part in parts {
+        out.put_slice(part.as_bytes());
+    }
+    out.put_slice(b"\r\n");
 }
 
 #[cfg(test)]

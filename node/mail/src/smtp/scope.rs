@@ -1,8 +1,12 @@
-//! Tells what a server's refusal is about. Pacing, callouts and the bounces of lists all ask here.
+//! Classifies another server's refusal by what it is about, such as one recipient or our IP
+//! address. Pacing, callouts and the bounce handling of lists all depend on this.
 
 use std::net::IpAddr;
 
 use crate::message::Status;
+
+/// The subject of the enhanced status codes for security and policy (RFC 3463 §3.8).
+const POLICY_SUBJECT: u16 = 7;
 
 /// The subject of a refusal, from the narrowest to the widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +55,7 @@ pub struct Meaning {
 }
 
 /// A known reply. It must match one of the statuses and one of the phrases, unless there are none.
-struct Known {
+struct KnownReply {
     /// Subject and detail of enhanced status codes, such as `2.2`, `6.*` or `7.500-699`.
     statuses: &'static str,
     /// In lower case, separated by `|`.
@@ -61,8 +65,8 @@ struct Known {
     limit: Option<Limit>,
 }
 
-const fn about(scope: Scope, statuses: &'static str, phrases: &'static str) -> Known {
-    Known { statuses, phrases, scope: Some(scope), limit: None }
+const fn about(scope: Scope, statuses: &'static str, phrases: &'static str) -> KnownReply {
+    KnownReply { statuses, phrases, scope: Some(scope), limit: None }
 }
 
 const fn limit(
@@ -70,22 +74,23 @@ const fn limit(
     scope: Option<Scope>,
     statuses: &'static str,
     phrases: &'static str,
-) -> Known {
-    Known { statuses, phrases, scope, limit: Some(limit) }
+) -> KnownReply {
+    KnownReply { statuses, phrases, scope, limit: Some(limit) }
 }
 
-const OF_RATE: &str =
+const RATE_PHRASES: &str =
     "rate limit|rate-limit|ratelimit|rate exceeded|throttl|too fast|too much mail";
-const OF_UNKNOWN_USERS: &str = "user unknown|unknown user|no such user|unknown recipient|no such recipient|\
+const UNKNOWN_USER_PHRASES: &str = "user unknown|unknown user|no such user|unknown recipient|no such recipient|\
     invalid recipient|no mailbox|mailbox not found|mailbox is full|over quota|account is disabled";
-const OF_BLOCKLISTS: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
+const BLOCKLIST_PHRASES: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
     client host|your ip|sending ip|ip address|reverse dns|ptr record|reputation|helo command|\
     helo name|ehlo |starttls| rbl|is listed|?ip=|\
     relay access|relaying|relay not|unable to relay|authentication required";
 
-/// The first row that matches applies. The codes are those of RFC 3463 and RFC 7372, and of the lists of errors that Google
-/// and Microsoft publish. Rows with a limit apply only to temporary replies.
-const KNOWN: [Known; 21] = [
+/// The first row that matches applies. The codes are those of RFC 3463 and RFC 7372, and of the
+/// lists of errors that Google and Microsoft publish. Rows with a limit apply only to temporary
+/// replies.
+const KNOWN_REPLIES: [KnownReply; 21] = [
     about(Scope::Message, "2.3 3.4 6.*", ""),
     about(Scope::Sender, "1.7-8", ""),
     about(Scope::Recipient, "1.1-6 1.10 2.1-2 7.13 7.17", ""),
@@ -101,13 +106,13 @@ const KNOWN: [Known; 21] = [
     // Each tenant of Exchange Online decides for itself.
     limit(Limit::Rate, Some(Scope::Domain), "7.500-699", ""),
     limit(Limit::Rate, Some(Scope::Provider), "", "unexpected volume"),
-    limit(Limit::Rate, None, "", OF_RATE),
+    limit(Limit::Rate, None, "", RATE_PHRASES),
     about(Scope::Recipient, "", "greylist|graylist|grey-list|grey list"),
     about(Scope::Source, "7.25", ""),
     about(Scope::Message, "7.20-27 7.509 7.515", ""),
-    about(Scope::Recipient, "", OF_UNKNOWN_USERS),
+    about(Scope::Recipient, "", UNKNOWN_USER_PHRASES),
     about(Scope::Message, "", "dmarc|dkim|spf |unauthenticated"),
-    about(Scope::Source, "", OF_BLOCKLISTS),
+    about(Scope::Source, "", BLOCKLIST_PHRASES),
     about(
         Scope::Message,
         "",
@@ -124,9 +129,10 @@ const KNOWN: [Known; 21] = [
 pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Meaning {
     let words = words_of(text);
     let is_temporary = code < 500;
-    let mut rows = KNOWN.iter().filter(|row| is_temporary || row.limit.is_none());
+    let mut rows = KNOWN_REPLIES.iter().filter(|row| is_temporary || row.limit.is_none());
     let row = rows.find(|row| row.matches(status, &words));
-    let is_policy = status.is_some_and(|status| status.subject_and_detail().0 == 7);
+
+    let is_policy = status.is_some_and(|status| status.subject_and_detail().0 == POLICY_SUBJECT);
     let narrowest = match step {
         Step::Connect => Scope::Host,
         Step::Mail => Scope::Sender,
@@ -143,29 +149,42 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
     }
 }
 
-/// Whether a refusal is about our IP address and nothing else, so that another address may try. This is stricter than
-/// [`Scope::Source`], because a decision about the mail, its sender or its rate must not be evaded.
+/// Whether a refusal is about our IP address and nothing else, so that another address may try.
+/// This is stricter than [`Scope::Source`], because a decision about the mail, its sender or its
+/// rate must not be evaded.
 #[must_use]
 pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
-    const OF_OTHER_THINGS: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
+    const UNRELATED_PHRASES: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
         sending domain|your domain|content|contain|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
-    const OF_ADDRESS: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|banned sender[|\
+    const ADDRESS_PHRASES: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|banned sender[|\
         relay access|relaying|relay not|unable to relay";
-    const OF_BLOCKING: &str = "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|\
+    const BLOCKING_PHRASES: &str = "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|\
         not authorized|permanently deferred";
+
     let words = words_of(text);
-    let has = |phrases: &str| phrases.split('|').any(|phrase| words.contains(phrase));
     let is_limit = classify(step, code, Status::find(text), text).limit.is_some();
-    if is_limit || has(OF_RATE) || has(OF_OTHER_THINGS) || has(OF_UNKNOWN_USERS) {
+    if is_limit
+        || contains_any(&words, RATE_PHRASES)
+        || contains_any(&words, UNRELATED_PHRASES)
+        || contains_any(&words, UNKNOWN_USER_PHRASES)
+    {
         return false;
     }
-    let names_ip = names_an_ip_address(text);
-    // Some providers quote the address in every refusal.
-    let is_blocked = has(OF_BLOCKING) && !has("this message");
+
     let is_permanent = code >= 500;
-    has(OF_ADDRESS)
-        || names_ip && (is_blocked || is_permanent && has("reputation"))
-        || step == Step::Connect && is_permanent
+    if contains_any(&words, ADDRESS_PHRASES) || (step == Step::Connect && is_permanent) {
+        return true;
+    }
+
+    // Some providers quote the address in every refusal, so that alone is not enough.
+    let is_blocked = contains_any(&words, BLOCKING_PHRASES) && !words.contains("this message");
+    let has_bad_reputation = is_permanent && words.contains("reputation");
+    names_an_ip_address(text) && (is_blocked || has_bad_reputation)
+}
+
+/// Whether `words` contains one of the `phrases`, which are separated by `|`.
+fn contains_any(words: &str, phrases: &str) -> bool {
+    phrases.split('|').any(|phrase| words.contains(phrase))
 }
 
 /// Whether a reply quotes an IP address, or speaks of one.
@@ -176,8 +195,9 @@ pub(super) fn names_an_ip_address(text: &str) -> bool {
     parts.any(|part| part == "ip" || part.parse::<IpAddr>().is_ok())
 }
 
-/// Returns the words in lower case, with one space around each. Mail addresses are left out, because the sender chooses them.
-/// So are the codes that each line of a reply repeats, because they would break a phrase apart.
+/// Returns the words in lower case, with one space around each. Mail addresses are left out,
+/// because the sender chooses them. So are the codes that each line of a reply repeats, because
+/// they would break a phrase apart.
 fn words_of(text: &str) -> String {
     let mut words = String::from(" ");
     for word in text.split_whitespace().filter(|word| !word.contains('@') && !is_code(word)) {
@@ -189,8 +209,11 @@ fn words_of(text: &str) -> String {
 
 /// Whether a word is like `550`, `5.7.1` or `550-5.7.1`.
 fn is_code(word: &str) -> bool {
-    let is_reply_code = |part: &str| part.len() == 3 && matches!(part.parse(), Ok(400..600));
     word.split('-').all(|part| is_reply_code(part) || Status::parse(part).is_some())
+}
+
+fn is_reply_code(word: &str) -> bool {
+    word.len() == 3 && matches!(word.parse(), Ok(400..600))
 }
 
 impl Scope {
@@ -210,11 +233,17 @@ impl Scope {
     }
 }
 
-impl Known {
+impl KnownReply {
     fn matches(&self, status: Option<Status>, words: &str) -> bool {
-        let has_status = |pattern| status.is_some_and(|status| is_among(status, pattern));
-        (self.statuses.is_empty() || self.statuses.split(' ').any(has_status))
-            && self.phrases.split('|').any(|phrase| words.contains(phrase))
+        self.matches_status(status) && contains_any(words, self.phrases)
+    }
+
+    fn matches_status(&self, status: Option<Status>) -> bool {
+        if self.statuses.is_empty() {
+            return true;
+        }
+        let Some(status) = status else { return false };
+        self.statuses.split(' ').any(|pattern| is_among(status, pattern))
     }
 }
 

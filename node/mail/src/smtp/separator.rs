@@ -9,8 +9,9 @@ pub(super) struct Separator {
     /// Bytes of the current line.
     length: usize,
     ends_with_cr: bool,
-    /// Whether the first line has ended with CRLF, and whether the last one has.
-    has_crlf: Option<(bool, bool)>,
+    /// Whether the first line has ended with CRLF, once it has ended.
+    first_has_crlf: Option<bool>,
+    previous_has_bare_lf: bool,
     /// Known after the empty line.
     is_doubtful: Option<bool>,
 }
@@ -21,7 +22,9 @@ impl Separator {
             let end = memchr::memchr(b'\n', bytes);
             let text = &bytes[..end.unwrap_or(bytes.len())];
             self.length = self.length.saturating_add(text.len());
-            self.ends_with_cr = text.last().map_or(self.ends_with_cr, |last| *last == b'\r');
+            if let Some(last) = text.last() {
+                self.ends_with_cr = *last == b'\r';
+            }
             let Some(end) = end else { return };
             self.end_line();
             bytes = &bytes[end + 1..];
@@ -36,9 +39,11 @@ impl Separator {
     fn end_line(&mut self) {
         let is_crlf = std::mem::take(&mut self.ends_with_cr);
         let is_empty = std::mem::take(&mut self.length) == usize::from(is_crlf);
-        let (first, previous) = self.has_crlf.unwrap_or((is_crlf, is_crlf));
-        self.has_crlf = Some((first, is_crlf));
-        self.is_doubtful = is_empty.then_some(first && !(previous && is_crlf));
+        let first_has_crlf = *self.first_has_crlf.get_or_insert(is_crlf);
+        if is_empty {
+            self.is_doubtful = Some(first_has_crlf && (self.previous_has_bare_lf || !is_crlf));
+        }
+        self.previous_has_bare_lf = !is_crlf;
     }
 }
 

@@ -5,7 +5,8 @@ use std::fmt;
 use super::scope::{self, Meaning, Step};
 use crate::message::Status;
 
-/// A reply that we have received. Every decision about it is made from these fields, never from a sentence that quotes it.
+/// A reply that we have received. Every decision about it is made from these fields, never from a
+/// sentence that quotes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerReply {
     pub step: Step,

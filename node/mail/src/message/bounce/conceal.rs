@@ -24,36 +24,10 @@ struct Secrets<'a> {
 }
 
 impl Reported {
-    /// Removes the addresses to which the recipient has led, and the host that was asked about them.
+    /// Removes the `private` addresses to which the recipient forwards, and the name of their host.
     #[must_use]
     pub fn concealing<'a>(self, private: impl IntoIterator<Item = &'a str>) -> Self {
-        let shown = self.recipient.to_lowercase();
-        let (local, domain) = AddrSpec::new(&shown).parts_or("");
-        let domains = Vec::from_iter(self.remote.as_deref().map(str::to_lowercase));
-        let mut secrets = Secrets {
-            shown: &self.recipient,
-            addresses: vec![shown.clone()],
-            local_parts: Vec::new(),
-            domains,
-        };
-        for address in private {
-            let address = address.to_lowercase();
-            let (its_local, its_domain) = AddrSpec::new(&address).parts_or("");
-            if its_local != local {
-                // A server may leave out a subaddress, or the quotation marks.
-                let pieces = its_local.split(|c| c == '+' || !is_in_word(c));
-                secrets.local_parts.extend(pieces.map(str::to_owned));
-                secrets.local_parts.push(its_local.to_owned());
-            }
-            if its_domain != domain {
-                secrets.domains.push(its_domain.to_owned());
-            }
-            secrets.addresses.push(address);
-        }
-        secrets
-            .local_parts
-            .retain(|piece| !piece.is_empty() && !ORDINARY_WORDS.contains(&&**piece));
-        secrets.domains.retain(|name| !name.is_empty());
+        let secrets = Secrets::new(&self, private);
         let text = secrets.removed_from(&self.text);
         let reply = self.reply.as_deref().map(|reply| secrets.removed_from(reply));
         let output = secrets.removed_from(&self.output);
@@ -61,7 +35,35 @@ impl Reported {
     }
 }
 
-impl Secrets<'_> {
+impl<'a> Secrets<'a> {
+    /// Collects the pieces of the `private` addresses that differ from the reported recipient.
+    fn new<'p>(reported: &'a Reported, private: impl IntoIterator<Item = &'p str>) -> Self {
+        let public = reported.recipient.to_lowercase();
+        let (public_local, public_domain) = AddrSpec::new(&public).parts_or("");
+        let mut addresses = vec![public.clone()];
+        let mut local_parts = Vec::new();
+        let mut domains = Vec::from_iter(reported.remote.as_deref().map(str::to_lowercase));
+
+        for address in private {
+            let address = address.to_lowercase();
+            let (local, domain) = AddrSpec::new(&address).parts_or("");
+            if local != public_local {
+                // A server may leave out a subaddress, or the quotation marks.
+                let pieces = local.split(|c| c == '+' || !is_in_word(c));
+                local_parts.extend(pieces.map(str::to_owned));
+                local_parts.push(local.to_owned());
+            }
+            if domain != public_domain {
+                domains.push(domain.to_owned());
+            }
+            addresses.push(address);
+        }
+
+        local_parts.retain(|piece| !piece.is_empty() && !ORDINARY_WORDS.contains(&piece.as_str()));
+        domains.retain(|name| !name.is_empty());
+        Self { shown: &reported.recipient, addresses, local_parts, domains }
+    }
+
     fn removed_from(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
         for piece in without_ip_addresses(text).split_inclusive(|c| !is_in_word(c)) {
@@ -72,29 +74,32 @@ impl Secrets<'_> {
         out
     }
 
+    /// Returns what to write instead of `word`, or `None` if it reveals nothing.
     fn replacement(&self, word: &str) -> Option<&str> {
         let word = word.to_lowercase();
         if self.addresses.contains(&word) {
             return Some(self.shown);
         }
-        // The next hop may have aliases of its own.
+
+        // Every other address is hidden too, because the next hop may have aliases of its own.
         let is_address = word.contains('@') || word.contains("%40");
         // Parsers need the reply code, even if a user has it as a name.
         let is_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
-        let has_local_part =
-            |local: &String| word == *local || word.split(['_', '\'']).any(|piece| piece == local);
         let is_secret = is_address
-            || self.local_parts.iter().any(has_local_part) && !is_code
+            || (self.local_parts.iter().any(|local| has_local_part(&word, local)) && !is_code)
             || self.domains.iter().any(|name| word.contains(name.as_str()));
-        is_secret.then_some(HIDDEN)
+        if is_secret { Some(HIDDEN) } else { None }
     }
+}
+
+fn has_local_part(word: &str, local: &str) -> bool {
+    word == local || word.split(['_', '\'']).any(|piece| piece == local)
 }
 
 /// Hides IP addresses, which reveal the provider as well as a name does.
 fn without_ip_addresses(text: &str) -> String {
-    let is_in_address = |c: char| c.is_alphanumeric() || matches!(c, '.' | ':');
     let mut out = String::with_capacity(text.len());
-    for piece in text.split_inclusive(|c| !is_in_address(c)) {
+    for piece in text.split_inclusive(|c: char| !c.is_alphanumeric() && !matches!(c, '.' | ':')) {
         let word = piece.trim_end_matches(|c: char| !c.is_alphanumeric());
         let is_address = word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok();
         out.push_str(if is_address { HIDDEN } else { word });

@@ -1,8 +1,8 @@
 //! Decides who gets a report, and what it may contain.
 //!
-//! Anybody can name any return path. A report to a forged one carries a stranger's text to a victim
-//! under our signature, so it says no more than is needed if the sender is genuine after all, as
-//! with forwarded mail.
+//! Anybody can name any return path, and a report to a forged one would carry a stranger's text to
+//! a victim under our signature. But a path that looks forged may be genuine, as with forwarded
+//! mail. Such a path is therefore told only of failures, and gets only the header back.
 
 use ppsw_base::{AuthResult, Envelope, FilterVerdict, Ret, TlsDemand};
 
@@ -60,9 +60,13 @@ pub fn entitlement(event: Event, envelope: &Envelope, path: ReturnPath) -> Optio
         return None;
     }
     if path == ReturnPath::Disowned {
-        return (event == Event::Failure).then_some(Extent::Header);
+        return if event == Event::Failure { Some(Extent::Header) } else { None };
     }
-    let is_junk = envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
+
+    let is_junk = envelope
+        .provenance
+        .as_ref()
+        .is_some_and(|provenance| provenance.filters >= FilterVerdict::Spam);
     // See RFC 3461 §4.3 and RFC 8689 §5.
     let returns_body = event == Event::Failure
         && envelope.ret != Some(Ret::Headers)
@@ -87,6 +91,7 @@ pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: Ret
     if envelope.sender.is_empty() {
         return notify.to_owned();
     }
+
     let mut words = Vec::new();
     let mut is_reduced = false;
     for event in [Event::Success, Event::Failure, Event::Delay] {
@@ -99,14 +104,14 @@ pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: Ret
             is_reduced = true;
         }
     }
-    match (is_reduced, words.is_empty()) {
-        (false, _) => notify.to_owned(),
-        (true, true) => "NEVER".to_owned(),
-        (true, false) => words.join(","),
+
+    if !is_reduced {
+        return notify.to_owned();
     }
+    if words.is_empty() { "NEVER".to_owned() } else { words.join(",") }
 }
 
-/// Returns `RET` for the next hop, for the same reason.
+/// Returns `RET` for the next hop, which must not return more of the message than we would.
 #[must_use]
 pub fn passed_ret(envelope: &Envelope, path: ReturnPath) -> Option<Ret> {
     match entitlement(Event::Failure, envelope, path) {

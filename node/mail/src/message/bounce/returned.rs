@@ -4,8 +4,8 @@
 use super::Extent;
 use crate::message::HeaderScan;
 
-/// The highest value of `bounce_return_size_limit` that has an effect. A report is part of a log
-/// entry.
+/// The highest value of `bounce_return_size_limit` that has an effect, because a report has to fit
+/// into an entry of the replicated log.
 pub const RETURNED_MESSAGE_BYTES_MAX: usize = 24 * 1024;
 
 /// The longest header that a report returns. Exchange Online has the same limit for all headers.
@@ -33,11 +33,16 @@ impl Returned {
         if extent == Extent::Message && fits && !start.is_empty() {
             return Self::Message(start.to_vec());
         }
-        let end = HeaderScan::default().end(start).map(|end| end.fields);
-        match end.or_else(|| is_whole.then_some(start.len())) {
-            Some(end @ 1..=RETURNED_HEADER_BYTES_MAX) => Self::Header(start[..end].to_vec()),
-            _ => Self::Nothing,
+
+        let header_length = match HeaderScan::default().end(start) {
+            Some(end) => end.fields,
+            None if is_whole => start.len(),
+            None => return Self::Nothing,
+        };
+        if header_length == 0 || header_length > RETURNED_HEADER_BYTES_MAX {
+            return Self::Nothing;
         }
+        Self::Header(start[..header_length].to_vec())
     }
 
     #[must_use]
@@ -49,6 +54,7 @@ impl Returned {
     }
 }
 
+/// Whether a text can be sent as 8-bit data, which allows neither NUL nor long lines.
 pub(super) fn needs_no_encoding(text: &[u8]) -> bool {
     !text.contains(&0) && text.split(|byte| *byte == b'\n').all(|line| line.len() <= LINE_BYTES_MAX)
 }

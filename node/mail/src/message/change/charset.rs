@@ -65,26 +65,31 @@ impl Declared {
     pub(super) fn encode(self, text: &str) -> Option<Vec<u8>> {
         let (charset, is_subset) = match self {
             Self::Known { charset, is_subset } => (charset, is_subset),
-            Self::Ascii => return text.is_ascii().then(|| text.into()),
-            Self::Shifting => {
-                return (text.is_ascii() && !text.contains(['+', '~'])).then(|| text.into());
+            Self::Ascii if text.is_ascii() => return Some(text.into()),
+            Self::Shifting if text.is_ascii() && !text.contains(['+', '~']) => {
+                return Some(text.into());
             }
-            Self::Ebcdic => return None,
+            Self::Ascii | Self::Shifting | Self::Ebcdic => return None,
         };
         if !charset.is_ascii_compatible() && charset != ISO_2022_JP {
             return None;
         }
+
         let (bytes, _, has_failed) = charset.encode(text);
-        let is_outside = is_subset && needs_extension(charset, text, &bytes);
-        (!has_failed && !is_outside).then(|| bytes.into_owned())
+        if has_failed || (is_subset && needs_extension(charset, text, &bytes)) {
+            return None;
+        }
+        Some(bytes.into_owned())
     }
 }
 
 /// Whether a text uses characters that Windows has added to a standard character set.
 fn needs_extension(charset: &'static Charset, text: &str, bytes: &[u8]) -> bool {
     if charset == GBK || charset == EUC_KR {
+        // In the standard sets, each character outside ASCII has two bytes above 0xA0.
         let wide = text.chars().filter(|character| !character.is_ascii()).count();
         return bytes.iter().filter(|byte| **byte > 0xa0).count() != 2 * wide;
     }
+    // ISO 8859 has only control characters in this range.
     charset.name().starts_with("windows-") && bytes.iter().any(|byte| (0x80..0xa0).contains(byte))
 }

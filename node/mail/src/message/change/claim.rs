@@ -1,4 +1,7 @@
-//! Checks that a signature or an invitation is there. Its type alone must not spare a sender the banner.
+//! Checks that a part which claims to be a signature or an invitation has such content.
+//!
+//! Signed messages and invitations get no addition. If the media type alone decided that, a sender
+//! could avoid the banner by mislabelling a part.
 
 use std::ops::Range;
 
@@ -7,13 +10,13 @@ use memchr::memmem;
 use super::{addition::Obstacle, editor::overlap, recode::Decoder};
 use crate::message::mime::Part;
 
-/// A part that protects the body, if it has the right content.
+/// A part that prevents changes to the body, provided that its content matches its type.
 pub(super) struct Claim {
     obstacle: Obstacle,
     parent: Option<usize>,
     content: Range<usize>,
     decoder: Decoder,
-    /// One of them must occur. Without any, all content counts.
+    /// The content must contain one of these strings. If there are none, any content will do.
     marks: Marks,
     has_content: bool,
 }
@@ -63,14 +66,14 @@ impl Claim {
     pub(super) fn finish(mut self) -> Option<Obstacle> {
         self.read(&[], true);
         let is_true = self.has_content && (self.marks.wanted.is_empty() || self.marks.is_found);
-        is_true.then_some(self.obstacle)
+        if is_true { Some(self.obstacle) } else { None }
     }
 }
 
 /// Searches a text that arrives in chunks for one of some short strings.
 pub(super) struct Marks {
     wanted: &'static [&'static str],
-    /// The end of the text so far.
+    /// The end of the text so far, because a string may span two chunks.
     window: Vec<u8>,
     pub(super) is_found: bool,
 }

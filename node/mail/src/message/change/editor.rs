@@ -110,15 +110,17 @@ pub(super) fn overlap(chunk: &[u8], offset: usize, range: Range<usize>) -> &[u8]
     chunk.get(start..end).unwrap_or_default()
 }
 
+/// Writes the content of one text part, with the addition inserted.
 struct TextWriter {
     decoder: Decoder,
     encoder: Encoder,
-    /// The decoded bytes that are still to come before the addition. `None`: it has been written.
+    /// The number of decoded bytes still to come before the addition, until that is written.
     bytes_before_addition: Option<usize>,
     /// The text stays quoted-printable, so only the line with the addition needs to be encoded again.
     keeps_lines: bool,
-    /// The beginning of the current line, as it was written and decoded.
+    /// The beginning of the current line, as it was received.
     held: Vec<u8>,
+    /// Decoded bytes that have not been written yet.
     decoded: Vec<u8>,
     /// The current line is being encoded again.
     is_recoding: bool,
@@ -161,12 +163,17 @@ impl TextWriter {
         if is_between_lines && self.bytes_before_addition.is_none() {
             return out.extend_from_slice(piece);
         }
+
         self.held.extend_from_slice(piece);
         self.decoded.extend(self.decoder.decode(piece, is_last));
         let has_ended = is_last || piece.ends_with(b"\n");
         self.is_recoding |= self.held.len() > HELD_BYTES_MAX;
+        if !has_ended && !self.is_recoding {
+            return;
+        }
+
         match self.bytes_before_addition {
-            _ if !has_ended && !self.is_recoding => {}
+            // The addition comes after this line, which is therefore copied unchanged.
             Some(at) if !self.is_recoding && !is_last && at >= self.decoded.len() => {
                 self.bytes_before_addition = Some(at - self.decoded.len());
                 self.decoded.clear();

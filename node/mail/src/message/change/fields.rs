@@ -50,10 +50,12 @@ pub fn replace_author(header: &mut Header, new: NewAuthor<'_>) {
     };
     let name = from.and_then(display_name);
     let name = format!("{} via {}", name.as_deref().unwrap_or(address), new.via);
+
     header.remove("From", |_| true);
     header.remove(ORIGINAL_FROM, |_| true);
     header.add(&HeaderBuilder::default().mailbox("From", &name, new.address).finish());
     header.add(&copied_field(ORIGINAL_FROM, from.unwrap_or(mailbox)));
+
     if field_values(&old, "Reply-To").next().is_none() {
         return header.add(&copied_field("Reply-To", mailbox));
     }

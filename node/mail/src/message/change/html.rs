@@ -25,27 +25,16 @@ const ENDING_STYLE: [&str; 6] = [
     "clear:both",
 ];
 
-/// Keeps a rule such as `p { color: white }` from the elements of an addition.
+/// Protects the elements of an addition from a sender's rule such as `p { color: white }`.
 const INNER_STYLE: &str = "color:inherit!important;background:none!important;";
 const LINK_STYLE: &str = "color:#00e!important;background:none!important;";
+
+const ESCAPE: u8 = 0x1b;
 
 /// Returns the addition in UTF-8, where a search of the mailbox finds its words, or else in ASCII,
 /// which fits into a document in any character set.
 pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
-    let own: &[&str] =
-        if addition.purpose == Purpose::Banner { &BANNER_STYLE } else { &ENDING_STYLE };
-    let (direction, side) =
-        if is_right_to_left(addition.plain) { ("rtl", "right") } else { ("ltr", "left") };
-    let alignment = format!("text-align:{side}");
-    // The sender's style sheets cannot override important declarations, but Outlook for Windows ignores those.
-    let ordinary = [own, &[&alignment]].concat().join(";");
-    let written = format!("direction:{direction}");
-    let important = [&["all:initial", "display:block"], own, &[&alignment, &written]]
-        .concat()
-        .join("!important;");
-    // The line before the addition grows by as little as possible, and does not end there.
-    let mut out =
-        format!("<div\r\ndir={direction} style=\"{ordinary};{important}!important\">\r\n");
+    let mut out = opening_tag(addition);
     let is_plain = addition.html.is_none();
     let source = addition.html.map_or_else(|| addition.plain.to_owned(), with_own_colours);
     for character in source.trim().chars() {
@@ -62,6 +51,26 @@ pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
     out + "\r\n</div>\r\n"
 }
 
+/// Returns the `<div>` tag that gives an addition its style and its writing direction.
+fn opening_tag(addition: &Addition<'_>) -> String {
+    let style: &[&str] =
+        if addition.purpose == Purpose::Banner { &BANNER_STYLE } else { &ENDING_STYLE };
+    let (direction, side) =
+        if is_right_to_left(addition.plain) { ("rtl", "right") } else { ("ltr", "left") };
+    let alignment = format!("text-align:{side}");
+    let direction_style = format!("direction:{direction}");
+
+    // The style is given twice: the sender's style sheets cannot override important declarations,
+    // but Outlook for Windows ignores those.
+    let ordinary = [style, &[&alignment]].concat().join(";");
+    let important = [&["all:initial", "display:block"], style, &[&alignment, &direction_style]]
+        .concat()
+        .join("!important;");
+
+    // The line break is inside the tag, so that the sender's line grows as little as possible.
+    format!("<div\r\ndir={direction} style=\"{ordinary};{important}!important\">\r\n")
+}
+
 /// Whether the first letter is Hebrew or Arabic, or of a script that lies between them.
 fn is_right_to_left(text: &str) -> bool {
     let first = text.chars().find(|character| character.is_alphabetic());
@@ -74,31 +83,30 @@ fn with_own_colours(html: &str) -> String {
     for piece in html.split_inclusive('>') {
         let (text, tag) = piece.split_at(piece.rfind('<').unwrap_or(piece.len()));
         out.push_str(text);
-        let lower = tag.to_ascii_lowercase();
-        let name =
-            lower.get(1..).unwrap_or_default().split(|c: char| !c.is_ascii_alphanumeric()).next();
-        let style = match name.unwrap_or_default() {
-            "" | "br" | "hr" | "img" | "style" => "",
-            _ if lower.contains("color")
-                || lower.contains("background")
-                || lower.contains("class=") =>
-            {
-                ""
-            }
-            "a" => LINK_STYLE,
-            _ => INNER_STYLE,
-        };
-        let after_name = name.map_or(0, str::len) + 1;
-        match lower.find("style=\"").or_else(|| lower.find("style='")) {
-            _ if style.is_empty() => out.push_str(tag),
-            Some(at) => {
-                let (before, declarations) = tag.split_at(at + "style='".len());
-                out.extend([before, style, declarations]);
-            }
-            None => out.extend([&tag[..after_name], " style=\"", style, "\"", &tag[after_name..]]),
-        }
+        write_with_colours(tag, &mut out);
     }
     out
+}
+
+/// Copies a tag to `out`, and adds our colours to its `style` attribute if it needs them.
+fn write_with_colours(tag: &str, out: &mut String) {
+    let lower = tag.to_ascii_lowercase();
+    let inside = lower.get(1..).unwrap_or_default();
+    let name = inside.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
+    let has_colours = ["color", "background", "class="].iter().any(|word| lower.contains(word));
+    if has_colours || matches!(name, "" | "br" | "hr" | "img" | "style") {
+        out.push_str(tag);
+        return;
+    }
+
+    let style = if name == "a" { LINK_STYLE } else { INNER_STYLE };
+    if let Some(at) = lower.find("style=\"").or_else(|| lower.find("style='")) {
+        let (before, declarations) = tag.split_at(at + "style='".len());
+        out.extend([before, style, declarations]);
+    } else {
+        let (before, attributes) = tag.split_at("<".len() + name.len());
+        out.extend([before, " style=\"", style, "\"", attributes]);
+    }
 }
 
 /// Returns the offset before the first thing that a document can show.
@@ -107,7 +115,7 @@ fn with_own_colours(html: &str) -> String {
 /// only what is certain to be invisible, and stopping too early does no harm.
 pub(super) fn top(beginning: &[u8]) -> usize {
     // After an escape sequence of ISO 2022, the bytes no longer stand for ASCII.
-    let ascii_end = memchr(0x1b, beginning).unwrap_or(beginning.len());
+    let ascii_end = memchr(ESCAPE, beginning).unwrap_or(beginning.len());
     let text = beginning[..ascii_end].to_ascii_lowercase();
     let mut rest = text.trim_ascii_start();
     while let Some(length) = invisible_length(rest) {
@@ -134,7 +142,7 @@ fn invisible_length(text: &[u8]) -> Option<usize> {
             let start = tag_length(text)?;
             let closing = [b"</", name].concat();
             let end = start + memmem::find(&text[start..], &closing)? + closing.len();
-            (text.get(end) == Some(&b'>')).then_some(end + 1)
+            if text.get(end) == Some(&b'>') { Some(end + 1) } else { None }
         }
         _ => None,
     }
@@ -143,7 +151,10 @@ fn invisible_length(text: &[u8]) -> Option<usize> {
 fn comment_length(text: &[u8]) -> Option<usize> {
     let length = memmem::find(text, b"-->")? + "-->".len();
     // Programs disagree about whether this ends a comment.
-    memmem::find(&text[..length], b"--!>").is_none().then_some(length)
+    if memmem::find(&text[..length], b"--!>").is_some() {
+        return None;
+    }
+    Some(length)
 }
 
 /// Returns the length up to the first `>`, unless that may be within the value of an attribute.
@@ -179,9 +190,11 @@ impl Bottom {
             match &self.recent {
                 [.., b'-', b'-', b'>'] => self.open_comment = None,
                 _ if self.open_comment.is_some() => {}
-                [.., b'<', b'!', b'-', b'-'] => self.open_comment = Some(self.length - 4),
-                b"</body" => self.body_end = Some(self.length - 6),
-                b"</html" => self.document_end = Some(self.length - 6),
+                [.., b'<', b'!', b'-', b'-'] => {
+                    self.open_comment = Some(self.length - "<!--".len())
+                }
+                b"</body" => self.body_end = Some(self.length - "</body".len()),
+                b"</html" => self.document_end = Some(self.length - "</html".len()),
                 _ => {}
             }
         }

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::message::{HeaderBuilder, field_values, fields, name_and_value, transfer::Encoding};
 
-/// `is_ascii` describes the old body, which must not contain the boundary.
+/// Wraps the old body and the addition in a `multipart/mixed`. `is_ascii` describes the old body,
+/// which must not contain `boundary`.
 pub(super) fn add(
     header: &[u8],
     is_ascii: bool,
@@ -57,6 +58,7 @@ fn split_header(header: &[u8], is_ascii: bool) -> (Vec<u8>, Vec<u8>) {
             outer.extend_from_slice(field.bytes);
         }
     }
+
     let mut added = HeaderBuilder::default();
     if field_values(header, "Content-Type").next().is_none() {
         // Without a character set, readers can still guess that of raw 8-bit text.

@@ -72,8 +72,8 @@ impl Decoder {
                 self.longest_line = self.longest_line.max(self.column);
             }
         }
-        let kept = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
-        let ready = self.pending.len() - kept;
+        let incomplete = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
+        let ready = self.pending.len() - incomplete;
         let mut out = Vec::new();
         for block in self.pending[..ready].chunks(BLOCK_BYTES) {
             self.has_failed |= BASE64.decode_vec(block, &mut out).is_err();
@@ -171,8 +171,8 @@ impl Encoder {
 
     fn base64(&mut self, is_last: bool, out: &mut Vec<u8>) {
         let per_line = self.base64_line_bytes / 4 * 3;
-        let kept = if is_last { 0 } else { self.pending.len() % per_line };
-        let ready = self.pending.len() - kept;
+        let incomplete = if is_last { 0 } else { self.pending.len() % per_line };
+        let ready = self.pending.len() - incomplete;
         for line in self.pending[..ready].chunks(per_line) {
             out.extend_from_slice(BASE64.encode(line).as_bytes());
             out.extend_from_slice(b"\r\n");

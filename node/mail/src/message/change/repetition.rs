@@ -1,8 +1,8 @@
 //! Recognises a disclaimer that a reply quotes.
 //!
-//! Mail programs rewrap a quotation, indent it, and change its markup, and gateways wrap its links. So only
-//! letters and digits outside of links are compared. A short disclaimer could also be part of a sentence,
-//! so it counts only with its punctuation, and on lines of its own.
+//! Mail programs rewrap a quotation, indent it, and change its markup, and gateways wrap its links.
+//! So only letters and digits outside of links are compared. A short disclaimer could also be part
+//! of a sentence, so it counts only with its punctuation, and on lines of its own.
 
 use encoding_rs::{Decoder, Encoding as Charset};
 use mail_parser::decoders::html::html_to_text;
@@ -30,7 +30,7 @@ enum Gap {
     Line,
 }
 
-/// The characters that are compared.
+/// Which characters are compared besides letters and digits.
 #[derive(Clone, Copy, Default)]
 struct Detail {
     has_punctuation: bool,
@@ -44,7 +44,7 @@ pub(super) struct Search {
     gap_min: Gap,
     charset: Decoder,
     letters: Letters,
-    /// No match ends before this one of the kept characters.
+    /// How many of the collected characters have already been tried as the end of a match.
     searched: usize,
     is_found: bool,
 }
@@ -77,22 +77,31 @@ impl Search {
     /// Returns whether the text contains the addition.
     pub(super) fn finish(mut self) -> bool {
         self.letters.end_word(Gap::Line);
+        // A match is only recognised by the gap before the character that follows it.
         self.letters.keep(' ');
         self.search();
         self.is_found
     }
 
     fn search(&mut self) {
-        let seen = &self.letters.kept;
-        for end in (self.searched..seen.len()).filter(|end| seen[*end].1 >= self.gap_min) {
-            self.is_found |= self.wanted.iter().any(|wanted| {
-                let Some(start) = end.checked_sub(wanted.len()) else { return false };
-                seen[start].1 >= self.gap_min && seen[start..end].iter().map(|it| &it.0).eq(wanted)
-            });
+        for end in self.searched..self.letters.collected.len() {
+            let (_, gap_after) = self.letters.collected[end];
+            if gap_after >= self.gap_min {
+                self.is_found |= self.wanted.iter().any(|wanted| self.matches_before(end, wanted));
+            }
         }
+
         let longest = self.wanted.iter().map(Vec::len).max().unwrap_or_default();
-        self.letters.kept.drain(..self.letters.kept.len().saturating_sub(longest));
-        self.searched = self.letters.kept.len();
+        self.letters.collected.drain(..self.letters.collected.len().saturating_sub(longest));
+        self.searched = self.letters.collected.len();
+    }
+
+    /// Whether the characters before the index `end` are `wanted`, and follow a wide enough gap.
+    fn matches_before(&self, end: usize, wanted: &[char]) -> bool {
+        let Some(start) = end.checked_sub(wanted.len()) else { return false };
+        let (_, gap_before) = self.letters.collected[start];
+        let candidate = self.letters.collected[start..end].iter().map(|(character, _)| character);
+        gap_before >= self.gap_min && candidate.eq(wanted)
     }
 }
 
@@ -109,7 +118,8 @@ struct Letters {
     word: String,
     /// The gap before the next character.
     gap: Gap,
-    kept: Vec<(char, Gap)>,
+    /// The characters to compare, each with the gap before it.
+    collected: Vec<(char, Gap)>,
 }
 
 impl Letters {
@@ -122,7 +132,7 @@ impl Letters {
             is_in_brackets: false,
             word: String::new(),
             gap: Gap::Line,
-            kept: Vec::new(),
+            collected: Vec::new(),
         }
     }
 
@@ -130,7 +140,7 @@ impl Letters {
         let mut letters = Self::new(is_html, detail);
         letters.add(text);
         letters.add("\n");
-        letters.kept.into_iter().map(|(character, _)| character).collect()
+        letters.collected.into_iter().map(|(character, _)| character).collect()
     }
 
     fn add(&mut self, text: &str) {
@@ -157,16 +167,20 @@ impl Letters {
                 return;
             }
         }
-        match (&mut self.tag, character) {
-            (Some(_), '>') => self.end_tag(),
-            (Some(tag), _) if tag.len() <= NAME_BYTES_MAX => {
-                tag.push(character.to_ascii_lowercase())
+
+        if let Some(tag) = &mut self.tag {
+            if character == '>' {
+                self.end_tag();
+            } else if tag.len() <= NAME_BYTES_MAX {
+                tag.push(character.to_ascii_lowercase());
             }
-            (Some(_), _) => {}
-            (None, '<') => self.tag = Some(String::new()),
-            (None, '&') => self.reference.push('&'),
-            (None, '\n') => self.add_shown(' '),
-            (None, _) => self.add_shown(character),
+            return;
+        }
+        match character {
+            '<' => self.tag = Some(String::new()),
+            '&' => self.reference.push('&'),
+            '\n' => self.add_shown(' '),
+            _ => self.add_shown(character),
         }
     }
 
@@ -178,7 +192,8 @@ impl Letters {
         }
     }
 
-    /// Skips a word in angle brackets, which is how Outlook repeats the target of each link.
+    /// Adds a visible character. A word in angle brackets is skipped, because that is how Outlook
+    /// repeats the target of each link.
     fn add_shown(&mut self, character: char) {
         if character.is_whitespace() || matches!(character, '<' | '>') {
             self.end_word(if character == '\n' { Gap::Line } else { Gap::Word });
@@ -194,7 +209,9 @@ impl Letters {
     fn end_word(&mut self, gap: Gap) {
         let word = std::mem::take(&mut self.word);
         if self.detail.has_links || !is_link(&word) {
-            word.chars().for_each(|character| self.add_compared(character));
+            for character in word.chars() {
+                self.add_compared(character);
+            }
         }
         self.gap = self.gap.max(gap);
     }
@@ -214,7 +231,7 @@ impl Letters {
     }
 
     fn keep(&mut self, character: char) {
-        self.kept.push((character, self.gap));
+        self.collected.push((character, self.gap));
         self.gap = Gap::None;
     }
 }

@@ -1,5 +1,5 @@
-//! Finds the body as a mail program does: every alternative, the root of a related part, and the leading
-//! text of a mixed part. All other parts are opaque. They neither receive an addition nor prevent one.
+//! Finds the body as a mail program does: every alternative, the root of a related part, and the
+//! leading text of a mixed part. All other parts neither receive an addition nor prevent one.
 
 use super::{addition::Obstacle, claim::Claim};
 use crate::message::mime::{Part, Parts};
@@ -16,20 +16,28 @@ pub(super) struct Selection<'a> {
     pub(super) claims: Vec<Claim>,
     /// Why a part of the body cannot be changed.
     pub(super) obstacle: Option<Obstacle>,
-    /// A part was passed over that programs show if there is no body, so that a new part must not come before it.
+    /// The obstacle that applies if no text is found. It is set for a skipped part that programs
+    /// show in the absence of a body, because a new part before it would hide it.
     stand_in: Option<Obstacle>,
 }
 
-/// A part, with its index if it is a container.
-type Node<'a> = (&'a Part, Option<usize>);
+/// A part in the MIME tree.
+#[derive(Clone, Copy)]
+struct Node<'a> {
+    part: &'a Part,
+    /// Its index in [`Parts::containers`], if it contains other parts.
+    index: Option<usize>,
+}
 
 impl<'a> Selection<'a> {
+    /// Selects the body among the parts of a message.
+    ///
     /// # Errors
     /// The types alone show that programs need the body exactly as it is.
     pub(super) fn of(parts: &'a Parts) -> Result<Self, Obstacle> {
         let mut selection = Self::default();
         if let Some(root) = children(parts, None).pop() {
-            check_whole_message(root.0)?;
+            check_whole_message(root.part)?;
             selection.add_unless_file(parts, root)?;
         }
         if selection.texts.len() > TEXTS_MAX {
@@ -47,8 +55,8 @@ impl<'a> Selection<'a> {
     }
 
     fn add_unless_file(&mut self, parts: &'a Parts, node: Node<'a>) -> Result<(), Obstacle> {
-        let (part, _) = node;
-        let is_whole_multipart = part.body.parent.is_none() && node.1.is_some();
+        let part = node.part;
+        let is_whole_multipart = part.body.parent.is_none() && node.index.is_some();
         if is_whole_multipart || !is_file(part) {
             return self.add(parts, node);
         }
@@ -59,9 +67,11 @@ impl<'a> Selection<'a> {
     }
 
     /// Adds what a program shows of a part that is in the place of the body.
-    fn add(&mut self, parts: &'a Parts, (part, index): Node<'a>) -> Result<(), Obstacle> {
+    fn add(&mut self, parts: &'a Parts, Node { part, index }: Node<'a>) -> Result<(), Obstacle> {
         let is_multipart = part.content_type.starts_with("multipart/");
-        if let Some(fault) = part.body.fault.filter(|_| is_multipart || is_text(part)) {
+        if let Some(fault) = part.body.fault
+            && (is_multipart || is_text(part))
+        {
             self.obstacle.get_or_insert(Obstacle::Structure(fault));
             return Ok(());
         }
@@ -86,19 +96,21 @@ impl<'a> Selection<'a> {
         }
         match (&*multipart.content_type, inner.as_slice()) {
             ("multipart/alternative", _) => return self.add_alternatives(parts, inner),
-            ("multipart/signed", [_, (signature, _), ..]) if is_signature(signature) => {
-                self.claims.push(Claim::of_signature(signature));
+            ("multipart/signed", [_, signature, ..]) if is_signature(signature.part) => {
+                self.claims.push(Claim::of_signature(signature.part));
             }
-            ("multipart/encrypted", [(first, _), (second, _)])
-                if is_sealed(&first.content_type) && !is_text(second) =>
+            ("multipart/encrypted", [first, second])
+                if is_sealed(&first.part.content_type) && !is_text(second.part) =>
             {
                 return Err(Obstacle::Protected);
             }
-            ("multipart/report", [_, (status, _), ..]) if is_status(status) => {
+            ("multipart/report", [_, status, ..]) if is_status(status.part) => {
                 return Err(Obstacle::Report);
             }
             // The root may have a name, like the pictures that it refers to.
-            ("multipart/related", [root, ..]) if is_text(root.0) && !root.0.body.is_attachment => {
+            ("multipart/related", [root, ..])
+                if is_text(root.part) && !root.part.body.is_attachment =>
+            {
                 return self.add(parts, *root);
             }
             _ => {}
@@ -106,10 +118,11 @@ impl<'a> Selection<'a> {
         self.add_leading_text(parts, &inner)
     }
 
-    /// Every alternative is a form of the body, whatever its name. But careless programs put attachments there too.
+    /// Adds every alternative, whatever its name, except for the attachments that careless programs
+    /// put among them.
     fn add_alternatives(&mut self, parts: &'a Parts, inner: Vec<Node<'a>>) -> Result<(), Obstacle> {
         for node in inner {
-            let (part, _) = node;
+            let part = node.part;
             let is_calendar = part.content_type == "text/calendar";
             let is_attached = if is_calendar {
                 is_file(part) && !part.body.is_scheduling
@@ -123,7 +136,8 @@ impl<'a> Selection<'a> {
         Ok(())
     }
 
-    /// Apple Mail splits a text around its attachments, and other programs show only the first piece.
+    /// Adds only the first text among `inner`. Apple Mail splits a text around its attachments, and
+    /// other programs show only the first piece.
     fn add_leading_text(&mut self, parts: &'a Parts, inner: &[Node<'a>]) -> Result<(), Obstacle> {
         let mut found = Self::default();
         let mut rest = inner.iter();
@@ -132,9 +146,11 @@ impl<'a> Selection<'a> {
         {
             found.add_unless_file(parts, *node)?;
         }
+
         // After a plain note, a program that prefers HTML shows the text that the note introduces.
-        if let Some(next) = rest.next().filter(|(part, _)| !is_file(part))
-            && next.0.content_type == "multipart/alternative"
+        if let Some(next) = rest.next()
+            && !is_file(next.part)
+            && next.part.content_type == "multipart/alternative"
             && !found.texts.iter().copied().any(is_html)
         {
             let mut introduced = Self::default();
@@ -144,8 +160,9 @@ impl<'a> Selection<'a> {
         }
         if !found.texts.is_empty() {
             // A calendar before the text is an attachment.
-            found.claims.retain(|claim| !claim.is_calendar_in(inner[0].0.body.parent));
+            found.claims.retain(|claim| !claim.is_calendar_in(inner[0].part.body.parent));
         }
+
         self.texts.extend(found.texts);
         self.claims.extend(found.claims);
         self.obstacle = self.obstacle.or(found.obstacle);
@@ -170,11 +187,12 @@ fn check_whole_message(root: &Part) -> Result<(), Obstacle> {
 
 /// Returns the parts of a container in their order. A part with two types appears last as a container.
 fn children(parts: &Parts, parent: Option<usize>) -> Vec<Node<'_>> {
-    let leaves = parts.list.iter().map(|part| (part, None));
-    let containers = parts.containers.iter().zip((0..).map(Some));
+    let leaves = parts.list.iter().map(|part| Node { part, index: None });
+    let containers =
+        parts.containers.iter().enumerate().map(|(index, part)| Node { part, index: Some(index) });
     let mut found: Vec<Node<'_>> =
-        leaves.chain(containers).filter(|(part, _)| part.body.parent == parent).collect();
-    found.sort_by_key(|(part, _)| part.body.start);
+        leaves.chain(containers).filter(|node| node.part.body.parent == parent).collect();
+    found.sort_by_key(|node| node.part.body.start);
     found
 }
 
@@ -189,7 +207,8 @@ pub(super) fn boundaries_around(parts: &Parts, part: &Part) -> Vec<Vec<u8>> {
     boundaries
 }
 
-/// Programs show HTML although it has a name, but a named plain text is usually data.
+/// Whether a part is an attached file. A name usually makes it one, but programs do show a message
+/// that consists of one named HTML page.
 fn is_file(part: &Part) -> bool {
     let is_whole_page = part.body.parent.is_none() && is_html(part);
     part.body.is_attachment || part.body.is_named && !is_whole_page

@@ -1,4 +1,4 @@
-//! Reads a body once before it is changed, so that no obstacle turns up when half of it has been sent.
+//! Reads a body once before it is changed, so that no obstacle turns up when half of it is sent.
 
 use super::{
     addition::{Addition, Obstacle, Purpose},
@@ -22,6 +22,8 @@ pub struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
+    /// Begins the survey of a message with these parts.
+    ///
     /// # Errors
     /// The types of the parts show that the body must stay as it is.
     pub fn new(parts: &Parts, addition: Addition<'a>) -> Result<Self, Obstacle> {
@@ -61,7 +63,8 @@ impl<'a> Survey<'a> {
         if texts.is_empty() && omitted.is_none() {
             return Ok(own_part::add(header, is_ascii, &addition, boundary));
         }
-        // One faulty alternative must not spare the others, which programs may show instead.
+
+        // If one alternative is faulty, the others still get the addition: programs may show them.
         let mut new_header = header.to_vec();
         let mut body = BodyEdit::default();
         for text in texts {
@@ -70,8 +73,11 @@ impl<'a> Survey<'a> {
                 Err(reason) => omitted = omitted.or(Some(reason)),
             }
         }
+        if !body.texts.is_empty() {
+            return Ok(Changed { header: new_header, body, omitted });
+        }
+
         match omitted {
-            _ if !body.texts.is_empty() => Ok(Changed { header: new_header, body, omitted }),
             // A part after the text hides nothing, unlike one before it.
             Some(Obstacle::Text(_) | Obstacle::Structure(_))
                 if addition.purpose == Purpose::Footer =>

@@ -26,8 +26,8 @@ const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// Longest line that needs no encoding (RFC 5322 §2.1.1).
 const LINE_BYTES_MAX: usize = 998;
 
-/// Longest text that is recoded for a footer. A list stores only the changed copy, so it cannot fall back on the original
-/// if that becomes too large for a member's server.
+/// Longest text that is recoded for a footer. A list stores only the changed copy, so it cannot
+/// fall back on the original if the copy becomes too large for a member's server.
 const RECODED_POST_BYTES_MAX: usize = 64 * 1024;
 
 /// The lines with which inline PGP begins, and those that show that it is really there.
@@ -39,6 +39,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 const FAULTY_HEADER: Obstacle = Obstacle::Text("a faulty header");
 
+/// A plain or HTML text of the body, with what the survey has learnt about it so far.
 pub(super) struct TextPart {
     is_html: bool,
     /// The message has no other parts, so its header is that of this text.
@@ -78,6 +79,7 @@ impl TextPart {
         {
             return Err(FAULTY_HEADER);
         }
+
         // The line break before a boundary belongs to that boundary (RFC 2046 §5.1.1).
         let end = body.end.map_or(usize::MAX, |end| end.saturating_sub(2).max(body.start));
         let is_html = part.content_type == "text/html";
@@ -89,11 +91,14 @@ impl TextPart {
             old_charset =
                 Some(declared.reading().ok_or(Obstacle::Text("an unknown character set"))?);
         }
+
         let mut search = None;
         if addition.purpose == Purpose::Disclaimer {
-            let charset = if old_charset.is_some() { Declared::Ascii } else { declared }.reading();
-            search = Some(Search::new(addition, charset.unwrap_or(WINDOWS_1252), is_html));
+            let decoded_as = if old_charset.is_some() { Declared::Ascii } else { declared };
+            let charset = decoded_as.reading().unwrap_or(WINDOWS_1252);
+            search = Some(Search::new(addition, charset, is_html));
         }
+
         Ok(Self {
             is_html,
             is_whole_message: body.parent.is_none(),
@@ -145,20 +150,11 @@ impl TextPart {
         message_header: &mut Vec<u8>,
     ) -> Result<Option<TextEdit>, Obstacle> {
         self.read(&[], true);
-        // Mail programs warn of any text outside of inline PGP.
-        let start = self.beginning.trim_ascii_start();
-        if self.pgp.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
-            return Err(Obstacle::Protected);
-        }
-        // UTF-16 and UTF-32 have these bytes, whatever their label says.
-        let is_wide =
-            self.declared == Declared::Ascii && self.beginning.iter().take(4).any(|it| *it == 0);
-        if self.decoder.has_failed || is_wide {
-            return Err(Obstacle::Text("bytes that do not fit its encoding or character set"));
-        }
+        self.check_content()?;
         if self.search.take().is_some_and(Search::finish) {
             return Ok(None);
         }
+
         let insert_at = self.position(addition.purpose);
         let inserted = self.inserted(addition, insert_at);
         let new_encoding = self.encoding_with(&inserted);
@@ -166,6 +162,7 @@ impl TextPart {
         if is_converted || new_encoding != self.encoding {
             self.check_recoding(addition.purpose)?;
         }
+
         let mut new_header = Vec::new();
         if self.is_whole_message {
             *message_header = self.relabelled(message_header, new_encoding);
@@ -177,6 +174,7 @@ impl TextPart {
             new_header = self.relabelled(fields, new_encoding);
             new_header.extend_from_slice(b"\r\n");
         }
+
         Ok(Some(TextEdit {
             insert_at,
             inserted,
@@ -188,6 +186,23 @@ impl TextPart {
             new_encoding,
             old_charset: self.old_charset,
         }))
+    }
+
+    /// Refuses a text that is inline PGP, or that could not be decoded.
+    fn check_content(&self) -> Result<(), Obstacle> {
+        // Mail programs warn of any text outside of inline PGP.
+        let start = self.beginning.trim_ascii_start();
+        if self.pgp.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
+            return Err(Obstacle::Protected);
+        }
+
+        // A NUL among the first bytes reveals UTF-16 or UTF-32, whatever the label says.
+        let is_wide = self.declared == Declared::Ascii
+            && self.beginning.iter().take(4).any(|byte| *byte == 0);
+        if self.decoder.has_failed || is_wide {
+            return Err(Obstacle::Text("bytes that do not fit its encoding or character set"));
+        }
+        Ok(())
     }
 
     fn check_recoding(&self, purpose: Purpose) -> Result<(), Obstacle> {
@@ -219,10 +234,14 @@ impl TextPart {
                 text.push(' ');
             }
         }
-        let encoded = self.declared.encode(&text).filter(|_| self.old_charset.is_none());
-        encoded.unwrap_or_else(|| text.into_bytes())
+
+        if self.old_charset.is_some() {
+            return text.into_bytes();
+        }
+        self.declared.encode(&text).unwrap_or_else(|| text.into_bytes())
     }
 
+    /// Returns the offset in the decoded text at which the addition goes.
     fn position(&self, purpose: Purpose) -> usize {
         let text = self.beginning.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.beginning);
         let start = self.beginning.len() - text.len();
@@ -234,6 +253,7 @@ impl TextPart {
         }
     }
 
+    /// Chooses the transfer encoding of the changed text. The old one stays if it can.
     fn encoding_with(&self, inserted: &[u8]) -> Encoding {
         let needs_none = self.old_charset.is_none()
             && (inserted.is_ascii() || self.non_ascii_bytes > 0)
@@ -248,7 +268,8 @@ impl TextPart {
         }
     }
 
-    /// Such a line would reveal a part that no filter has seen. Many programs compare only its beginning.
+    /// Whether a line would be taken for a boundary, and so reveal a part that no filter has seen.
+    /// Many programs compare only the beginning of the line.
     fn is_boundary(&self, line: &[u8]) -> bool {
         let Some(rest) = line.strip_prefix(b"--") else { return false };
         self.boundaries.iter().any(|boundary| rest.starts_with(boundary))
