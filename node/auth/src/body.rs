@@ -119,6 +119,7 @@ impl Hasher {
         Self { form, up_to_last_text: all.clone(), all, holds_space: false, holds_cr: false }
     }
 
+    /// Hashes the next bytes. `canonical` is a scratch buffer for their canonical form.
     fn add(&mut self, mut bytes: &[u8], canonical: &mut Vec<u8>) {
         canonical.clear();
         canonical.reserve(bytes.len() + 2);
@@ -128,20 +129,26 @@ impl Hasher {
             match first {
                 b'\n' if after_cr => {
                     canonical.extend_from_slice(b"\r\n");
-                    (self.holds_space, bytes) = (false, rest);
+                    self.holds_space = false;
+                    bytes = rest;
                 }
                 _ if after_cr => text_end = self.write_text(b"\r", canonical),
-                b'\r' => (self.holds_cr, bytes) = (true, rest),
+                b'\r' => {
+                    self.holds_cr = true;
+                    bytes = rest;
+                }
                 b' ' | b'\t' if self.form == Form::Relaxed => {
-                    (self.holds_space, bytes) = (true, rest);
+                    self.holds_space = true;
+                    bytes = rest;
                 }
                 _ => {
-                    let text;
-                    (text, bytes) = bytes.split_at(unchanged_length(bytes, self.form));
+                    let (text, after_text) = bytes.split_at(unchanged_length(bytes, self.form));
                     text_end = self.write_text(text, canonical);
+                    bytes = after_text;
                 }
             }
         }
+
         let (text, line_ends) = canonical.split_at(text_end);
         if !text.is_empty() {
             self.all.add(text);
@@ -174,21 +181,30 @@ impl Hasher {
 /// Returns the length of the text at the start of `bytes` that is canonical already. It may span many
 /// lines, but does not end in white space or a line end, whose fate depends on what follows.
 fn unchanged_length(bytes: &[u8], form: Form) -> usize {
-    let (word, lines) = match form {
-        // A bare LF is text, but a search would skip it like a line end.
-        _ if bytes.starts_with(b"\n") => (Some(1), 0),
+    // A bare LF is text, but the search below would skip it like a line end.
+    if bytes.starts_with(b"\n") {
+        return 1;
+    }
+    let (first_word_end, canonical_length) = match form {
         Form::Simple => (memchr::memchr(b'\r', bytes), bytes.len()),
-        Form::Relaxed => {
-            let (runs, followers) = (bytes.as_chunks().0, bytes[1..].as_chunks().0);
-            let relaxed =
-                runs.iter().zip(followers).take_while(|(run, next)| is_relaxed(run, next));
-            (memchr::memchr3(b'\r', b' ', b'\t', bytes), RUN_BYTES * relaxed.count())
-        }
+        Form::Relaxed => (memchr::memchr3(b'\r', b' ', b'\t', bytes), relaxed_length(bytes)),
     };
-    // Only these bytes are left over. Any other would begin another search of the same lines.
-    let is_text = |byte: &u8| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
-    let text = bytes[..lines].iter().rposition(is_text).map_or(0, |last| last + 1);
-    text.max(word.unwrap_or(bytes.len()))
+
+    // Only white space and line ends are left for the caller. Any other byte would make it search
+    // the same lines again.
+    let last_text = bytes[..canonical_length]
+        .iter()
+        .rposition(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+    let text_end = last_text.map_or(0, |last| last + 1);
+    text_end.max(first_word_end.unwrap_or(bytes.len()))
+}
+
+/// Returns the length of the whole runs at the start of `bytes` that the relaxed form keeps.
+fn relaxed_length(bytes: &[u8]) -> usize {
+    let (runs, _) = bytes.as_chunks();
+    let (shifted_runs, _) = bytes[1..].as_chunks();
+    let relaxed = runs.iter().zip(shifted_runs).take_while(|(run, next)| is_relaxed(run, next));
+    RUN_BYTES * relaxed.count()
 }
 
 /// Whether the relaxed form keeps these bytes. `next` contains the byte after each of them. The loop

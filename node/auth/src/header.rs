@@ -110,8 +110,10 @@ impl<'a> Index<'a> {
 
     /// Returns the fields with a name from top to bottom.
     pub(crate) fn named(&self, name: &[u8]) -> &[Field<'a>] {
-        let rest = &self.0[self.0.partition_point(|field| compare(field.name, name).is_lt())..];
-        &rest[..rest.partition_point(|field| compare(field.name, name).is_eq())]
+        let start = self.0.partition_point(|field| compare(field.name, name).is_lt());
+        let rest = &self.0[start..];
+        let count = rest.partition_point(|field| compare(field.name, name).is_eq());
+        &rest[..count]
     }
 
     /// Returns the canonical form of the fields in an `h=` tag. A name that is repeated selects its
@@ -130,6 +132,7 @@ impl<'a> Index<'a> {
     }
 }
 
+/// Orders field names by their length, which is cheap, and then without regard to case.
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let lower = u8::to_ascii_lowercase;
     one.len().cmp(&other.len()).then_with(|| one.iter().map(lower).cmp(other.iter().map(lower)))
@@ -137,11 +140,22 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
 
 /// Returns the canonical forms of the header and the body, unless `c=` is invalid.
 pub(crate) fn forms(tags: &Tags<'_>) -> Option<(Form, Form)> {
-    let form = |word: Option<&[u8]>| match word {
-        Some(word) if tags::is(word, "relaxed") => Some(Form::Relaxed),
-        Some(word) if !tags::is(word, "simple") => None,
-        _ => Some(Form::Simple),
+    let Some(value) = tags.get("c") else { return Some((Form::Simple, Form::Simple)) };
+    let mut words = value.splitn(2, |byte| *byte == b'/');
+    let header_form = parse_form(words.next()?)?;
+    let body_form = match words.next() {
+        Some(word) => parse_form(word)?,
+        None => Form::Simple,
     };
-    let mut words = tags.get("c").into_iter().flat_map(|both| both.splitn(2, |byte| *byte == b'/'));
-    Some((form(words.next())?, form(words.next())?))
+    Some((header_form, body_form))
+}
+
+fn parse_form(word: &[u8]) -> Option<Form> {
+    if tags::is(word, "relaxed") {
+        Some(Form::Relaxed)
+    } else if tags::is(word, "simple") {
+        Some(Form::Simple)
+    } else {
+        None
+    }
 }

@@ -1,4 +1,4 @@
-//! The DNS, as the checks see it.
+//! The trait through which all checks query the DNS. The caller of this crate implements it.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -46,6 +46,8 @@ pub(crate) async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, LookupError>>,
 ) -> Result<T, LookupError> {
-    let late = |_| Err(LookupError::Temporary("no answer from the DNS in time".into()));
-    tokio::time::timeout(limit, work).await.unwrap_or_else(late)
+    match tokio::time::timeout(limit, work).await {
+        Ok(result) => result,
+        Err(_) => Err(LookupError::Temporary("no answer from the DNS in time".into())),
+    }
 }

@@ -45,6 +45,7 @@ impl<'a> Tags<'a> {
                     list.is_ambiguous |= list.tags.iter().any(|(known, _)| *known == name);
                     list.tags.push((name, start + at + 1..end));
                 }
+                // Only the part after the final semicolon may be empty.
                 _ => list.has_junk |= end < text.len() || !part.trim_ascii().is_empty(),
             }
             start = end + 1;
@@ -100,7 +101,8 @@ pub(crate) fn unquoted(value: &[u8]) -> String {
     let mut rest = value;
     while let [first, tail @ ..] = rest {
         rest = tail;
-        if let (b'=', [high, low, tail @ ..]) = (first, tail)
+        if *first == b'='
+            && let [high, low, tail @ ..] = tail
             && let Ok(byte) = HEXUPPER_PERMISSIVE.decode(&[*high, *low])
         {
             bytes.extend(byte);
@@ -114,7 +116,12 @@ pub(crate) fn unquoted(value: &[u8]) -> String {
 
 /// Reads a decimal number. One that is too large becomes the largest.
 pub(crate) fn number(value: &[u8]) -> Option<u64> {
-    let add = |sum: u64, digit: &u8| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
-    let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-    is_number.then(|| value.iter().fold(0, add))
+    if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let mut number = 0_u64;
+    for digit in value {
+        number = number.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
+    }
+    Some(number)
 }

@@ -36,7 +36,8 @@ impl Zone {
     async fn ask(&self, name: &str, wanted: &str) -> Result<Vec<String>, LookupError> {
         assert!(crate::name::fits_dns(name), "{name}");
         self.asked.lock().unwrap().push(name.to_owned());
-        let (mut values, mut error) = (Vec::new(), LookupError::NoName);
+        let mut values = Vec::new();
+        let mut error = LookupError::NoName;
         for line in self.lines.lines() {
             let Some(record) = line.trim_start().strip_prefix(&format!("{name} ")) else {
                 continue;

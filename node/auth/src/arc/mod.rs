@@ -1,5 +1,5 @@
-//! ARC (RFC 8617): hosts that forward a message seal what they have found out about it. Mailing lists,
-//! for example, change messages, so that DMARC fails later.
+//! ARC (RFC 8617): a host that forwards a message seals its authentication results into it. Later
+//! hosts need them because forwarders such as mailing lists change messages, which breaks DMARC.
 
 mod seal;
 mod sets;
@@ -16,7 +16,7 @@ use self::sets::Set;
 use crate::{
     Hashes, Lookup,
     dkim::{
-        fault::Fault,
+        fault::SignatureError,
         key::{self, PublicKey},
         signature::{Algorithm, MessageSignature, Signer},
     },
@@ -97,10 +97,12 @@ fn witness_among(
     author_domain: &str,
     trusts: &dyn Fn(&str) -> bool,
 ) -> Option<String> {
-    let mut trusted = sealers.iter().take_while(|sealer| trusts(&sealer.domain));
-    let witness =
-        trusted.find(|it| it.confirmed.iter().any(|it| it.eq_ignore_ascii_case(author_domain)));
-    witness.map(|sealer| sealer.domain.clone())
+    for sealer in sealers.iter().take_while(|sealer| trusts(&sealer.domain)) {
+        if sealer.confirmed.iter().any(|domain| domain.eq_ignore_ascii_case(author_domain)) {
+            return Some(sealer.domain.clone());
+        }
+    }
+    None
 }
 
 /// Validates the chain of a message (RFC 8617 §5.2).
@@ -109,30 +111,40 @@ pub async fn verify(dns: &dyn Lookup, header: &[u8], hashes: &Hashes, now_second
     if !fields.iter().any(Field::is_arc) {
         return Chain::default();
     }
-    let sets = sets::highest_instance(&fields);
+    let mut chain = Chain { sets: sets::highest_instance(&fields), ..Chain::default() };
+
     // Boxed, so that the future for ordinary messages stays small.
-    let outcome = Box::pin(timeout(CHECK_TIME_MAX, validate(dns, fields, hashes, now_seconds)));
-    let late = |_| Err(Fault::KeyUnavailable("no answer from the DNS in time".into()));
-    let (result, why, sealers) = match outcome.await.unwrap_or_else(late) {
-        Ok(sealers) => (ChainResult::Pass, String::new(), sealers),
-        Err(fault @ Fault::KeyUnavailable(_)) => {
-            (ChainResult::TempError, fault.to_string(), Vec::new())
+    let validation = Box::pin(timeout(CHECK_TIME_MAX, validate(dns, fields, hashes, now_seconds)));
+    let outcome = match validation.await {
+        Ok(outcome) => outcome,
+        Err(_) => Err(SignatureError::KeyUnavailable("no answer from the DNS in time".into())),
+    };
+
+    match outcome {
+        Ok(sealers) => {
+            chain.result = ChainResult::Pass;
+            chain.sealers = sealers;
         }
-        Err(fault) => (ChainResult::Fail, fault.to_string(), Vec::new()),
-    };
-    let unverified = match result {
-        ChainResult::TempError => claimed_signers(header).unwrap_or_default(),
-        _ => Vec::new(),
-    };
-    Chain { result, sets, why, sealers, unverified }
+        Err(error @ SignatureError::KeyUnavailable(_)) => {
+            chain.result = ChainResult::TempError;
+            chain.why = error.to_string();
+            chain.unverified = claimed_signers(header).unwrap_or_default();
+        }
+        Err(error) => {
+            chain.result = ChainResult::Fail;
+            chain.why = error.to_string();
+        }
+    }
+    chain
 }
 
-/// Returns the signers in the order in which their keys are fetched. The first has signed the message, and a forger could
-/// name a broken domain of his own there, so it must be trusted like the sealers.
-fn claimed_signers(header: &[u8]) -> Result<Vec<Sealer>, Fault> {
+/// Returns the signers in the order in which their keys are fetched. The signer of the message
+/// comes first. It must be trusted like the sealers, because a forger could otherwise cause a
+/// temporary error by naming a broken domain there.
+fn claimed_signers(header: &[u8]) -> Result<Vec<Sealer>, SignatureError> {
     let fields: Vec<Field<'_>> = header::split(header).collect();
     let sets = sets::collect(&fields)?;
-    let newest = sets.last().ok_or(Fault::BrokenChain)?.signature;
+    let newest = sets.last().ok_or(SignatureError::BrokenChain)?.signature;
     let signature = MessageSignature::parse(newest, &newest.tags())?;
     let mut signers = vec![Sealer { domain: signature.signer.domain, confirmed: Vec::new() }];
     for set in sets.iter().rev() {
@@ -142,19 +154,20 @@ fn claimed_signers(header: &[u8]) -> Result<Vec<Sealer>, Fault> {
     Ok(signers)
 }
 
+/// Verifies the newest message signature and all seals. Returns the sealers, the newest first.
 async fn validate(
     dns: &dyn Lookup,
     fields: Vec<Field<'_>>,
     hashes: &Hashes,
     now_seconds: u64,
-) -> Result<Vec<Sealer>, Fault> {
+) -> Result<Vec<Sealer>, SignatureError> {
     let sets = sets::collect(&fields)?;
-    let signers = sets.iter().map(sealer_of).collect::<Result<Vec<Signer>, Fault>>()?;
+    let signers = sets.iter().map(sealer_of).collect::<Result<Vec<Signer>, SignatureError>>()?;
     // Only the newest message signature is about the message as it came.
-    let newest = sets.last().ok_or(Fault::BrokenChain)?.signature;
+    let newest = sets.last().ok_or(SignatureError::BrokenChain)?.signature;
     let signature = MessageSignature::parse(newest, &newest.tags())?;
     if signature.names.iter().any(|name| tags::is(name, ARC_SEAL)) {
-        return Err(Fault::InvalidTag("h"));
+        return Err(SignatureError::InvalidTag("h"));
     }
     signature.check_expiry(now_seconds)?;
     signature.check_body(hashes)?;
@@ -163,7 +176,8 @@ async fn validate(
     keys.verify(&signature.signed_text(&index), &signature.signer).await?;
 
     // Each seal signs a prefix of what the next one signs, so the text is only ever shortened.
-    let (mut text, mut seal_starts) = (Vec::new(), Vec::new());
+    let mut text = Vec::new();
+    let mut seal_starts = Vec::new();
     for set in &sets {
         seal_starts.push(set.write(&mut text));
     }
@@ -175,18 +189,19 @@ async fn validate(
         let confirmed = results::confirmed_authors(set.sealed_results());
         sealers.push(Sealer { domain: signer.domain, confirmed });
     }
-    // Such a chain is valid, but it says nothing about the author that readers will see.
+
+    // If `From` is not signed, the chain is valid, but says nothing about the visible author.
     if signature.check_authors(&index).is_err() {
         sealers.clear();
     }
     Ok(sealers)
 }
 
-fn sealer_of(set: &Set<'_>) -> Result<Signer, Fault> {
+fn sealer_of(set: &Set<'_>) -> Result<Signer, SignatureError> {
     let tags = set.seal.tags();
-    // RFC 8617 §4.1.3.
+    // A seal must not list header fields (RFC 8617 §4.1.3).
     if tags.get("h").is_some() {
-        return Err(Fault::InvalidTag("h"));
+        return Err(SignatureError::InvalidTag("h"));
     }
     Signer::parse(&tags)
 }
@@ -194,19 +209,29 @@ fn sealer_of(set: &Set<'_>) -> Result<Signer, Fault> {
 /// The keys of a chain. They are fetched one by one, so a forged chain costs a single query.
 struct Keys<'a> {
     dns: &'a dyn Lookup,
-    known: Vec<(String, Algorithm, PublicKey)>,
+    known: Vec<FetchedKey>,
+}
+
+struct FetchedKey {
+    name: String,
+    algorithm: Algorithm,
+    key: PublicKey,
 }
 
 impl Keys<'_> {
-    async fn verify(&mut self, text: &[u8], signer: &Signer) -> Result<(), Fault> {
-        for (name, algorithm, key) in &self.known {
+    async fn verify(&mut self, text: &[u8], signer: &Signer) -> Result<(), SignatureError> {
+        for FetchedKey { name, algorithm, key } in &self.known {
             if *name == signer.key_name && *algorithm == signer.algorithm {
                 return key.verify(text, signer);
             }
         }
         let key = key::fetch(self.dns, signer).await?;
         key.verify(text, signer)?;
-        self.known.push((signer.key_name.clone(), signer.algorithm, key));
+        self.known.push(FetchedKey {
+            name: signer.key_name.clone(),
+            algorithm: signer.algorithm,
+            key,
+        });
         Ok(())
     }
 }

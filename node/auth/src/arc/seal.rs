@@ -2,7 +2,7 @@
 
 use super::{
     ChainResult,
-    sets::{self, SETS_MAX},
+    sets::{self, SETS_MAX, Set},
 };
 use crate::{
     Hashes,
@@ -30,18 +30,16 @@ pub fn seal(
     now_seconds: u64,
 ) -> Result<Option<String>, SignError> {
     let fields: Vec<Field<'_>> = header::split(header).filter(Field::is_arc).collect();
-    let earlier = match (chain, fields.is_empty()) {
-        (ChainResult::None, true) => Some(Vec::new()),
-        (ChainResult::Pass, false) => sets::collect(&fields).ok(),
-        // The seal of a failed chain signs only its own set (RFC 8617 §5.1.2).
-        (ChainResult::Fail, false) if !sets::has_ended(&fields) => Some(Vec::new()),
-        _ => None,
-    };
+    let Some(earlier) = sets_to_sign(&fields, chain) else { return Ok(None) };
     let highest = sets::highest_instance(&fields);
-    let Some(earlier) = earlier.filter(|_| highest < SETS_MAX) else { return Ok(None) };
+    if highest >= SETS_MAX {
+        return Ok(None);
+    }
+
     let instance = format!("i={}", highest + 1);
     let results = format!("{ARC_RESULTS}: {instance}; {}\r\n", results.trim());
     let signature = sign_message(ARC_SIGNATURE, &instance, key, header, &[], hashes, now_seconds)?;
+
     let mut text = Vec::new();
     for set in earlier {
         set.write(&mut text);
@@ -49,6 +47,7 @@ pub fn seal(
     for field in [&results, &signature].into_iter().filter_map(|new| Field::parse(new.as_bytes())) {
         field.write(Form::Relaxed, &mut text);
     }
+
     let value = format!(
         "{instance}; a={}; t={now_seconds}; cv={};\r\n\td={}; s={};\r\n\tb=",
         key.algorithm(),
@@ -56,5 +55,18 @@ pub fn seal(
         key.domain(),
         key.selector()
     );
-    Ok(Some(complete(ARC_SEAL, &value, key, text)? + &signature + &results))
+    let seal = complete(ARC_SEAL, &value, key, text)?;
+    Ok(Some(seal + &signature + &results))
+}
+
+/// Returns the earlier sets that our seal must cover, or `None` if the chain cannot be extended.
+fn sets_to_sign<'a>(fields: &[Field<'a>], chain: ChainResult) -> Option<Vec<Set<'a>>> {
+    let has_chain = !fields.is_empty();
+    match chain {
+        ChainResult::None if !has_chain => Some(Vec::new()),
+        ChainResult::Pass if has_chain => sets::collect(fields).ok(),
+        // The seal of a failed chain signs only its own set (RFC 8617 §5.1.2).
+        ChainResult::Fail if has_chain && !sets::has_ended(fields) => Some(Vec::new()),
+        _ => None,
+    }
 }

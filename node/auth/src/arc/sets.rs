@@ -1,13 +1,18 @@
 //! Groups the ARC fields of a header into sets.
 
 use crate::{
-    dkim::fault::Fault,
+    dkim::fault::SignatureError,
     header::{ARC_RESULTS, ARC_SEAL, ARC_SIGNATURE, Field, Form},
     tags::{self, Tags},
 };
 
-/// RFC 8617 §4.2.1.
+/// The longest chain (RFC 8617 §4.2.1).
 pub(super) const SETS_MAX: usize = 50;
+
+const FIELDS_PER_SET: usize = 3;
+
+/// An ARC field with its instance number, if it has a valid one.
+type NumberedField<'a> = (Option<usize>, Field<'a>);
 
 /// The three fields that one host has added.
 pub(super) struct Set<'a> {
@@ -33,28 +38,44 @@ impl Set<'_> {
 }
 
 /// Returns the sets, the oldest first, if their structure is valid (RFC 8617 §5.2, steps 1 to 3).
-pub(super) fn collect<'a>(fields: &[Field<'a>]) -> Result<Vec<Set<'a>>, Fault> {
-    let arc = fields.iter().filter(|field| field.is_arc()).take(3 * SETS_MAX + 1);
+pub(super) fn collect<'a>(fields: &[Field<'a>]) -> Result<Vec<Set<'a>>, SignatureError> {
+    let arc = fields.iter().filter(|field| field.is_arc()).take(FIELDS_PER_SET * SETS_MAX + 1);
     let numbered: Vec<_> = arc.map(|field| (instance(field), *field)).collect();
-    if !numbered.len().is_multiple_of(3) {
-        return Err(Fault::BrokenChain);
+    if !numbered.len().is_multiple_of(FIELDS_PER_SET) {
+        return Err(SignatureError::BrokenChain);
     }
-    // No field can be left over or doubled if each of these is found.
-    let set = |number: usize| {
-        let field = |name: &str| {
-            let found = numbered.iter().find(|(own, field)| *own == Some(number) && field.is(name));
-            found.map(|(_, field)| *field).ok_or(Fault::BrokenChain)
-        };
-        let seal = field(ARC_SEAL)?;
-        if has_status(&seal, "fail") {
-            return Err(Fault::FailedChain);
+
+    // If all these sets are complete, no field can be left over or duplicated.
+    let count = numbered.len() / FIELDS_PER_SET;
+    (1..=count).map(|number| find_set(&numbered, number)).collect()
+}
+
+fn find_set<'a>(fields: &[NumberedField<'a>], number: usize) -> Result<Set<'a>, SignatureError> {
+    let seal = find_field(fields, number, ARC_SEAL)?;
+    if has_status(&seal, "fail") {
+        return Err(SignatureError::FailedChain);
+    }
+    let expected_status = if number == 1 { "none" } else { "pass" };
+    if !has_status(&seal, expected_status) {
+        return Err(SignatureError::InvalidTag("cv"));
+    }
+
+    let results = find_field(fields, number, ARC_RESULTS)?;
+    let signature = find_field(fields, number, ARC_SIGNATURE)?;
+    Ok(Set { results, signature, seal })
+}
+
+fn find_field<'a>(
+    fields: &[NumberedField<'a>],
+    number: usize,
+    name: &str,
+) -> Result<Field<'a>, SignatureError> {
+    for (instance, field) in fields {
+        if *instance == Some(number) && field.is(name) {
+            return Ok(*field);
         }
-        if !has_status(&seal, if number == 1 { "none" } else { "pass" }) {
-            return Err(Fault::InvalidTag("cv"));
-        }
-        Ok(Set { results: field(ARC_RESULTS)?, signature: field(ARC_SIGNATURE)?, seal })
-    };
-    (1..=numbered.len() / 3).map(set).collect()
+    }
+    Err(SignatureError::BrokenChain)
 }
 
 /// Returns the highest instance number of any ARC field, or 0.
@@ -73,10 +94,11 @@ fn has_status(seal: &Field<'_>, status: &str) -> bool {
 }
 
 fn instance(field: &Field<'_>) -> Option<usize> {
-    // The results are no tag list: only their first part is a tag.
-    let tags = match field.is(ARC_RESULTS) {
-        true => Tags::parse(field.value().split(|byte| *byte == b';').next()?),
-        false => field.tags(),
+    let tags = if field.is(ARC_RESULTS) {
+        // This field is not a tag list: only its first part is a tag.
+        Tags::parse(field.value().split(|byte| *byte == b';').next()?)
+    } else {
+        field.tags()
     };
     usize::try_from(tags::number(tags.get("i")?)?).ok()
 }

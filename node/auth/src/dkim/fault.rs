@@ -3,7 +3,7 @@
 use super::DkimResult;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum SignatureError {
     #[error("the signature is not a valid tag list")]
     Syntax,
     #[error("the tag {0}= is missing")]
@@ -44,7 +44,8 @@ pub(crate) enum Fault {
     FailedChain,
 }
 
-impl Fault {
+impl SignatureError {
+    /// Returns the result that `Authentication-Results` reports for a signature with this error.
     pub(crate) const fn result(&self) -> DkimResult {
         match self {
             Self::Syntax | Self::InvalidTag(_) | Self::Expired => DkimResult::Neutral,

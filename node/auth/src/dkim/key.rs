@@ -11,7 +11,7 @@ use aws_lc_rs::{
 };
 
 use super::{
-    fault::Fault,
+    fault::SignatureError,
     signature::{Algorithm, Signer},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 /// Time for fetching one key.
 const FETCH_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// RFC 8301 §3.2.
+/// Verifiers must not accept shorter keys (RFC 8301 §3.2).
 const RSA_BITS_MIN: usize = 1024;
 
 const DER_INTEGER: u8 = 0x02;
@@ -45,20 +45,21 @@ enum Material {
 }
 
 /// Fetches the key that a signature names. Of several records, the first usable one counts.
-pub(crate) async fn fetch(dns: &dyn Lookup, signer: &Signer) -> Result<PublicKey, Fault> {
+pub(crate) async fn fetch(dns: &dyn Lookup, signer: &Signer) -> Result<PublicKey, SignatureError> {
     let records = match within(FETCH_TIME_MAX, dns.texts(&signer.key_name)).await {
         Ok(records) => records,
         Err(LookupError::NoName | LookupError::NoRecord) => Vec::new(),
-        Err(LookupError::Temporary(why)) => return Err(Fault::KeyUnavailable(why)),
+        Err(LookupError::Temporary(why)) => return Err(SignatureError::KeyUnavailable(why)),
     };
-    let mut fault = Fault::NoKey;
+
+    let mut last_error = SignatureError::NoKey;
     for record in records {
         match PublicKey::parse(record.as_bytes(), signer.algorithm) {
             Ok(key) => return Ok(key),
-            Err(found) => fault = found,
+            Err(error) => last_error = error,
         }
     }
-    Err(fault)
+    Err(last_error)
 }
 
 /// Reads a key record as a verifier does. `key_type` is `rsa` or `ed25519`.
@@ -71,36 +72,38 @@ pub fn check_record(record: &str, key_type: &str) -> Result<(), String> {
 }
 
 impl PublicKey {
-    fn parse(record: &[u8], algorithm: Algorithm) -> Result<Self, Fault> {
+    fn parse(record: &[u8], algorithm: Algorithm) -> Result<Self, SignatureError> {
         // People write these records by hand, so a stray semicolon or word is tolerated.
         let tags = Tags::parse(record);
         if tags.is_ambiguous || tags.get("v").is_some_and(|version| version != b"DKIM1") {
-            return Err(Fault::InvalidKey);
+            return Err(SignatureError::InvalidKey);
         }
-        let bytes = tags.get("p").and_then(tags::decoded).ok_or(Fault::InvalidKey)?;
+        let bytes = tags.get("p").and_then(tags::decoded).ok_or(SignatureError::InvalidKey)?;
         if bytes.is_empty() {
-            return Err(Fault::RevokedKey);
+            return Err(SignatureError::RevokedKey);
         }
+
         let is_for_mail =
             tags.lists("s", "email") != Some(false) || tags.lists("s", "*") == Some(true);
         if !is_for_mail || tags.lists("h", "sha256") == Some(false) {
-            return Err(Fault::KeyForOtherUse);
+            return Err(SignatureError::KeyForOtherUse);
         }
+
         let kind = tags.get("k").unwrap_or(b"rsa");
         let material = match algorithm {
             Algorithm::RsaSha256 if tags::is(kind, "rsa") => Material::Rsa(rsa(&bytes)?),
             Algorithm::Ed25519Sha256 if tags::is(kind, "ed25519") => {
                 if bytes.len() != ED25519_PUBLIC_KEY_LEN {
-                    return Err(Fault::InvalidKey);
+                    return Err(SignatureError::InvalidKey);
                 }
                 Material::Ed25519(bytes)
             }
-            _ => return Err(Fault::KeyForOtherUse),
+            _ => return Err(SignatureError::KeyForOtherUse),
         };
         Ok(Self { material, forbids_subdomains: tags.lists("t", "s") == Some(true) })
     }
 
-    pub(crate) fn verify(&self, text: &[u8], signer: &Signer) -> Result<(), Fault> {
+    pub(crate) fn verify(&self, text: &[u8], signer: &Signer) -> Result<(), SignatureError> {
         let signature = &signer.signature;
         let outcome = match &self.material {
             Material::Rsa(key) => {
@@ -110,15 +113,15 @@ impl PublicKey {
             Material::Ed25519(key) => UnparsedPublicKey::new(&ED25519, key)
                 .verify(digest(&SHA256, text).as_ref(), signature),
         };
-        outcome.map_err(|_| Fault::Mismatch)
+        outcome.map_err(|_| SignatureError::Mismatch)
     }
 }
 
-fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, Fault> {
-    let (modulus, exponent) = rsa_numbers(der).ok_or(Fault::InvalidKey)?;
+fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, SignatureError> {
+    let (modulus, exponent) = rsa_numbers(der).ok_or(SignatureError::InvalidKey)?;
     let unused = modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
     if modulus.len() * 8 - unused < RSA_BITS_MIN {
-        return Err(Fault::ShortKey);
+        return Err(SignatureError::ShortKey);
     }
     Ok(RsaPublicKeyComponents { n: modulus.to_vec(), e: exponent.to_vec() })
 }
@@ -139,6 +142,7 @@ fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Returns the content of the first DER element if it has this tag, and the bytes after it.
 fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+    // A length below 0x80 is one byte. Otherwise the first byte counts the bytes of the length.
     let (length, rest) = match der.strip_prefix(&[tag])? {
         [short @ 0..=0x7f, rest @ ..] | [0x81, short, rest @ ..] => (u16::from(*short), rest),
         [0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
@@ -171,7 +175,7 @@ mod tests {
         R+LdnhuR/v15PnrnbF8O30Ukt9hqCYjgkcAiCByKSJ5AE43u0lb/zsqYtwdy9p/KSuD4Ieog\
         I/hyrWQrDz6JV+qSUAsfnDfFGw07ViivEDSvb73OZ4kHVF07yW3ViBEjcJ5iJDz5AgMBAAE=";
 
-    fn verify(key: &str, text: &[u8]) -> Result<(), Fault> {
+    fn verify(key: &str, text: &[u8]) -> Result<(), SignatureError> {
         let tags = format!("a=rsa-sha256; d=x.example; s=s; b={SIGNATURE}");
         let signer = Signer::parse(&Tags::parse(tags.as_bytes()))?;
         PublicKey::parse(format!("p={key}").as_bytes(), signer.algorithm)?.verify(text, &signer)
@@ -181,14 +185,18 @@ mod tests {
     fn rsa_keys_have_two_encodings_and_a_minimum_size() {
         assert_eq!(verify(WRAPPED, b"text"), Ok(()));
         assert_eq!(verify(BARE, b"text"), Ok(()));
-        assert_eq!(verify(BARE, b"other"), Err(Fault::Mismatch));
-        assert_eq!(verify(SHORT, b"text"), Err(Fault::ShortKey));
+        assert_eq!(verify(BARE, b"other"), Err(SignatureError::Mismatch));
+        assert_eq!(verify(SHORT, b"text"), Err(SignatureError::ShortKey));
     }
 
     #[test]
     fn truncated_keys_are_invalid() {
         for length in 1..WRAPPED.len() {
-            assert_eq!(verify(&WRAPPED[..length], b"text"), Err(Fault::InvalidKey), "{length}");
+            assert_eq!(
+                verify(&WRAPPED[..length], b"text"),
+                Err(SignatureError::InvalidKey),
+                "{length}"
+            );
         }
     }
 }

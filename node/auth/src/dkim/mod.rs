@@ -16,7 +16,7 @@ use ppsw_mail::AddrSpec;
 pub use key::check_record;
 pub use sign::{Key, SignError, sign};
 
-use self::{fault::Fault, signature::MessageSignature};
+use self::{fault::SignatureError, signature::MessageSignature};
 use crate::{
     Hashes, Lookup,
     header::{self, DKIM_SIGNATURE, Field, Index},
@@ -29,6 +29,9 @@ const SIGNATURES_MAX: usize = 10;
 
 /// Longest text from a signature that a result repeats. Domains are shorter.
 const SHOWN_CHARS_MAX: usize = 255;
+
+/// Bytes of a signature that identify it in a result: eight characters of base64 (RFC 6008).
+const SIGNATURE_START_BYTES: usize = 6;
 
 /// The result of one signature (RFC 8601 §2.7.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,17 +110,31 @@ pub async fn verify(
     join_all(checks).await
 }
 
+/// How closely a signing domain is related to an author's. Greater is closer.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Closeness {
+    is_same: bool,
+    is_parent: bool,
+    /// They share more than the top-level domain.
+    is_related: bool,
+}
+
+impl Closeness {
+    fn between(signer: &str, author: &str) -> Self {
+        let is_related = name::shared_labels(author, signer) > 1;
+        let is_parent = is_related && name::is_within(author, signer);
+        Self { is_same: author == signer, is_parent, is_related }
+    }
+}
+
+/// Returns the signature fields to verify, in the order of the header.
 fn choose<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
     let signatures = fields.iter().copied().filter(|field| field.is(DKIM_SIGNATURE));
     let mut numbered: Vec<(usize, Field<'_>)> = signatures.enumerate().collect();
     if numbered.len() > SIGNATURES_MAX {
         numbered.sort_by_cached_key(|(_, field)| {
             let domain = name::normalized(&field.tags().text("d"));
-            let closeness = |author: &String| {
-                let is_kin = name::shared_labels(author, &domain) > 1;
-                (*author == domain, is_kin && name::is_within(author, &domain), is_kin)
-            };
-            Reverse(authors.iter().map(closeness).max())
+            Reverse(authors.iter().map(|author| Closeness::between(&domain, author)).max())
         });
         numbered.truncate(SIGNATURES_MAX);
         numbered.sort_by_key(|(number, _)| *number);
@@ -132,48 +149,57 @@ async fn check(
     index: &Index<'_>,
     hashes: &Hashes,
     now_seconds: u64,
-) -> Result<(), Fault> {
+) -> Result<(), SignatureError> {
     let signature = MessageSignature::parse(field, tags)?;
-    if tags.get("v").ok_or(Fault::MissingTag("v"))? != b"1" {
-        return Err(Fault::InvalidTag("v"));
+    if tags.get("v").ok_or(SignatureError::MissingTag("v"))? != b"1" {
+        return Err(SignatureError::InvalidTag("v"));
     }
     let is_for_subdomain = is_for_subdomain(tags, &signature.signer.domain)?;
     signature.check_authors(index)?;
+
     // These come first so that a signature that cannot pass costs no query, and is no `temperror`.
     signature.check_expiry(now_seconds)?;
     signature.check_body(hashes)?;
+
     let key = key::fetch(dns, &signature.signer).await?;
     if is_for_subdomain && key.forbids_subdomains {
-        return Err(Fault::KeyForOtherUse);
+        return Err(SignatureError::KeyForOtherUse);
     }
     key.verify(&signature.signed_text(index), &signature.signer)
 }
 
 /// Tells whether the identity in `i=` is below the signing domain. It must not be outside of it.
-fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, Fault> {
+fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, SignatureError> {
     let Some(identity) = tags.get("i") else { return Ok(false) };
     let identity = tags::unquoted(identity);
-    let own = AddrSpec::new(&identity).parts().map(|(_, own)| name::normalized(own));
-    let own = own.filter(|own| name::is_within(own, domain)).ok_or(Fault::InvalidTag("i"))?;
-    Ok(own != domain)
+    let (_, identity_domain) =
+        AddrSpec::new(&identity).parts().ok_or(SignatureError::InvalidTag("i"))?;
+    let identity_domain = name::normalized(identity_domain);
+    if !name::is_within(&identity_domain, domain) {
+        return Err(SignatureError::InvalidTag("i"));
+    }
+    Ok(identity_domain != domain)
 }
 
-fn report(tags: &Tags<'_>, outcome: Result<(), Fault>) -> Signature {
-    let shown = |tag: &str| -> String {
-        let bytes = tags.get(tag).unwrap_or_default().iter().take(SHOWN_CHARS_MAX);
-        bytes.map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '_' }).collect()
-    };
+fn report(tags: &Tags<'_>, outcome: Result<(), SignatureError>) -> Signature {
     let signature = tags.get("b").and_then(tags::decoded).unwrap_or_default();
+    let start = signature.get(..SIGNATURE_START_BYTES).unwrap_or_default();
     let (result, why) = match outcome {
         Ok(()) => (DkimResult::Pass, String::new()),
         Err(fault) => (fault.result(), fault.to_string()),
     };
     Signature {
         result,
-        domain: name::normalized(&shown("d")),
-        selector: shown("s"),
-        identity: shown("i"),
-        start: signature.get(..6).map(|start| BASE64_STANDARD.encode(start)).unwrap_or_default(),
+        domain: name::normalized(&printable_tag(tags, "d")),
+        selector: printable_tag(tags, "s"),
+        identity: printable_tag(tags, "i"),
+        start: BASE64_STANDARD.encode(start),
         why,
     }
+}
+
+/// Returns the value of a tag in a form that is safe to repeat in logs and header fields.
+fn printable_tag(tags: &Tags<'_>, name: &str) -> String {
+    let bytes = tags.get(name).unwrap_or_default().iter().take(SHOWN_CHARS_MAX);
+    bytes.map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '_' }).collect()
 }

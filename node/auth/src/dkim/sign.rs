@@ -1,4 +1,4 @@
-//! Makes signature fields.
+//! Writes `DKIM-Signature` and `ARC-Message-Signature` fields, always in the relaxed form.
 
 use std::fmt::Write as _;
 
@@ -45,7 +45,8 @@ enum Oversign {
     Never,
 }
 
-/// The fields that are signed (RFC 6376 §5.4.1), and those that count only if they are.
+/// The fields that are signed: those of RFC 6376 §5.4.1, and those that receivers ignore unless
+/// they are signed.
 const SIGNED: [(&str, Oversign); 34] = [
     ("From", Oversign::Always),
     ("Reply-To", Oversign::Always),
@@ -88,18 +89,18 @@ const SIGNED: [(&str, Oversign); 34] = [
 /// Width of the lines of a signature.
 const LINE_BYTES: usize = 72;
 
-/// Returns a `DKIM-Signature` field with its CRLF. It also covers the fields that `more` names.
+/// Returns a `DKIM-Signature` field with its CRLF. It covers the usual fields and `extra_fields`.
 ///
 /// # Errors
 /// The key cannot sign, or the hashes were not computed for signing.
 pub fn sign(
     key: &dyn Key,
     header: &[u8],
-    more: &[String],
+    extra_fields: &[String],
     hashes: &Hashes,
     now_seconds: u64,
 ) -> Result<String, SignError> {
-    sign_message(DKIM_SIGNATURE, "v=1", key, header, more, hashes, now_seconds)
+    sign_message(DKIM_SIGNATURE, "v=1", key, header, extra_fields, hashes, now_seconds)
 }
 
 /// Returns a field that signs the header and the body, and whose value begins with `first_tag`.
@@ -108,14 +109,16 @@ pub(crate) fn sign_message(
     first_tag: &str,
     key: &dyn Key,
     header: &[u8],
-    more: &[String],
+    extra_fields: &[String],
     hashes: &Hashes,
     now_seconds: u64,
 ) -> Result<String, SignError> {
     let body_hash = hashes.of(Form::Relaxed).ok_or(SignError::NoBodyHash)?;
     let index = Index::new(header::split(header).collect());
-    let (mut names, mut text) = (Vec::new(), Vec::new());
-    for (signed, oversign) in signed_fields(more) {
+
+    let mut names = Vec::new();
+    let mut text = Vec::new();
+    for (signed, oversign) in signed_fields(extra_fields) {
         let fields = index.named(signed.as_bytes());
         // The last one comes first (RFC 6376 §5.4.2).
         for field in fields.iter().rev() {
@@ -126,30 +129,36 @@ pub(crate) fn sign_message(
             names.push(signed);
         }
     }
+
     let mut value = format!(
         "{first_tag}; a={}; c=relaxed/relaxed; d={};\r\n\ts={}; t={now_seconds};\r\n\th=",
         key.algorithm(),
         key.domain(),
         key.selector(),
     );
-    let mut width = 0;
-    for (number, signed) in names.iter().enumerate() {
-        width += signed.len() + 1;
-        if width > LINE_BYTES {
-            value.push_str("\r\n\t ");
-            width = signed.len() + 1;
-        }
-        let colon = if number + 1 < names.len() { ":" } else { ";" };
-        _ = write!(value, "{signed}{colon}");
-    }
+    write_names(&names, &mut value);
     _ = write!(value, "\r\n\tbh={};\r\n\tb=", BASE64_STANDARD.encode(body_hash.digest));
     complete(name, &value, key, text)
 }
 
+/// Appends the folded value of the `h=` tag, with the semicolon that ends it.
+fn write_names(names: &[&str], value: &mut String) {
+    let mut width = 0;
+    for (number, name) in names.iter().enumerate() {
+        width += name.len() + 1;
+        if width > LINE_BYTES {
+            value.push_str("\r\n\t ");
+            width = name.len() + 1;
+        }
+        let separator = if number + 1 < names.len() { ":" } else { ";" };
+        _ = write!(value, "{name}{separator}");
+    }
+}
+
 /// Returns the fields to sign. A repeated name would stand for another instance of its field.
-fn signed_fields(more: &[String]) -> Vec<(&str, Oversign)> {
+fn signed_fields(extra_fields: &[String]) -> Vec<(&str, Oversign)> {
     let mut all = SIGNED.to_vec();
-    for name in more {
+    for name in extra_fields {
         if !all.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
             all.push((name, Oversign::Never));
         }

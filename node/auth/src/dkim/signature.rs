@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::fault::Fault;
+use super::fault::SignatureError;
 use crate::{
     Hashes,
     header::{Field, Form, Index, forms},
@@ -31,27 +31,29 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    pub(crate) fn parse(tags: &Tags<'_>) -> Result<Self, Fault> {
+    pub(crate) fn parse(tags: &Tags<'_>) -> Result<Self, SignatureError> {
         if tags.has_junk || tags.is_ambiguous {
-            return Err(Fault::Syntax);
+            return Err(SignatureError::Syntax);
         }
         let algorithm = match required(tags, "a")? {
             word if tags::is(word, "rsa-sha256") => Algorithm::RsaSha256,
             word if tags::is(word, "ed25519-sha256") => Algorithm::Ed25519Sha256,
-            word if tags::is(word, "rsa-sha1") => return Err(Fault::Sha1),
-            _ => return Err(Fault::InvalidTag("a")),
+            word if tags::is(word, "rsa-sha1") => return Err(SignatureError::Sha1),
+            _ => return Err(SignatureError::InvalidTag("a")),
         };
+
         let domain = name::normalized(&String::from_utf8_lossy(required(tags, "d")?));
         if !name::is_plain(&domain) {
-            return Err(Fault::InvalidTag("d"));
+            return Err(SignatureError::InvalidTag("d"));
         }
         let selector = String::from_utf8_lossy(required(tags, "s")?).to_ascii_lowercase();
         let key_name = format!("{selector}._domainkey.{domain}");
         if !name::is_plain(&key_name) {
-            return Err(Fault::InvalidTag("s"));
+            return Err(SignatureError::InvalidTag("s"));
         }
+
         optional_number(tags, "t")?;
-        let place = tags.place("b").ok_or(Fault::MissingTag("b"))?;
+        let place = tags.place("b").ok_or(SignatureError::MissingTag("b"))?;
         Ok(Self { algorithm, domain, key_name, signature: binary(tags, "b")?, place })
     }
 }
@@ -62,6 +64,7 @@ pub(crate) struct MessageSignature<'a> {
     pub(crate) signer: Signer,
     header_form: Form,
     body_form: Form,
+    /// The names of the signed fields, from the `h=` tag.
     pub(crate) names: Vec<&'a [u8]>,
     body_hash: Vec<u8>,
     body_length: Option<u64>,
@@ -69,48 +72,51 @@ pub(crate) struct MessageSignature<'a> {
 }
 
 impl<'a> MessageSignature<'a> {
-    pub(crate) fn parse(field: Field<'a>, tags: &Tags<'a>) -> Result<Self, Fault> {
+    pub(crate) fn parse(field: Field<'a>, tags: &Tags<'a>) -> Result<Self, SignatureError> {
         let signer = Signer::parse(tags)?;
-        let (header_form, body_form) = forms(tags).ok_or(Fault::InvalidTag("c"))?;
+        let (header_form, body_form) = forms(tags).ok_or(SignatureError::InvalidTag("c"))?;
         let names = tags::items(required(tags, "h")?).filter(|name| !name.is_empty());
         let names: Vec<&[u8]> = names.take(SIGNED_FIELDS_MAX + 1).collect();
         if names.len() > SIGNED_FIELDS_MAX {
-            return Err(Fault::TooManyFields);
+            return Err(SignatureError::TooManyFields);
         }
+
         if tags.lists("q", "dns/txt") == Some(false) {
-            return Err(Fault::InvalidTag("q"));
+            return Err(SignatureError::InvalidTag("q"));
         }
         let expires = optional_number(tags, "x")?;
         if expires.is_some() && expires <= optional_number(tags, "t")? {
-            return Err(Fault::InvalidTag("x"));
+            return Err(SignatureError::InvalidTag("x"));
         }
-        let (body_hash, body_length) = (binary(tags, "bh")?, optional_number(tags, "l")?);
+
+        let body_hash = binary(tags, "bh")?;
+        let body_length = optional_number(tags, "l")?;
         Ok(Self { field, signer, header_form, body_form, names, body_hash, body_length, expires })
     }
 
     /// Checks that every `From` field is signed: readers may be shown any of them (RFC 6376 §8.15).
-    pub(crate) fn check_authors(&self, index: &Index<'_>) -> Result<(), Fault> {
+    pub(crate) fn check_authors(&self, index: &Index<'_>) -> Result<(), SignatureError> {
         match self.names.iter().filter(|name| tags::is(name, "From")).count() {
-            0 => Err(Fault::FromNotSigned),
-            signed if signed < index.named(b"From").len() => Err(Fault::FromAdded),
+            0 => Err(SignatureError::FromNotSigned),
+            signed if signed < index.named(b"From").len() => Err(SignatureError::FromAdded),
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn check_expiry(&self, now_seconds: u64) -> Result<(), Fault> {
+    pub(crate) fn check_expiry(&self, now_seconds: u64) -> Result<(), SignatureError> {
         match self.expires {
-            Some(expires) if expires < now_seconds => Err(Fault::Expired),
+            Some(expires) if expires < now_seconds => Err(SignatureError::Expired),
             _ => Ok(()),
         }
     }
 
     /// Checks the body hash. Anybody could have written the text after `l=`, so there must be none.
-    pub(crate) fn check_body(&self, hashes: &Hashes) -> Result<(), Fault> {
-        let hash = hashes.of(self.body_form).ok_or(Fault::BodyChanged)?;
+    pub(crate) fn check_body(&self, hashes: &Hashes) -> Result<(), SignatureError> {
+        let hash = hashes.of(self.body_form).ok_or(SignatureError::BodyChanged)?;
         match self.body_length.unwrap_or(hash.length) {
-            length if length < hash.length => Err(Fault::PartialBody),
+            length if length < hash.length => Err(SignatureError::PartialBody),
             length if length == hash.length && hash.digest.as_ref() == self.body_hash => Ok(()),
-            _ => Err(Fault::BodyChanged),
+            _ => Err(SignatureError::BodyChanged),
         }
     }
 
@@ -121,15 +127,17 @@ impl<'a> MessageSignature<'a> {
     }
 }
 
-fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], Fault> {
-    tags.get(name).ok_or(Fault::MissingTag(name))
+fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], SignatureError> {
+    tags.get(name).ok_or(SignatureError::MissingTag(name))
 }
 
-fn binary(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, Fault> {
+fn binary(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, SignatureError> {
     let bytes = tags::decoded(required(tags, name)?);
-    bytes.filter(|bytes| !bytes.is_empty()).ok_or(Fault::InvalidTag(name))
+    bytes.filter(|bytes| !bytes.is_empty()).ok_or(SignatureError::InvalidTag(name))
 }
 
-fn optional_number(tags: &Tags<'_>, name: &'static str) -> Result<Option<u64>, Fault> {
-    tags.get(name).map(|value| tags::number(value).ok_or(Fault::InvalidTag(name))).transpose()
+fn optional_number(tags: &Tags<'_>, name: &'static str) -> Result<Option<u64>, SignatureError> {
+    let Some(value) = tags.get(name) else { return Ok(None) };
+    let number = tags::number(value).ok_or(SignatureError::InvalidTag(name))?;
+    Ok(Some(number))
 }

@@ -30,7 +30,12 @@ async fn verified(zone: &Zone, header: &str, body: &str) -> Vec<Signature> {
     sendable(verify(zone, header.as_bytes(), &hashes, &["x.example".into()], NOW)).await
 }
 
-async fn assert_outcome(zone: &str, header: &str, body: &str, expected: Result<(), Fault>) {
+async fn assert_outcome(
+    zone: &str,
+    header: &str,
+    body: &str,
+    expected: Result<(), SignatureError>,
+) {
     let found = verified(&Zone::new(zone), header, body).await.remove(0);
     let expected = expected.map_or_else(|e| (e.result(), e.to_string()), |()| (Pass, "".into()));
     assert_eq!((found.result, found.why), expected, "{zone}{header}");
@@ -58,10 +63,10 @@ async fn only_harmless_changes_keep_our_signature() {
     for (header, body, expected) in [
         (HEADER, BODY, Ok(())),
         ("SUBJECT :one \t two \r\nX: y\r\nfrom:a@x.example\r\n\r\n", "text \r\n \r\n", Ok(())),
-        (HEADER, "text\r\nmore\r\n", Err(Fault::BodyChanged)),
-        ("From: a@x.example\r\nSubject: one two\x0c\r\n", BODY, Err(Fault::Mismatch)),
-        (&format!("Subject: new\r\n{HEADER}"), BODY, Err(Fault::Mismatch)),
-        (&format!("{HEADER}Cc: b@x.example\r\n"), BODY, Err(Fault::Mismatch)),
+        (HEADER, "text\r\nmore\r\n", Err(SignatureError::BodyChanged)),
+        ("From: a@x.example\r\nSubject: one two\x0c\r\n", BODY, Err(SignatureError::Mismatch)),
+        (&format!("Subject: new\r\n{HEADER}"), BODY, Err(SignatureError::Mismatch)),
+        (&format!("{HEADER}Cc: b@x.example\r\n"), BODY, Err(SignatureError::Mismatch)),
     ] {
         assert_outcome(&KEY.record(""), &format!("{field}{header}"), body, expected).await;
     }
@@ -74,24 +79,24 @@ async fn tags_of_a_signature_are_checked() {
         ("d=x.example", "d = X.Example ; new=1; q=other:dns/txt", Ok(())),
         ("h=from", "h=From : dkim-signature", Ok(())),
         ("s=s", "s=s; i=a=40sub.x=2Eexample; t=1; x=5000; l=6", Ok(())),
-        ("v=1", "v=2", Err(Fault::InvalidTag("v"))),
-        ("v=1; ", "", Err(Fault::MissingTag("v"))),
-        ("s=s; ", "", Err(Fault::MissingTag("s"))),
-        ("s=s", "s=s; s=s", Err(Fault::Syntax)),
-        ("s=s", "s=s;", Err(Fault::Syntax)),
-        ("s=s", "s=a\\b", Err(Fault::InvalidTag("s"))),
-        ("d=x", "d=.x", Err(Fault::InvalidTag("d"))),
-        ("ed25519-sha256", "rsa-sha1", Err(Fault::Sha1)),
-        ("ed25519-sha256", "rsa-sha256", Err(Fault::KeyForOtherUse)),
-        ("h=from", "h=subject", Err(Fault::FromNotSigned)),
-        ("h=from", &many, Err(Fault::TooManyFields)),
-        ("s=s", "s=s; c=simple/new", Err(Fault::InvalidTag("c"))),
-        ("s=s", "s=s; q=http", Err(Fault::InvalidTag("q"))),
-        ("s=s", "s=s; i=@notx.example", Err(Fault::InvalidTag("i"))),
-        ("s=s", "s=s; x=4999", Err(Fault::Expired)),
-        ("s=s", "s=s; t=7000; x=6000", Err(Fault::InvalidTag("x"))),
-        ("s=s", "s=s; l=0", Err(Fault::PartialBody)),
-        ("s=s", "s=s; l=99999999999999999999999", Err(Fault::BodyChanged)),
+        ("v=1", "v=2", Err(SignatureError::InvalidTag("v"))),
+        ("v=1; ", "", Err(SignatureError::MissingTag("v"))),
+        ("s=s; ", "", Err(SignatureError::MissingTag("s"))),
+        ("s=s", "s=s; s=s", Err(SignatureError::Syntax)),
+        ("s=s", "s=s;", Err(SignatureError::Syntax)),
+        ("s=s", "s=a\\b", Err(SignatureError::InvalidTag("s"))),
+        ("d=x", "d=.x", Err(SignatureError::InvalidTag("d"))),
+        ("ed25519-sha256", "rsa-sha1", Err(SignatureError::Sha1)),
+        ("ed25519-sha256", "rsa-sha256", Err(SignatureError::KeyForOtherUse)),
+        ("h=from", "h=subject", Err(SignatureError::FromNotSigned)),
+        ("h=from", &many, Err(SignatureError::TooManyFields)),
+        ("s=s", "s=s; c=simple/new", Err(SignatureError::InvalidTag("c"))),
+        ("s=s", "s=s; q=http", Err(SignatureError::InvalidTag("q"))),
+        ("s=s", "s=s; i=@notx.example", Err(SignatureError::InvalidTag("i"))),
+        ("s=s", "s=s; x=4999", Err(SignatureError::Expired)),
+        ("s=s", "s=s; t=7000; x=6000", Err(SignatureError::InvalidTag("x"))),
+        ("s=s", "s=s; l=0", Err(SignatureError::PartialBody)),
+        ("s=s", "s=s; l=99999999999999999999999", Err(SignatureError::BodyChanged)),
     ] {
         assert_outcome(&KEY.record(""), &with_tags(&TAGS.replace(old, new)), BODY, expected).await;
     }
@@ -100,9 +105,9 @@ async fn tags_of_a_signature_are_checked() {
 #[tokio::test]
 async fn nothing_can_be_added_to_a_weakly_signed_message() {
     let (zone, header) = (KEY.record(""), with_tags(&format!("{TAGS}; l=6")));
-    assert_outcome(&zone, &header, "text\r\nmore\r\n", Err(Fault::PartialBody)).await;
+    assert_outcome(&zone, &header, "text\r\nmore\r\n", Err(SignatureError::PartialBody)).await;
     let forged = format!("From: boss@x.example\r\n{header}");
-    assert_outcome(&zone, &forged, BODY, Err(Fault::FromAdded)).await;
+    assert_outcome(&zone, &forged, BODY, Err(SignatureError::FromAdded)).await;
 }
 
 #[tokio::test]
@@ -112,14 +117,17 @@ async fn tags_of_a_key_are_checked() {
     for (zone, expected) in [
         (KEY.record("v=DKIM1;; h=sha1 : sha256; s=tlsrpt:email; t=y; "), Ok(())),
         (other.to_owned() + &KEY.record("s=*; "), Ok(())),
-        (KEY.record("h=sha1; "), Err(Fault::KeyForOtherUse)),
-        (KEY.record("s=tlsrpt; "), Err(Fault::KeyForOtherUse)),
-        (KEY.record("t=y:s; "), Err(Fault::KeyForOtherUse)),
-        (KEY.record("v=DKIM2; "), Err(Fault::InvalidKey)),
-        (KEY.record("p=; "), Err(Fault::InvalidKey)),
-        ("s._domainkey.x.example TXT v=DKIM1; p=".into(), Err(Fault::RevokedKey)),
-        ("s._domainkey.x.example SERVFAIL".into(), Err(Fault::KeyUnavailable("SERVFAIL".into()))),
-        (String::new(), Err(Fault::NoKey)),
+        (KEY.record("h=sha1; "), Err(SignatureError::KeyForOtherUse)),
+        (KEY.record("s=tlsrpt; "), Err(SignatureError::KeyForOtherUse)),
+        (KEY.record("t=y:s; "), Err(SignatureError::KeyForOtherUse)),
+        (KEY.record("v=DKIM2; "), Err(SignatureError::InvalidKey)),
+        (KEY.record("p=; "), Err(SignatureError::InvalidKey)),
+        ("s._domainkey.x.example TXT v=DKIM1; p=".into(), Err(SignatureError::RevokedKey)),
+        (
+            "s._domainkey.x.example SERVFAIL".into(),
+            Err(SignatureError::KeyUnavailable("SERVFAIL".into())),
+        ),
+        (String::new(), Err(SignatureError::NoKey)),
     ] {
         assert_outcome(&zone, &header, BODY, expected).await;
     }

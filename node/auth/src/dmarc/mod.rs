@@ -1,4 +1,5 @@
-//! DMARC (RFC 9989).
+//! DMARC (RFC 9989): checks that SPF or DKIM has confirmed a domain that is *aligned* with the
+//! author's. Strict alignment needs the same domain, and relaxed alignment the same organization.
 
 mod record;
 #[cfg(test)]
@@ -58,8 +59,8 @@ pub enum DmarcResult {
     Pass,
     /// Carries the policy to apply, which is one step milder while the domain is testing.
     Fail(Policy),
-    /// Carries the strictest policy that the missing answer could have made apply. `None`: no answer
-    /// could have made the message fail.
+    /// Carries the strictest policy that could have applied if the DNS had answered, or `None` if
+    /// no answer could have made the message fail.
     TempError(Option<Policy>),
     /// `From` cannot be read. [`check`] never returns this.
     PermError,
@@ -178,38 +179,45 @@ pub struct Published {
 /// # Errors
 /// The DNS failed temporarily.
 pub async fn published(dns: &dyn Lookup, author: &str) -> Result<Option<Published>, LookupError> {
-    within(CHECK_TIME_MAX, async {
-        let Some((record, policy)) = Tree::new(dns, author).policy().await? else {
-            return Ok(None);
-        };
-        let labels: Vec<&str> = author.split('.').collect();
-        let domain = labels[labels.len().saturating_sub(record.owner_labels)..].join(".");
-        let texts = dns.texts(&format!("_dmarc.{domain}")).await?;
-        let tags = texts
-            .iter()
-            .filter(|text| Record::parse(text).is_some())
-            .flat_map(|text| text.split(';'));
-        let rua = tags
-            .filter_map(|tag| tag.split_once('='))
-            .filter(|(name, _)| name.trim().eq_ignore_ascii_case("rua"));
-        Ok(Some(Published {
-            domain,
-            policy: record.policy.unwrap_or(policy),
-            for_subdomains: record.for_subdomains.unwrap_or(policy),
-            is_dkim_strict: record.dkim == Alignment::Strict,
-            is_spf_strict: record.spf == Alignment::Strict,
-            is_testing: record.is_testing,
-            percent: record.percent,
-            for_missing_subdomains: record
-                .for_missing_subdomains
-                .filter(|it| Some(*it) != record.for_subdomains),
-            report_to: rua
-                .flat_map(|(_, uris)| uris.split(','))
-                .map(|uri| uri.trim().to_owned())
-                .collect(),
-        }))
-    })
-    .await
+    within(CHECK_TIME_MAX, fetch_published(dns, author)).await
+}
+
+async fn fetch_published(dns: &dyn Lookup, author: &str) -> Result<Option<Published>, LookupError> {
+    let Some((record, policy)) = Tree::new(dns, author).policy().await? else {
+        return Ok(None);
+    };
+    let labels: Vec<&str> = author.split('.').collect();
+    let domain = labels[labels.len().saturating_sub(record.owner_labels)..].join(".");
+    let texts = dns.texts(&format!("_dmarc.{domain}")).await?;
+
+    let for_missing_subdomains =
+        record.for_missing_subdomains.filter(|policy| Some(*policy) != record.for_subdomains);
+    Ok(Some(Published {
+        domain,
+        policy: record.policy.unwrap_or(policy),
+        for_subdomains: record.for_subdomains.unwrap_or(policy),
+        is_dkim_strict: record.dkim == Alignment::Strict,
+        is_spf_strict: record.spf == Alignment::Strict,
+        is_testing: record.is_testing,
+        percent: record.percent,
+        for_missing_subdomains,
+        report_to: report_uris(&texts),
+    }))
+}
+
+/// Returns the URIs in the `rua` tags of the DMARC records among `texts`.
+fn report_uris(texts: &[String]) -> Vec<String> {
+    let mut uris = Vec::new();
+    for text in texts.iter().filter(|text| Record::parse(text).is_some()) {
+        for tag in text.split(';') {
+            if let Some((name, value)) = tag.split_once('=')
+                && name.trim().eq_ignore_ascii_case("rua")
+            {
+                uris.extend(value.split(',').map(|uri| uri.trim().to_owned()));
+            }
+        }
+    }
+    uris
 }
 
 /// Tells whether a domain is aligned with an author domain.
@@ -234,23 +242,24 @@ async fn check_author(
     signatures: &[Signature],
 ) -> Dmarc {
     let mut published = None;
-    // Each answer narrows this down, so it is right whenever a query fails or the time is up.
+    // The strictest policy that may still apply. Each answer narrows it down, so that it is up to
+    // date whenever a query fails or the time runs out.
     let mut at_worst = Some(Policy::Reject);
     let evaluate = async {
         let mut tree = Tree::new(dns, author);
         let Some(applicable) = tree.applicable().await? else { return Ok((DmarcResult::None, "")) };
         let record = applicable.record;
-        let applied = |policy: Policy| if record.is_testing { policy.milder() } else { policy };
-        at_worst = applicable.strictest().map(applied);
+        at_worst = applicable.strictest().map(|policy| record.applied(policy));
         let policy = match tree.choose(applicable).await {
             Ok(None) => return Ok((DmarcResult::None, "")),
             Ok(Some(policy)) => {
                 published = Some(policy);
-                at_worst = Some(applied(policy));
-                Ok(applied(policy))
+                at_worst = Some(record.applied(policy));
+                Ok(record.applied(policy))
             }
             Err(error) => Err(error),
         };
+
         let identifiers = identifiers(author, &record, spf, signatures);
         if is_confirmed(&mut tree, author, &identifiers).await? {
             at_worst = None;
@@ -259,10 +268,13 @@ async fn check_author(
         let why = if record.is_testing { "the domain is testing its policy" } else { "" };
         Ok((DmarcResult::Fail(policy?), why))
     };
+
     let (result, why) = match within(CHECK_TIME_MAX, evaluate).await {
         Ok((result, why)) => (result, why.to_owned()),
         Err(error) => {
-            let at_worst = at_worst.filter(|_| !is_proven(author, spf, signatures));
+            if is_proven(author, spf, signatures) {
+                at_worst = None;
+            }
             (DmarcResult::TempError(at_worst), error.to_string())
         }
     };
@@ -271,8 +283,12 @@ async fn check_author(
 
 /// Tells whether the author's own domain has passed, which is aligned whatever a record says.
 fn is_proven(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
-    spf.result == SpfResult::Pass && spf.domain == author
-        || signatures.iter().any(|one| one.result == DkimResult::Pass && one.domain == author)
+    if spf.result == SpfResult::Pass && spf.domain == author {
+        return true;
+    }
+    signatures
+        .iter()
+        .any(|signature| signature.result == DkimResult::Pass && signature.domain == author)
 }
 
 /// Returns the identifiers with the most promising first: those that passed, and of them the author's

@@ -43,27 +43,22 @@ impl Record {
         }
         let rest = rest.to_ascii_lowercase();
         let tags = Tags::parse(rest.as_bytes());
-        let policy = |name: &str| match tags.get(name)? {
-            b"none" => Some(Policy::None),
-            b"quarantine" => Some(Policy::Quarantine),
-            b"reject" => Some(Policy::Reject),
-            _ => None,
-        };
-        let alignment = |name: &str| match tags.get(name) {
-            Some(b"s") => Alignment::Strict,
-            _ => Alignment::Relaxed,
-        };
+
         let wants_reports = tags.get("rua").is_some_and(|addresses| addresses.contains(&b':'));
-        let own = policy("p").or_else(|| wants_reports.then_some(Policy::None));
-        let for_subdomains = policy("sp").or(own);
-        let percent = tags.get("pct").and_then(tags::number).map_or(100, |it| it.min(100) as u8);
+        let mut policy = policy_tag(&tags, "p");
+        if policy.is_none() && wants_reports {
+            policy = Some(Policy::None);
+        }
+        let for_subdomains = policy_tag(&tags, "sp").or(policy);
+        let percent = tags.get("pct").and_then(tags::number).unwrap_or(100).min(100) as u8;
+
         Some(Self {
-            policy: own,
+            policy,
             owner_labels: 0,
             for_subdomains,
-            for_missing_subdomains: policy("np").or(for_subdomains),
-            dkim: alignment("adkim"),
-            spf: alignment("aspf"),
+            for_missing_subdomains: policy_tag(&tags, "np").or(for_subdomains),
+            dkim: alignment_tag(&tags, "adkim"),
+            spf: alignment_tag(&tags, "aspf"),
             // RFC 9989 replaced `pct=0` with `t=y`, but the older records still exist.
             is_testing: matches!(tags.get("t"), Some(b"y")) || percent == 0,
             percent,
@@ -73,5 +68,26 @@ impl Record {
                 _ => None,
             },
         })
+    }
+
+    /// Returns the policy to apply, which is one step milder while the domain is testing.
+    pub(super) fn applied(&self, published: Policy) -> Policy {
+        if self.is_testing { published.milder() } else { published }
+    }
+}
+
+fn policy_tag(tags: &Tags<'_>, name: &str) -> Option<Policy> {
+    match tags.get(name)? {
+        b"none" => Some(Policy::None),
+        b"quarantine" => Some(Policy::Quarantine),
+        b"reject" => Some(Policy::Reject),
+        _ => None,
+    }
+}
+
+fn alignment_tag(tags: &Tags<'_>, name: &str) -> Alignment {
+    match tags.get(name) {
+        Some(b"s") => Alignment::Strict,
+        _ => Alignment::Relaxed,
     }
 }

@@ -15,10 +15,10 @@ const PARENT_LABELS_MAX: usize = 7;
 pub(super) struct Tree<'a> {
     dns: &'a dyn Lookup,
     author: &'a str,
-    known: Vec<(&'a str, Result<Option<Record>, LookupError>)>,
+    cached: Vec<(&'a str, Result<Option<Record>, LookupError>)>,
 }
 
-/// The record that applies to an author, with its policies for a domain that exists and one that does not.
+/// The record that applies to an author. Its policy depends on whether the author's domain exists.
 #[derive(Clone, Copy)]
 pub(super) struct Applicable {
     pub(super) record: Record,
@@ -34,7 +34,7 @@ impl Applicable {
 
 impl<'a> Tree<'a> {
     pub(super) const fn new(dns: &'a dyn Lookup, author: &'a str) -> Self {
-        Self { dns, author, known: Vec::new() }
+        Self { dns, author, cached: Vec::new() }
     }
 
     /// Returns the record that applies to the author, and its policy for them (RFC 9989 §4.10.1).
@@ -44,6 +44,7 @@ impl<'a> Tree<'a> {
         Ok(policy.map(|policy| (applicable.record, policy)))
     }
 
+    /// Returns the author's own record, or else the one that the domain inherits.
     pub(super) async fn applicable(&mut self) -> Result<Option<Applicable>, LookupError> {
         if let Some(record) = self.record(self.author).await? {
             return Ok(Some(Applicable {
@@ -67,7 +68,9 @@ impl<'a> Tree<'a> {
 
     /// Returns the record of the organizational domain, or else that of the public suffix.
     async fn inherited(&mut self) -> Result<Option<Record>, LookupError> {
-        let (mut highest, mut directly_below) = (None, None);
+        // The topmost record so far, and the record of the previous name in the walk.
+        let mut highest = None;
+        let mut directly_below = None;
         for parent in walk(self.author).skip(1) {
             let found = match self.record(parent).await {
                 // A top-level domain is no organization, so its record could not replace this one.
@@ -78,7 +81,10 @@ impl<'a> Tree<'a> {
                 Some(Boundary::Organization) => return Ok(found),
                 Some(Boundary::PublicSuffix) => return Ok(directly_below.or(found)),
                 None if name::labels(parent) == 1 => return Ok(highest.or(found)),
-                None => (highest, directly_below) = (found.or(highest), found),
+                None => {
+                    highest = found.or(highest);
+                    directly_below = found;
+                }
             }
         }
         Ok(highest)
@@ -97,9 +103,10 @@ impl<'a> Tree<'a> {
 
     /// Tells whether another domain has the author's organizational domain (RFC 9989 §4.10.2).
     ///
-    /// That is so if a record on the shared part of both walks unites them, and none below separates
-    /// them. The names that only `other` has come last. Their owner may be a forger, and is asked only
-    /// when the answer could give him a pass anyway, so he gains nothing by staying silent.
+    /// That is so if a common parent has a record, and no record below it declares a boundary.
+    ///
+    /// The names that only `other` has are queried last, because a forger may own them. By then an
+    /// answer could give the forger a pass anyway, so nothing is gained by causing a timeout.
     pub(super) async fn is_same_organization(
         &mut self,
         other: &'a str,
@@ -133,23 +140,28 @@ impl<'a> Tree<'a> {
 
     /// Returns the record of a domain. Several records count as none.
     async fn record(&mut self, domain: &'a str) -> Result<Option<Record>, LookupError> {
-        if let Some((_, found)) = self.known.iter().find(|(known, _)| *known == domain) {
+        if let Some((_, found)) = self.cached.iter().find(|(cached, _)| *cached == domain) {
             return found.clone();
         }
         let name = format!("_dmarc.{domain}");
         if !name::fits_dns(&name) {
             return Ok(None);
         }
+
         let found = match self.dns.texts(&name).await {
             Ok(texts) => {
                 let mut records = texts.iter().filter_map(|text| Record::parse(text));
-                let only = records.next().filter(|_| records.next().is_none());
-                Ok(only.map(|record| Record { owner_labels: name::labels(domain), ..record }))
+                match records.next() {
+                    Some(record) if records.next().is_none() => {
+                        Ok(Some(Record { owner_labels: name::labels(domain), ..record }))
+                    }
+                    _ => Ok(None),
+                }
             }
             Err(LookupError::NoName | LookupError::NoRecord) => Ok(None),
             Err(error) => Err(error),
         };
-        self.known.push((domain, found.clone()));
+        self.cached.push((domain, found.clone()));
         found
     }
 }

@@ -23,22 +23,27 @@ pub(crate) fn confirmed_authors(value: &[u8]) -> Vec<String> {
     let tokens = tokens(&String::from_utf8_lossy(value).to_ascii_lowercase()).unwrap_or_default();
     // The first part names the host.
     let parts = tokens.split(|token| *token == Token::Semicolon).skip(1);
-    let (mut passed, mut others) = (Vec::new(), Vec::new());
+
+    let mut passed = Vec::new();
+    let mut not_passed = Vec::new();
     for pairs in parts.map(pairs) {
         let Some(((method, result), properties)) = pairs.split_first() else { continue };
-        let author = properties.iter().find(|(name, _)| name == "header.from");
-        if let ("dmarc" | "dmarc/1", Some((_, author))) = (method.as_str(), author) {
-            let list = if *result == "pass" { &mut passed } else { &mut others };
+        if method != "dmarc" && method != "dmarc/1" {
+            continue;
+        }
+        if let Some((_, author)) = properties.iter().find(|(name, _)| name == "header.from") {
+            let list = if *result == "pass" { &mut passed } else { &mut not_passed };
             list.push(name::normalized(author));
         }
     }
-    passed.retain(|author| !others.contains(author));
+    passed.retain(|author| !not_passed.contains(author));
     passed
 }
 
 /// Returns the `name=value` pairs of one result. White space may surround the dot in a name.
 fn pairs(mut tokens: &[Token]) -> Vec<(String, &str)> {
-    let (mut pairs, mut name) = (Vec::new(), String::new());
+    let mut pairs = Vec::new();
+    let mut name = String::new();
     loop {
         tokens = match tokens {
             [Token::Word(word), rest @ ..] => {
@@ -56,7 +61,8 @@ fn pairs(mut tokens: &[Token]) -> Vec<(String, &str)> {
 
 /// Splits a value, and drops its comments. Returns `None` if a comment or a quote is not closed.
 fn tokens(value: &str) -> Option<Vec<Token>> {
-    let (mut tokens, mut chars) = (Vec::new(), value.chars());
+    let mut tokens = Vec::new();
+    let mut chars = value.chars();
     let mut word: Option<String> = None;
     while let Some(c) = chars.next() {
         // A value may contain `=`, as SRS addresses and base64 do.

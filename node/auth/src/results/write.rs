@@ -27,6 +27,7 @@ pub fn results(
     let mut field = value(server);
     let identity = if spf.is_helo { "smtp.helo" } else { "smtp.mailfrom" };
     add(&mut field, "spf", spf.result.word(), &[(identity, &spf.domain)]);
+
     for signature in signatures {
         let properties = [
             ("header.d", signature.domain.as_str()),
@@ -39,6 +40,7 @@ pub fn results(
     if signatures.is_empty() {
         add(&mut field, "dkim", "none", &[]);
     }
+
     for author in dmarc {
         let policy = match author.result {
             DmarcResult::Fail(applied) => applied.word(),
@@ -52,6 +54,7 @@ pub fn results(
     if dmarc.is_empty() {
         add(&mut field, "dmarc", "none", &[]);
     }
+
     if chain.result != ChainResult::None {
         add(&mut field, "arc", chain.result.word(), &[]);
     }
@@ -70,9 +73,12 @@ fn add(field: &mut String, method: &str, result: &str, properties: &[(&str, &str
 /// Returns a token or a quoted string. Many readers ignore quotes, so even a quoted string has no
 /// character that could end a value or a result.
 fn value(text: &str) -> String {
-    let safe = |c: char| if is_token_char(c) || "@/:[]".contains(c) { c } else { '_' };
-    let text: String = text.chars().take(VALUE_CHARS_MAX).map(safe).collect();
+    let text: String = text.chars().take(VALUE_CHARS_MAX).map(safe_char).collect();
     if !text.is_empty() && text.chars().all(is_token_char) { text } else { format!("\"{text}\"") }
+}
+
+fn safe_char(c: char) -> char {
+    if is_token_char(c) || "@/:[]".contains(c) { c } else { '_' }
 }
 
 fn is_token_char(c: char) -> bool {
@@ -82,13 +88,19 @@ fn is_token_char(c: char) -> bool {
 /// Tells whether a text is `[local-part]@domain-name`, which needs no quotes.
 fn is_address(text: &str) -> bool {
     let Some((local, domain)) = AddrSpec::new(text).parts() else { return false };
-    let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(is_token_char);
-    let is_label = |label: &str| {
-        label.split('-').all(|part| part.chars().all(|c| c.is_ascii_alphanumeric()))
-            && !(label.is_empty() || label.starts_with('-') || label.ends_with('-'))
-    };
     text.len() <= VALUE_CHARS_MAX
         && (local.is_empty() || local.split('.').all(is_atom))
         && domain.contains('.')
         && domain.split('.').all(is_label)
+}
+
+fn is_atom(atom: &str) -> bool {
+    !atom.is_empty() && atom.chars().all(is_token_char)
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty()
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+        && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }

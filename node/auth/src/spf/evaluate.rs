@@ -27,9 +27,9 @@ const CLIENT_NAME_TIME_MAX: Duration = Duration::from_secs(4);
 /// Longest part of a faulty term that an error repeats.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// An error that ends the whole check. Only [`Failure::Dns`] is temporary.
+/// An error that ends the whole check. Only [`SpfError::Dns`] is temporary.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum SpfError {
     #[error("{0}")]
     Dns(String),
     #[error("{0} has several SPF records")]
@@ -61,21 +61,23 @@ impl<'a> Evaluation<'a> {
         Self { dns, sender, terms: 0, void_terms: 0, client_names: None }
     }
 
+    /// Evaluates the record of `domain`. The future is boxed because the evaluation is recursive.
     pub(super) fn check_host<'b>(
         &'b mut self,
         domain: &'b str,
-    ) -> BoxFuture<'b, Result<SpfResult, Failure>> {
+    ) -> BoxFuture<'b, Result<SpfResult, SpfError>> {
         Box::pin(async move {
             let texts = ask(domain, |name| self.dns.texts(name)).await?;
             let mut records = texts.iter().filter_map(|text| record::terms(text));
             let Some(terms) = records.next() else { return Ok(SpfResult::None) };
             if records.next().is_some() {
-                return Err(Failure::SeveralRecords(domain.to_owned()));
+                return Err(SpfError::SeveralRecords(domain.to_owned()));
             }
-            let record = Record::parse(terms).map_err(|term| Failure::Syntax {
+            let record = Record::parse(terms).map_err(|term| SpfError::Syntax {
                 domain: domain.to_owned(),
                 term: term.escape_default().take(SHOWN_CHARS_MAX).collect(),
             })?;
+
             for (result, mechanism) in &record.directives {
                 if self.matches(mechanism, domain).await? {
                     return Ok(*result);
@@ -89,15 +91,15 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Evaluates the record that `include` or `redirect` names.
-    async fn follow(&mut self, spec: &DomainSpec<'_>, domain: &str) -> Result<SpfResult, Failure> {
+    async fn follow(&mut self, spec: &DomainSpec<'_>, domain: &str) -> Result<SpfResult, SpfError> {
         let target = self.begin_term(Some(spec), domain).await?;
         match self.check_host(&target).await? {
-            SpfResult::None => Err(Failure::MissingRecord(domain.to_owned(), target.clone())),
+            SpfResult::None => Err(SpfError::MissingRecord(domain.to_owned(), target.clone())),
             result => Ok(result),
         }
     }
 
-    async fn matches(&mut self, mechanism: &Mechanism<'_>, domain: &str) -> Result<bool, Failure> {
+    async fn matches(&mut self, mechanism: &Mechanism<'_>, domain: &str) -> Result<bool, SpfError> {
         match mechanism {
             Mechanism::All => Ok(true),
             Mechanism::Ip(network, prefixes) => Ok(prefixes.matches(*network, self.sender.client)),
@@ -114,7 +116,7 @@ impl<'a> Evaluation<'a> {
             }
             Mechanism::Ptr(spec) => {
                 let target = self.begin_term(spec.as_ref(), domain).await?;
-                Ok(self.client_names().await.iter().any(|own| name::is_within(own, &target)))
+                Ok(self.client_names().await.iter().any(|host| name::is_within(host, &target)))
             }
             Mechanism::Exists(spec) => {
                 let target = self.begin_term(Some(spec), domain).await?;
@@ -125,11 +127,11 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    async fn is_mail_host(&mut self, domain: String, prefixes: Prefixes) -> Result<bool, Failure> {
+    async fn is_mail_host(&mut self, domain: String, prefixes: Prefixes) -> Result<bool, SpfError> {
         let hosts = ask(&domain, |name| self.dns.mail_hosts(name)).await?;
         self.count_if_void(&hosts)?;
         if hosts.len() > HOSTS_MAX {
-            return Err(Failure::TooManyHosts(domain));
+            return Err(SpfError::TooManyHosts(domain));
         }
         // The order of the hosts is arbitrary, so a failure of one must not hide a match of another.
         let mut outcome = Ok(false);
@@ -148,21 +150,24 @@ impl<'a> Evaluation<'a> {
         &mut self,
         spec: Option<&DomainSpec<'_>>,
         domain: &str,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, SpfError> {
         self.terms += 1;
         if self.terms > TERMS_MAX {
-            return Err(Failure::TooManyTerms);
+            return Err(SpfError::TooManyTerms);
         }
+
         let Some(spec) = spec else { return Ok(domain.to_owned()) };
         let sender = self.sender;
         let names = if spec.needs_client_name() { self.client_names().await } else { &[] };
-        let best = names.iter().min_by_key(|own| (*own != domain, !name::is_within(own, domain)));
+        // The macro `p` prefers the domain itself, and then a name below it.
+        let best =
+            names.iter().min_by_key(|host| (*host != domain, !name::is_within(host, domain)));
         Ok(spec.expand(&sender, domain, best.map_or("unknown", String::as_str)))
     }
 
-    fn count_if_void<T>(&mut self, records: &[T]) -> Result<(), Failure> {
+    fn count_if_void<T>(&mut self, records: &[T]) -> Result<(), SpfError> {
         self.void_terms += usize::from(records.is_empty());
-        if self.void_terms > VOID_TERMS_MAX { Err(Failure::TooManyVoidTerms) } else { Ok(()) }
+        if self.void_terms > VOID_TERMS_MAX { Err(SpfError::TooManyVoidTerms) } else { Ok(()) }
     }
 
     fn has_client(&self, addresses: &[IpAddr], prefixes: Prefixes) -> bool {
@@ -170,7 +175,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Returns the addresses of a host in the family of the client.
-    async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, Failure> {
+    async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, SpfError> {
         ask(host, |name| self.dns.addresses(name, self.family())).await
     }
 
@@ -190,13 +195,19 @@ impl<'a> Evaluation<'a> {
     async fn validate_client_names(&self) -> Vec<String> {
         let client = self.sender.client;
         let names = within(CLIENT_NAME_TIME_MAX, self.dns.names(client)).await.unwrap_or_default();
-        let validate = |own: String| async move {
-            let own = Some(name::normalized(&own)).filter(|own| name::fits_dns(own))?;
-            let found = within(CLIENT_NAME_TIME_MAX, self.dns.addresses(&own, self.family())).await;
-            found.ok()?.contains(&client).then_some(own)
-        };
-        let validated = join_all(names.into_iter().take(HOSTS_MAX).map(validate)).await;
-        validated.into_iter().flatten().collect()
+        let validations = names.into_iter().take(HOSTS_MAX).map(|host| self.validate_name(host));
+        join_all(validations).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the normalized name if one of its addresses is that of the client.
+    async fn validate_name(&self, host: String) -> Option<String> {
+        let host = name::normalized(&host);
+        if !name::fits_dns(&host) {
+            return None;
+        }
+        let query = self.dns.addresses(&host, self.family());
+        let addresses = within(CLIENT_NAME_TIME_MAX, query).await.ok()?;
+        if addresses.contains(&self.sender.client) { Some(host) } else { None }
     }
 }
 
@@ -204,13 +215,13 @@ impl<'a> Evaluation<'a> {
 async fn ask<'a, T>(
     name: &'a str,
     query: impl FnOnce(&'a str) -> BoxFuture<'a, Result<Vec<T>, LookupError>>,
-) -> Result<Vec<T>, Failure> {
+) -> Result<Vec<T>, SpfError> {
     if !name::fits_dns(name) {
         return Ok(Vec::new());
     }
     match query(name).await {
         Ok(records) => Ok(records),
         Err(LookupError::NoName | LookupError::NoRecord) => Ok(Vec::new()),
-        Err(LookupError::Temporary(why)) => Err(Failure::Dns(format!("{name}: {why}"))),
+        Err(LookupError::Temporary(why)) => Err(SpfError::Dns(format!("{name}: {why}"))),
     }
 }

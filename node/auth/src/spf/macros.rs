@@ -19,6 +19,7 @@ pub(super) struct Sender<'a> {
     pub(super) domain: &'a str,
 }
 
+/// A `domain-spec`: a domain name that may contain macros.
 pub(super) struct DomainSpec<'a>(Vec<Piece<'a>>);
 
 enum Piece<'a> {
@@ -62,13 +63,14 @@ impl<'a> DomainSpec<'a> {
             return None;
         }
         let spec = Self(pieces(text)?);
-        let ends_well = match spec.0.last()? {
-            Piece::Literal(end) => {
-                is_top_label(end.strip_suffix('.').unwrap_or(end).rsplit_once('.')?.1)
+        if let Piece::Literal(end) = spec.0.last()? {
+            let without_root = end.strip_suffix('.').unwrap_or(end);
+            let (_, top_label) = without_root.rsplit_once('.')?;
+            if !is_top_label(top_label) {
+                return None;
             }
-            Piece::Escape(_) | Piece::Macro(_) => true,
-        };
-        (ends_well && !spec.uses(Variable::ForExplanations)).then_some(spec)
+        }
+        if spec.uses(Variable::ForExplanations) { None } else { Some(spec) }
     }
 
     /// Tells whether the expansion needs the validated name of the client, which costs queries.
@@ -110,26 +112,30 @@ fn is_top_label(label: &str) -> bool {
 fn pieces(mut text: &str) -> Option<Vec<Piece<'_>>> {
     let mut pieces = Vec::new();
     while !text.is_empty() {
-        let piece;
-        (piece, text) = match text.strip_prefix('%') {
-            None => {
-                let (literal, rest) = text.split_at(text.find('%').unwrap_or(text.len()));
-                (Piece::Literal(literal), rest)
-            }
-            Some(escaped) => match escaped.split_at_checked(1)? {
-                ("%", rest) => (Piece::Escape("%"), rest),
-                ("_", rest) => (Piece::Escape(" "), rest),
-                ("-", rest) => (Piece::Escape("%20"), rest),
-                ("{", rest) => {
-                    let (inside, rest) = rest.split_once('}')?;
-                    (Piece::Macro(Macro::parse(inside)?), rest)
-                }
-                _ => return None,
-            },
-        };
+        let (piece, rest) = first_piece(text)?;
         pieces.push(piece);
+        text = rest;
     }
     Some(pieces)
+}
+
+/// Parses the piece at the start of `text`, and returns it with the rest.
+fn first_piece(text: &str) -> Option<(Piece<'_>, &str)> {
+    let Some(escaped) = text.strip_prefix('%') else {
+        let (literal, rest) = text.split_at(text.find('%').unwrap_or(text.len()));
+        return Some((Piece::Literal(literal), rest));
+    };
+    let (kind, rest) = escaped.split_at_checked(1)?;
+    match kind {
+        "%" => Some((Piece::Escape("%"), rest)),
+        "_" => Some((Piece::Escape(" "), rest)),
+        "-" => Some((Piece::Escape("%20"), rest)),
+        "{" => {
+            let (inside, rest) = rest.split_once('}')?;
+            Some((Piece::Macro(Macro::parse(inside)?), rest))
+        }
+        _ => None,
+    }
 }
 
 impl<'a> Macro<'a> {
@@ -149,6 +155,7 @@ impl<'a> Macro<'a> {
             b'c' | b'r' | b't' => Variable::ForExplanations,
             _ => return None,
         };
+
         let (digits, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let parts = tags::number(digits.as_bytes()).and_then(|parts| usize::try_from(parts).ok());
         let reversed = rest.strip_prefix(['r', 'R']);
@@ -165,6 +172,7 @@ impl<'a> Macro<'a> {
         })
     }
 
+    /// Applies the transformers of the macro to `value`, and appends the result to `text`.
     fn write(&self, value: &str, text: &mut String) {
         let mut parts: Vec<&str> = value.split(|c| self.delimiters.contains(c)).collect();
         if self.is_reversed {
@@ -186,21 +194,23 @@ impl<'a> Macro<'a> {
 
 impl Variable {
     fn value(self, sender: &Sender<'_>, domain: &str, client_name: &str) -> String {
-        match (self, sender.client) {
-            (Self::Sender, _) => format!("{}@{}", sender.local, sender.domain),
-            (Self::LocalPart, _) => sender.local.to_owned(),
-            (Self::SenderDomain, _) => sender.domain.to_owned(),
-            (Self::Domain, _) => domain.to_owned(),
-            (Self::Address, IpAddr::V4(address)) => address.to_string(),
-            (Self::Address, IpAddr::V6(address)) => {
-                let nibbles = format!("{:032x}", address.to_bits());
-                nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
-            }
-            (Self::ClientName, _) => client_name.to_owned(),
-            (Self::Family, IpAddr::V4(_)) => "in-addr".to_owned(),
-            (Self::Family, IpAddr::V6(_)) => "ip6".to_owned(),
-            (Self::Helo, _) => sender.helo.to_owned(),
-            (Self::ForExplanations, _) => String::new(),
+        match self {
+            Self::Sender => format!("{}@{}", sender.local, sender.domain),
+            Self::LocalPart => sender.local.to_owned(),
+            Self::SenderDomain => sender.domain.to_owned(),
+            Self::Domain => domain.to_owned(),
+            Self::Address => match sender.client {
+                IpAddr::V4(address) => address.to_string(),
+                IpAddr::V6(address) => {
+                    let nibbles = format!("{:032x}", address.to_bits());
+                    nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
+                }
+            },
+            Self::ClientName => client_name.to_owned(),
+            Self::Family if sender.client.is_ipv4() => "in-addr".to_owned(),
+            Self::Family => "ip6".to_owned(),
+            Self::Helo => sender.helo.to_owned(),
+            Self::ForExplanations => String::new(),
         }
     }
 }

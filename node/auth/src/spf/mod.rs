@@ -11,7 +11,7 @@ use std::{net::IpAddr, time::Duration};
 use ppsw_mail::AddrSpec;
 use tokio::time::timeout;
 
-use self::evaluate::{Evaluation, Failure};
+use self::evaluate::{Evaluation, SpfError};
 use crate::{Lookup, name};
 
 /// Time for all queries (RFC 7208 §4.6.4).
@@ -68,15 +68,17 @@ pub struct Spf {
 /// Checks whether the client may send mail for the domain of the sender.
 pub async fn check(dns: &dyn Lookup, query: Query<'_>) -> Spf {
     let is_helo = query.sender.is_empty();
-    let (local, domain) = match is_helo {
-        true => ("", query.helo),
-        false => AddrSpec::new(query.sender).parts().unwrap_or(("", query.sender)),
+    let (local, domain) = if is_helo {
+        ("", query.helo)
+    } else {
+        AddrSpec::new(query.sender).parts().unwrap_or(("", query.sender))
     };
     let domain = name::normalized(domain);
     // RFC 7208 §4.3. This also excludes address literals.
     if !name::is_plain(&domain) || name::labels(&domain) < 2 {
         return Spf { result: SpfResult::None, domain, is_helo, why: String::new() };
     }
+
     let sender = macros::Sender {
         client: query.client.to_canonical(),
         helo: query.helo,
@@ -86,7 +88,7 @@ pub async fn check(dns: &dyn Lookup, query: Query<'_>) -> Spf {
     let outcome = timeout(CHECK_TIME_MAX, Evaluation::new(dns, sender).check_host(&domain)).await;
     let (result, why) = match outcome {
         Ok(Ok(result)) => (result, String::new()),
-        Ok(Err(failure @ Failure::Dns(_))) => (SpfResult::TempError, failure.to_string()),
+        Ok(Err(failure @ SpfError::Dns(_))) => (SpfResult::TempError, failure.to_string()),
         Ok(Err(failure)) => (SpfResult::PermError, failure.to_string()),
         Err(_) => (SpfResult::TempError, "no answer from the DNS in time".to_owned()),
     };

@@ -51,7 +51,7 @@ impl Prefixes {
 /// Returns the text after the version, if a TXT record is an SPF record (RFC 7208 §4.5).
 pub(super) fn terms(text: &str) -> Option<&str> {
     let (version, terms) = text.split_once(' ').unwrap_or((text, ""));
-    version.eq_ignore_ascii_case(VERSION).then_some(terms)
+    if version.eq_ignore_ascii_case(VERSION) { Some(terms) } else { None }
 }
 
 impl<'a> Record<'a> {
@@ -67,15 +67,18 @@ impl<'a> Record<'a> {
                 record.directives.push(directive(term).ok_or(term)?);
                 continue;
             };
+
             let modifier = match name.to_ascii_lowercase().as_str() {
                 "redirect" => &mut record.redirect,
                 "exp" => &mut explanation,
                 _ if macros::is_macro_string(value) => continue,
                 _ => return Err(term),
             };
-            if modifier.replace(DomainSpec::parse(value).ok_or(term)?).is_some() {
+            // Each modifier may appear only once.
+            if modifier.is_some() {
                 return Err(term);
             }
+            *modifier = Some(DomainSpec::parse(value).ok_or(term)?);
         }
         Ok(record)
     }
@@ -86,6 +89,7 @@ fn is_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
+/// Parses `[ qualifier ] mechanism`.
 fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
     let (result, term) = match term.split_at_checked(1)? {
         ("+", rest) => (SpfResult::Pass, rest),
@@ -115,7 +119,7 @@ fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
     Some((result, mechanism))
 }
 
-/// Parses `[ ":" domain-spec ]`.
+/// Parses `[ ":" domain-spec ]`. Returns `None` if it is invalid, and `Some(None)` if it is absent.
 fn target(text: &str) -> Option<Option<DomainSpec<'_>>> {
     match text {
         "" => Some(None),
@@ -134,6 +138,10 @@ fn hosts(text: &str) -> Option<(Option<DomainSpec<'_>>, Prefixes)> {
 fn prefix<'a>(text: &'a str, separator: &str, bits: u32) -> Option<(&'a str, u32)> {
     let (rest, digits) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_digit()).len());
     let Some(rest) = rest.strip_suffix(separator) else { return Some((text, bits)) };
-    let length = digits.parse().ok().filter(|length| *length <= bits)?;
-    (digits == "0" || !digits.starts_with('0')).then_some((rest, length))
+    let length: u32 = digits.parse().ok()?;
+    let has_leading_zero = digits != "0" && digits.starts_with('0');
+    if length > bits || has_leading_zero {
+        return None;
+    }
+    Some((rest, length))
 }
