@@ -22,7 +22,10 @@ use crate::{
 /// Checks if the sender is known to be entitled to the author's address.
 pub fn is_proven(provenance: &Provenance) -> bool {
     provenance.signs
-        || provenance.authentication.as_ref().is_some_and(|found| found.dmarc == AuthResult::Pass)
+        || provenance
+            .authentication
+            .as_ref()
+            .is_some_and(|results| results.dmarc == AuthResult::Pass)
 }
 
 /// Returns the domains whose DKIM signatures are valid on a copy. Its first chunk contains its whole
@@ -39,12 +42,13 @@ pub async fn valid_signers(
     let verify = async move {
         dkim::verify(&Records(&*dns), &header, &hashes, &authors, now.0 / 1_000).await
     };
-    let signatures = Box::pin(blocking::drive(verify)).await.into_iter();
-    Ok(signatures.filter(|one| one.result == DkimResult::Pass).map(|one| one.domain).collect())
+    let signatures = Box::pin(blocking::drive(verify)).await;
+    let valid = signatures.into_iter().filter(|signature| signature.result == DkimResult::Pass);
+    Ok(valid.map(|signature| signature.domain).collect())
 }
 
-/// Checks if a copy is unchanged since we sealed it, and had passed DMARC for `author_domain` then. `None`: it
-/// has no seal.
+/// Checks if a copy is unchanged since we sealed it, and had passed DMARC for `author_domain` then.
+/// Returns `None` if it has no seal.
 pub async fn has_own_witness(
     dns: &Arc<dyn Dns>,
     copy: &mut dyn BodySource,
@@ -56,12 +60,20 @@ pub async fn has_own_witness(
     let dns = Arc::clone(dns);
     let verify = async move { arc::verify(&Records(&*dns), &header, &hashes, now.0 / 1_000).await };
     let chain = Box::pin(blocking::drive(verify)).await;
-    // Somebody else may run a subdomain, so the key must be of exactly this domain.
-    let is_ours = |sealer: &str| ring.of(sealer).iter().any(|key| *key.domain == *sealer);
-    Ok((chain.sets > 0).then(|| chain.witness(author_domain, &is_ours).is_some()))
+    if chain.sets == 0 {
+        return Ok(None);
+    }
+    let witness = chain.witness(author_domain, &|sealer| is_own_sealer(ring, sealer));
+    Ok(Some(witness.is_some()))
 }
 
-/// Returns the header after `added`, and the hashes that its signatures need. `None`: it has no signature or seal.
+fn is_own_sealer(ring: &KeyRing, sealer: &str) -> bool {
+    // Somebody else may run a subdomain, so the key must be of exactly this domain.
+    ring.of(sealer).iter().any(|key| key.domain == sealer)
+}
+
+/// Returns the header with `added` before it, and the body hashes that its signatures need.
+/// Returns `None` if it has no signature or seal.
 async fn read_signed(
     copy: &mut dyn BodySource,
     added: &str,
@@ -71,6 +83,7 @@ async fn read_signed(
     if !dkim::is_signed(header) {
         return Ok(None);
     }
+
     let header = [added.as_bytes(), header].concat();
     let mut hashes = BodyHashes::for_header(&header);
     hashes.add(body).await;
@@ -80,7 +93,8 @@ async fn read_signed(
     Ok(Some((header, hashes.finish())))
 }
 
-/// Checks if one of these confirmed domains makes DMARC pass for `domain`. Assumes not if that is unknown.
+/// Checks if one of these confirmed domains makes DMARC pass for `domain`. If the DNS cannot tell,
+/// the answer is no.
 pub async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
     for other in confirmed {
         if other == domain
@@ -100,12 +114,14 @@ pub async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
 
 /// Checks if `signer` is in DMARC alignment with `domain`. Assumes so if that is unknown.
 pub async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
-    let is_below = |inner: &str, outer: &str| {
-        inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    is_below(domain, signer)
-        || is_below(signer, domain)
+    is_within(domain, signer)
+        || is_within(signer, domain)
         || dmarc::are_aligned(&Records(dns), domain, signer).await.unwrap_or(true)
+}
+
+/// Whether `domain` is `parent` or one of its subdomains.
+fn is_within(domain: &str, parent: &str) -> bool {
+    domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]

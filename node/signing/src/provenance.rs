@@ -1,5 +1,8 @@
-//! The provenance of queued messages, including those that an older version has accepted without
-//! recording it. For those, this is the only place that infers the sender from the origin.
+//! Answers questions about the *provenance* of a queued message: what kind of sender it came from,
+//! and what was verified when it arrived.
+//!
+//! Older versions did not record it. For their messages, it is inferred from the envelope's origin,
+//! here and nowhere else.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -22,7 +25,7 @@ const LATE_SPF_TIMEOUT: Duration = Duration::from_secs(3);
 pub fn kind_of(envelope: &Envelope) -> SenderKind {
     let origin = &envelope.origin;
     match &envelope.provenance {
-        Some(known) => known.kind,
+        Some(provenance) => provenance.kind,
         None if !origin.authenticated.is_empty() => SenderKind::User,
         None if !origin.client.is_empty() => SenderKind::Stranger,
         // Lists discard posts without a sender, and their notices have none.
@@ -42,10 +45,11 @@ pub fn is_from_outside(provenance: &Provenance) -> bool {
 /// to the list.
 pub fn awaits_filter(envelope: &Envelope) -> bool {
     !matches!(kind_of(envelope), SenderKind::ListPost | SenderKind::Notice)
-        && envelope.provenance.as_ref().is_none_or(|known| !known.is_reinjected)
+        && envelope.provenance.as_ref().is_none_or(|provenance| !provenance.is_reinjected)
 }
 
-/// Judges the return path by what was recorded. `None` for a stranger's, if no rule has asked for SPF.
+/// Judges the return path by what was recorded. Returns `None` for a stranger's message if no rule
+/// has asked for SPF.
 pub fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
     match kind_of(envelope) {
         SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => {
@@ -55,8 +59,8 @@ pub fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
         SenderKind::ListPost if is_verified_post(envelope) => Some(ReturnPath::Plausible),
         SenderKind::ListPost => Some(ReturnPath::Disowned),
         SenderKind::Stranger => {
-            let found = envelope.provenance.as_ref()?.authentication.as_ref()?;
-            Some(ReturnPath::by_spf(found.spf))
+            let results = envelope.provenance.as_ref()?.authentication.as_ref()?;
+            Some(ReturnPath::by_spf(results.spf))
         }
     }
 }
@@ -80,15 +84,15 @@ pub async fn checked_return_path(dns: &Arc<dyn Dns>, envelope: &Envelope) -> Ret
 /// Whether a message to a list, or the list's copy of it, is known to come from both its author and
 /// its return path. Only then may a notice to either of them quote it.
 pub fn is_verified_post(envelope: &Envelope) -> bool {
-    let Some(known) = &envelope.provenance else { return false };
-    match (known.kind, &known.authentication) {
-        (SenderKind::User | SenderKind::RelayHost | SenderKind::Notice, _) => true,
-        (SenderKind::ListPost, _) => known.is_verified_post,
-        (SenderKind::Stranger, Some(found)) => {
-            let is_author = AddrSpec::new(&envelope.sender).is_same(&known.author);
-            found.spf == AuthResult::Pass && (is_author || found.dmarc == AuthResult::Pass)
+    let Some(provenance) = &envelope.provenance else { return false };
+    match provenance.kind {
+        SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => true,
+        SenderKind::ListPost => provenance.is_verified_post,
+        SenderKind::Stranger => {
+            let Some(results) = &provenance.authentication else { return false };
+            let is_author = AddrSpec::new(&envelope.sender).is_same(&provenance.author);
+            results.spf == AuthResult::Pass && (is_author || results.dmarc == AuthResult::Pass)
         }
-        (SenderKind::Stranger, None) => false,
     }
 }
 
@@ -121,5 +125,9 @@ pub fn first_author(authors: &Authors) -> String {
 
 /// Returns the domain whose key signs for the author, if the sender may use it.
 pub fn signing_domain(provenance: &Provenance) -> Option<&str> {
-    Some(AddrSpec::new(&provenance.author).parts().filter(|_| provenance.signs)?.1)
+    if !provenance.signs {
+        return None;
+    }
+    let (_, domain) = AddrSpec::new(&provenance.author).parts()?;
+    Some(domain)
 }

@@ -1,4 +1,5 @@
-//! Gives this node the secrets of mail that the cluster uses now.
+//! Keeps this node's DKIM keys, and its secrets for return paths and page tokens, in step with the
+//! cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::sign::KeyRing;
 /// Pause after the secrets could not be read.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Follows the control group. Never returns.
+/// Decrypts and installs the secrets whenever the control group changes them. Never returns.
 pub async fn follow(
     plane: Plane,
     keys: watch::Sender<Option<Arc<KeyRing>>>,
@@ -23,18 +24,21 @@ pub async fn follow(
     pages: TokenKeys,
 ) {
     let mut states = plane.watch_state();
-    let mut last = None;
+    let mut installed = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         return_paths.allow_escaping(plane.supports(ESCAPING_LEVEL));
-        let now = (Arc::clone(&state.dkim_keys), Arc::clone(&state.path_secrets));
-        if state.known() && last.as_ref() != Some(&now) {
+
+        let encrypted = (Arc::clone(&state.dkim_keys), Arc::clone(&state.path_secrets));
+        if state.known() && installed.as_ref() != Some(&encrypted) {
             match plane.secrets().await {
                 Ok(Secrets { signing_keys, path_secrets }) => {
-                    last = Some(now);
+                    installed = Some(encrypted);
                     pages.set(path_secrets.iter().map(|(_, secret)| secret.as_slice()));
-                    let secrets = path_secrets.iter();
-                    return_paths.set(secrets.map(|(n, text)| PathSecret::new(*n, text)).collect());
+                    let secrets = path_secrets
+                        .iter()
+                        .map(|(number, secret)| PathSecret::new(*number, secret));
+                    return_paths.set(secrets.collect());
                     keys.send_replace(Some(Arc::new(KeyRing::new(signing_keys))));
                 }
                 Err(error) => {
@@ -46,8 +50,9 @@ pub async fn follow(
                 }
             }
         }
+
         if states.changed().await.is_err() {
-            // The node stops.
+            // The node is shutting down, and will drop this task.
             std::future::pending::<()>().await;
         }
     }

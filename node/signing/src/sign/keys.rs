@@ -32,7 +32,7 @@ impl Default for Keys {
 }
 
 impl Keys {
-    /// Returns the handle, and where the keys are put. Until then they are not known.
+    /// Returns the handle, and the channel that supplies its keys. They are unknown at first.
     pub fn new() -> (Self, watch::Sender<Option<Arc<KeyRing>>>) {
         let (sender, ring) = watch::channel(None);
         (Self { ring, deadline: Instant::now() + KEYS_TIMEOUT }, sender)
@@ -49,8 +49,10 @@ impl Keys {
             return Arc::clone(ring);
         }
         let mut keys = self.ring.clone();
-        let known = timeout_at(self.deadline, keys.wait_for(Option::is_some)).await;
-        known.ok().and_then(Result::ok).and_then(|ring| ring.clone()).unwrap_or_default()
+        match timeout_at(self.deadline, keys.wait_for(Option::is_some)).await {
+            Ok(Ok(ring)) => ring.clone().unwrap_or_default(),
+            Ok(Err(_)) | Err(_) => Arc::default(),
+        }
     }
 }
 
@@ -70,7 +72,13 @@ impl KeyRing {
     /// Returns the keys for authors in a domain: its own, or those of the nearest domain above it,
     /// which DMARC accepts as well (RFC 7489 §3.1.1).
     pub fn of(&self, author: &str) -> &[SigningKey] {
-        let parents = std::iter::successors(Some(author), |domain| Some(domain.split_once('.')?.1));
-        parents.into_iter().find_map(|domain| self.0.get(domain)).map_or(&[], Vec::as_slice)
+        let mut domain = author;
+        loop {
+            if let Some(keys) = self.0.get(domain) {
+                return keys;
+            }
+            let Some((_, parent)) = domain.split_once('.') else { return &[] };
+            domain = parent;
+        }
     }
 }

@@ -47,7 +47,8 @@ impl Form {
     }
 }
 
-/// The hash of one body in each [`Form`], once a signature has needed it. Copies that differ only in their headers share it.
+/// The hash of one body in each [`Form`], once a signature has needed it. Copies that differ only
+/// in their headers share it.
 #[derive(Debug, Default)]
 pub struct SharedHash([OnceCell<Hashes>; Form::COUNT]);
 
@@ -68,29 +69,33 @@ pub async fn sign(
     shared: &SharedHash,
     now: UnixMs,
 ) -> Result<Bytes, LogError> {
-    let (domain, more, sealed) = match signer {
-        Signer::Dkim(domain, more) => (domain, more.to_vec(), None),
-        Signer::Arc(domain, found) => (domain, Vec::new(), Some(found)),
-    };
+    let (Signer::Dkim(domain, _) | Signer::Arc(domain, _)) = signer;
     if ring.of(domain).is_empty() {
         return Ok(Bytes::new());
     }
+
     let mut wire = Wire::new(form);
     let Some((header, rest)) = wire.header(body).await? else {
         tracing::warn!("message sent without a DKIM signature: its header is too long");
         return Ok(Bytes::new());
     };
     let hashes = shared.0[form.index()].get_or_try_init(|| wire.hash(rest, body)).await?.clone();
-    let (ring, domain, sealed) = (Arc::clone(ring), domain.to_owned(), sealed.cloned());
+
+    let ring = Arc::clone(ring);
+    let domain = domain.to_owned();
+    let (extra_fields, results_to_seal) = match signer {
+        Signer::Dkim(_, extra_fields) => (extra_fields.to_vec(), None),
+        Signer::Arc(_, authentication) => (Vec::new(), Some(authentication.clone())),
+    };
     // An RSA signature takes a millisecond or more.
-    let made = blocking::run_brief(move || {
+    let signing = blocking::run_brief(move || {
         let message = Message { header, hashes, seconds: now.0 / 1000 };
-        match sealed {
-            Some(found) => message.seal(ring.of(&domain), &found),
-            None => message.sign(ring.of(&domain), &more),
+        match results_to_seal {
+            Some(authentication) => message.seal(ring.of(&domain), &authentication),
+            None => message.sign(ring.of(&domain), &extra_fields),
         }
     });
-    match made.await {
+    match signing.await {
         Ok(fields) => Ok(fields.into()),
         Err(error) => {
             tracing::warn!("message sent without a DKIM signature: {error}");
@@ -101,7 +106,8 @@ pub async fn sign(
 
 /// Reads the header of a message. It is empty if it is too long.
 pub async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError> {
-    Ok(Wire::new(Form::default()).header(body).await?.unwrap_or_default().0)
+    let (header, _) = Wire::new(Form::default()).header(body).await?.unwrap_or_default();
+    Ok(header)
 }
 
 /// A message that has been read.
@@ -112,25 +118,31 @@ struct Message {
 }
 
 impl Message {
-    fn sign(&self, keys: &[SigningKey], more: &[String]) -> Result<String, SignError> {
+    fn sign(&self, keys: &[SigningKey], extra_fields: &[String]) -> Result<String, SignError> {
         keys.iter()
-            .map(|key| dkim::sign(&Key(key), &self.header, more, &self.hashes, self.seconds))
+            .map(|key| {
+                dkim::sign(&Key(key), &self.header, extra_fields, &self.hashes, self.seconds)
+            })
             .collect()
     }
 
-    fn seal(&self, keys: &[SigningKey], found: &Authentication) -> Result<String, SignError> {
+    fn seal(
+        &self,
+        keys: &[SigningKey],
+        authentication: &Authentication,
+    ) -> Result<String, SignError> {
         // RFC 8617 §4.1 knows no other algorithm.
         let Some(key) = keys.iter().find(|key| key.algorithm() == "rsa-sha256") else {
             return Ok(String::new());
         };
-        let chain = match found.arc {
+        let chain = match authentication.arc {
             AuthResult::None => ChainResult::None,
             AuthResult::Pass => ChainResult::Pass,
             AuthResult::Fail => ChainResult::Fail,
             _ => ChainResult::TempError,
         };
         let Self { header, hashes, seconds } = self;
-        arc::seal(&Key(key), header, hashes, &found.results, chain, *seconds)
+        arc::seal(&Key(key), header, hashes, &authentication.results, chain, *seconds)
             .map(Option::unwrap_or_default)
     }
 }
@@ -159,18 +171,19 @@ impl dkim::Key for Key<'_> {
 impl Wire {
     fn new(form: Form) -> Self {
         Self {
-            folder: form.fold_long_lines.then(LineFolder::default),
+            folder: if form.fold_long_lines { Some(LineFolder::default()) } else { None },
             stuffer: DotStuffer::for_bdat(form.strip_nul),
             has_ended: false,
         }
     }
 
-    /// Returns the fields of the header, and the beginning of the body. `None`: the header is too long.
+    /// Returns the header and the beginning of the body, unless the header is too long.
     async fn header(
         &mut self,
         body: &mut dyn BodySource,
     ) -> Result<Option<(Vec<u8>, Vec<u8>)>, LogError> {
-        let (mut header, mut scan) = (Vec::new(), HeaderScan::default());
+        let mut header = Vec::new();
+        let mut scan = HeaderScan::default();
         while let Some(bytes) = self.next(body).await? {
             header.extend_from_slice(&bytes);
             if let Some(end) = scan.end(&header) {
@@ -204,28 +217,32 @@ impl Wire {
         if self.has_ended {
             return Ok(None);
         }
-        let chunk = body.next().await?;
-        self.has_ended = chunk.is_none();
-        Ok(Some(self.encode(chunk.as_deref())))
+        let mut out = Vec::new();
+        match body.next().await? {
+            Some(chunk) => self.encode(&chunk, &mut out),
+            None => self.finish(&mut out),
+        }
+        Ok(Some(out))
     }
 
-    /// Returns what the next hop gets for a chunk; `None` is the end.
-    fn encode(&mut self, chunk: Option<&[u8]>) -> Vec<u8> {
-        let mut out = Vec::new();
-        match (&mut self.folder, chunk) {
-            (Some(folder), Some(chunk)) => {
-                let (made, rest) = folder.feed(chunk);
-                self.stuffer.encode(&made, &mut out);
-                self.stuffer.encode(rest, &mut out);
-            }
-            (Some(folder), None) => self.stuffer.encode(&folder.finish(), &mut out),
-            (None, Some(chunk)) => self.stuffer.encode(chunk, &mut out),
-            (None, None) => {}
+    /// Appends what the next hop gets for a chunk.
+    fn encode(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        if let Some(folder) = &mut self.folder {
+            let (folded, rest) = folder.feed(chunk);
+            self.stuffer.encode(&folded, out);
+            self.stuffer.encode(rest, out);
+        } else {
+            self.stuffer.encode(chunk, out);
         }
-        if chunk.is_none() {
-            self.stuffer.finish(&mut out);
+    }
+
+    /// Appends the bytes that were held back until the end of the message.
+    fn finish(&mut self, out: &mut Vec<u8>) {
+        self.has_ended = true;
+        if let Some(folder) = &mut self.folder {
+            self.stuffer.encode(&folder.finish(), out);
         }
-        out
+        self.stuffer.finish(out);
     }
 }
 

@@ -16,7 +16,7 @@ impl BodyHashes {
     /// Computes the hashes that the signatures in a header need.
     pub fn for_header(header: &[u8]) -> Self {
         let hashes = ppsw_auth::BodyHashes::for_header(header);
-        Self { hashes: (!hashes.is_empty()).then_some(hashes) }
+        Self { hashes: if hashes.is_empty() { None } else { Some(hashes) } }
     }
 
     /// Computes the hash that our own signatures have.
@@ -30,12 +30,14 @@ impl BodyHashes {
         if bytes.len() <= LONG_CHUNK_BYTES {
             return hashes.add(bytes);
         }
-        let (mut hashes, bytes) = (self.hashes.take(), bytes.to_vec());
-        let hash = move || {
-            hashes.iter_mut().for_each(|hashes| hashes.add(&bytes));
+
+        let Some(mut hashes) = self.hashes.take() else { return };
+        let bytes = bytes.to_vec();
+        let hashing = Box::pin(blocking::run(move || {
+            hashes.add(&bytes);
             hashes
-        };
-        self.hashes = Box::pin(blocking::run(hash)).await;
+        }));
+        self.hashes = Some(hashing.await);
     }
 
     pub fn finish(self) -> Hashes {

@@ -11,12 +11,12 @@ use ppsw_policy::Finding;
 
 /// The result of one check.
 #[derive(Clone, Debug)]
-pub(super) struct Outcome {
+pub(super) struct CheckResult {
     pub(super) result: AuthResult,
     pub(super) finding: Finding,
 }
 
-impl Outcome {
+impl CheckResult {
     fn new(result: AuthResult, why: String) -> Self {
         let words: &[&str] = match result {
             AuthResult::None => &["none"],
@@ -31,7 +31,7 @@ impl Outcome {
     }
 }
 
-pub(super) fn spf(spf: &Spf) -> Outcome {
+pub(super) fn spf(spf: &Spf) -> CheckResult {
     let result = match spf.result {
         SpfResult::Pass => AuthResult::Pass,
         SpfResult::Fail => AuthResult::Fail,
@@ -43,33 +43,37 @@ pub(super) fn spf(spf: &Spf) -> Outcome {
     };
     let is_error = matches!(result, AuthResult::TempError | AuthResult::PermError);
     let detail = if is_error { aside(&spf.why) } else { String::new() };
-    Outcome::new(result, format!("SPF of {}: {}{detail}", spf.domain, result.word()))
+    CheckResult::new(result, format!("SPF of {}: {}{detail}", spf.domain, result.word()))
 }
 
 /// Sums up all signatures: one that is valid is enough.
-pub(super) fn dkim(signatures: &[Signature]) -> Outcome {
-    let any = |wanted: DkimResult| signatures.iter().any(|one| one.result == wanted);
-    let result = if signatures.is_empty() {
-        return Outcome::new(AuthResult::None, "no DKIM signature".to_owned());
-    } else if any(DkimResult::Pass) {
+pub(super) fn dkim(signatures: &[Signature]) -> CheckResult {
+    if signatures.is_empty() {
+        return CheckResult::new(AuthResult::None, "no DKIM signature".to_owned());
+    }
+
+    let result = if signatures.iter().any(|signature| signature.result == DkimResult::Pass) {
         AuthResult::Pass
-    } else if any(DkimResult::TempError) {
+    } else if signatures.iter().any(|signature| signature.result == DkimResult::TempError) {
         AuthResult::TempError
     } else {
         AuthResult::Fail
     };
-    let shown = signatures.iter().map(|one| {
-        let domain = if one.domain.is_empty() { "an invalid signature" } else { &one.domain };
-        format!("{domain}: {}{}", one.result.word(), aside(&one.why))
-    });
-    Outcome::new(result, format!("DKIM: {}", shown.collect::<Vec<_>>().join(", ")))
+    let descriptions: Vec<String> = signatures.iter().map(describe).collect();
+    CheckResult::new(result, format!("DKIM: {}", descriptions.join(", ")))
 }
 
-/// Describes the strictest result of the authors' domains. `None`: the message claims no domain.
+fn describe(signature: &Signature) -> String {
+    let domain =
+        if signature.domain.is_empty() { "an invalid signature" } else { &signature.domain };
+    format!("{domain}: {}{}", signature.result.word(), aside(&signature.why))
+}
+
+/// Describes the strictest result of the authors' domains, which is `None` if there is no domain.
 /// `is_tested` tells whether a rule of the policy asks for a result.
-pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool) -> Outcome {
-    let Some(dmarc) = strictest else { return Outcome::new(AuthResult::None, String::new()) };
-    let (result, asks) = match dmarc.result {
+pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool) -> CheckResult {
+    let Some(dmarc) = strictest else { return CheckResult::new(AuthResult::None, String::new()) };
+    let (result, policy_note) = match dmarc.result {
         DmarcResult::Pass => (AuthResult::Pass, ""),
         DmarcResult::None => (AuthResult::None, ""),
         DmarcResult::TempError(_) => (AuthResult::TempError, ""),
@@ -78,8 +82,9 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool)
         DmarcResult::Fail(Policy::Quarantine) => (AuthResult::Fail, " (p=quarantine)"),
         DmarcResult::Fail(Policy::None) => (AuthResult::Fail, ""),
     };
-    let why = format!("DMARC of {}: {}{asks}", dmarc.domain, result.word());
-    let mut outcome = Outcome::new(result, why);
+    let why = format!("DMARC of {}: {}{policy_note}", dmarc.domain, result.word());
+
+    let mut outcome = CheckResult::new(result, why);
     match dmarc.result {
         DmarcResult::Fail(Policy::Reject) => outcome.finding.result_keywords = &["fail", "reject"],
         DmarcResult::Fail(Policy::Quarantine) => {

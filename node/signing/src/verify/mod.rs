@@ -1,7 +1,7 @@
 //! Authenticates the sender of a message in a session: SPF, DKIM, DMARC and ARC (see [`ppsw_auth`]).
 //!
 //! [`BodyHashes`] reads the body while it arrives, so no message is kept in memory. SPF starts at
-//! `MAIL`; the other checks run when a rule first wants a result.
+//! `RCPT`; the other checks run when a rule first wants a result.
 
 mod body;
 mod finding;
@@ -24,7 +24,7 @@ use ppsw_policy::{Check, Finding, dns::Dns};
 use tokio::sync::OnceCell;
 
 pub use body::BodyHashes;
-use finding::Outcome;
+use finding::CheckResult;
 pub use lookup::Records;
 pub use spf::{Sender, SpfCheck};
 pub use tally::Row;
@@ -72,8 +72,8 @@ pub struct SenderCheck {
 #[derive(Clone, Debug)]
 struct Report {
     spf: AuthResult,
-    dkim: Outcome,
-    dmarc: Outcome,
+    dkim: CheckResult,
+    dmarc: CheckResult,
     arc: AuthResult,
     /// The value of `Authentication-Results`.
     results: String,
@@ -105,8 +105,8 @@ impl SenderCheck {
         format!("Authentication-Results: {}\r\n", self.report().await.results)
     }
 
-    /// Returns the results for the envelope, if a rule has asked for them. `sealable`: they are also
-    /// in the header.
+    /// Returns the results for the envelope, if a rule has asked for them. Their text is kept for
+    /// an ARC seal only if `sealable` is set, which means that it is also in the header.
     pub fn authentication(&self, sealable: bool) -> Option<Authentication> {
         let Report { spf, dkim, dmarc, arc, results, .. } = self.report.get()?;
         let results = if sealable { results.clone() } else { String::new() };
@@ -128,7 +128,8 @@ impl SenderCheck {
         self.report.get_or_init(|| self.verify_anywhere()).await
     }
 
-    /// Boxed, so that the future of every session does not grow.
+    /// Runs the checks, off the event loop if the header is long. The future is boxed, so that the
+    /// future of every session does not grow.
     fn verify_anywhere(&self) -> BoxFuture<'_, Report> {
         if self.header.len() <= limits::LONG_HEADER_BYTES {
             return Box::pin(self.verify());
@@ -138,7 +139,8 @@ impl SenderCheck {
     }
 
     async fn verify(&self) -> Report {
-        let (dns, now) = (Records(&*self.site.dns), self.site.now.0 / 1000);
+        let dns = Records(&*self.site.dns);
+        let now = self.site.now.0 / 1000;
         let domains = self.authors.domains().into_iter();
         let domains: Vec<String> = domains.map(|domain| canonical(domain).into_owned()).collect();
         let (signatures, chain) = join(
@@ -147,22 +149,28 @@ impl SenderCheck {
         )
         .await;
         let spf = self.spf.result().await;
-        let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
-        let claimed = || {
-            finding::dmarc(dmarc::strictest(&found), &*self.site.is_tested).finding.result_keywords
-        };
-        let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, claimed);
+
+        let mut per_author = dmarc::check(&dns, &domains, &spf, &signatures).await;
+        let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, || {
+            let claimed = finding::dmarc(dmarc::strictest(&per_author), &*self.site.is_tested);
+            claimed.finding.result_keywords
+        });
         let dmarc = match fault {
-            Some(finding) => Outcome { result: AuthResult::PermError, finding },
-            None => self.judge(&found, &chain),
+            Some(finding) => CheckResult { result: AuthResult::PermError, finding },
+            None => self.judge(&per_author, &chain),
         };
         if dmarc.result == AuthResult::PermError {
-            let (result, domain, why) = (DmarcResult::PermError, String::new(), String::new());
-            found = vec![Dmarc { result, domain, published: None, why }];
+            per_author = vec![Dmarc {
+                result: DmarcResult::PermError,
+                domain: String::new(),
+                published: None,
+                why: String::new(),
+            }];
         }
+
         Report {
             rows: if self.site.reports {
-                tally::rows(&found, &spf, &signatures)
+                tally::rows(&per_author, &spf, &signatures)
             } else {
                 Vec::new()
             },
@@ -170,22 +178,23 @@ impl SenderCheck {
             dkim: finding::dkim(&signatures),
             dmarc,
             arc: finding::arc(chain.result),
-            results: ppsw_auth::results(&self.site.server, &spf, &signatures, &found, &chain),
+            results: ppsw_auth::results(&self.site.server, &spf, &signatures, &per_author, &chain),
         }
     }
 
     /// Returns the strictest result. A policy does not apply to a domain that a trusted host has seen
     /// pass, before it forwarded and perhaps changed the message.
-    fn judge(&self, found: &[Dmarc], chain: &arc::Chain) -> Outcome {
-        let (mut found, mut witness) = (found.to_vec(), None);
-        for dmarc in &mut found {
-            let spared = match dmarc.result {
+    fn judge(&self, per_author: &[Dmarc], chain: &arc::Chain) -> CheckResult {
+        let mut per_author = per_author.to_vec();
+        let mut witness = None;
+        for dmarc in &mut per_author {
+            let without_policy = match dmarc.result {
                 DmarcResult::Fail(_) => DmarcResult::Fail(Policy::None),
                 DmarcResult::TempError(Some(_)) => DmarcResult::TempError(Some(Policy::None)),
                 _ => continue,
             };
             if let Some(host) = chain.witness(&dmarc.domain, &*self.site.trusts) {
-                dmarc.result = spared;
+                dmarc.result = without_policy;
                 witness = Some((host, dmarc.domain.clone()));
             } else if let DmarcResult::Fail(policy) = dmarc.result
                 && policy != Policy::None
@@ -194,7 +203,8 @@ impl SenderCheck {
                 dmarc.result = DmarcResult::TempError(Some(policy));
             }
         }
-        let strictest = dmarc::strictest(&found);
+
+        let strictest = dmarc::strictest(&per_author);
         let mut outcome = finding::dmarc(strictest, &*self.site.is_tested);
         if let Some((host, domain)) = witness
             && strictest.is_some_and(|strictest| strictest.domain == domain)
@@ -204,8 +214,8 @@ impl SenderCheck {
         outcome
     }
 
-    /// Whether the key of a trusted sealer is all that is missing. If no rule asks for `temperror`, the failure stays,
-    /// because a forgery would otherwise be accepted.
+    /// Whether the key of a trusted sealer is all that is missing. If no rule asks for `temperror`,
+    /// the failure stays, because a forgery would otherwise be accepted.
     fn may_get_witness(&self, chain: &arc::Chain, author_domain: &str) -> bool {
         chain.possible_witness(author_domain, &*self.site.trusts).is_some()
             && (self.site.is_tested)(AuthResult::TempError.word())

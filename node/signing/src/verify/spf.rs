@@ -11,6 +11,7 @@ use ppsw_base::AuthResult;
 use ppsw_mail::{canonical, canonical_address};
 use ppsw_policy::dns::Dns;
 use ppsw_sys::contain;
+use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Records;
@@ -29,19 +30,10 @@ pub struct Sender {
 pub struct SpfCheck(Shared<BoxFuture<'static, Spf>>);
 
 impl SpfCheck {
+    /// Starts the check in a task of its own.
     pub fn start(dns: Arc<dyn Dns>, sender: Sender) -> Self {
-        let task =
-            AbortOnDropHandle::new(tokio::spawn(contain::inherit(check(dns, sender).boxed())));
-        let result = task.map(|ended| match ended.map_err(|error| error.try_into_panic()) {
-            Ok(found) => found,
-            Err(Ok(panic)) => resume_unwind(panic),
-            Err(Err(_)) => Spf {
-                result: SpfResult::TempError,
-                domain: String::new(),
-                is_helo: false,
-                why: "this node is stopping".to_owned(),
-            },
-        });
+        let task = tokio::spawn(contain::inherit(check(dns, sender).boxed()));
+        let result = AbortOnDropHandle::new(task).map(|joined| joined.unwrap_or_else(interrupted));
         Self(result.boxed().shared())
     }
 
@@ -60,8 +52,22 @@ impl SpfCheck {
     }
 }
 
+/// Returns the result of a check whose task was cancelled. A panic is passed on to the caller.
+fn interrupted(error: JoinError) -> Spf {
+    if let Ok(panic) = error.try_into_panic() {
+        resume_unwind(panic);
+    }
+    Spf {
+        result: SpfResult::TempError,
+        domain: String::new(),
+        is_helo: false,
+        why: "this node is stopping".to_owned(),
+    }
+}
+
 async fn check(dns: Arc<dyn Dns>, sender: Sender) -> Spf {
-    let (helo, address) = (canonical(&sender.helo), canonical_address(&sender.address));
+    let helo = canonical(&sender.helo);
+    let address = canonical_address(&sender.address);
     let client = sender.client.to_canonical();
     let query = Query { client, helo: &helo, sender: &address };
     spf::check(&Records(&*dns), query).await

@@ -1,4 +1,5 @@
-//! The results of a message, as aggregate DMARC reports count them (RFC 9990).
+//! Turns the authentication results of a message into rows for aggregate DMARC reports (RFC 9990).
+//! Messages with equal rows are counted together.
 
 use std::cmp::Reverse;
 
@@ -9,7 +10,7 @@ use ppsw_auth::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Signatures of a message that a report lists, the valid ones first.
+/// How many signatures of a message a row lists at most.
 const SIGNATURES_MAX: usize = 3;
 
 /// Longest name in a row. Senders choose these names, and all nodes keep the rows for a day.
@@ -19,6 +20,7 @@ const NAME_BYTES_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Row {
+    /// The author's domain. It is stored next to the row, and so is not part of the JSON.
     #[serde(skip)]
     pub author: String,
     /// `none`, `quarantine` or `reject`: our treatment of the message.
@@ -29,51 +31,82 @@ pub struct Row {
     pub spf: [String; 3],
     /// The domain, the selector and the result of each signature.
     pub dkim: Vec<[String; 3]>,
+    /// The treatment that the domain requests, if the message has failed.
     #[serde(skip)]
-    asked: Option<Policy>,
+    requested: Option<Policy>,
 }
 
 /// Returns a row for each author domain that has a policy.
-pub(super) fn rows(found: &[Dmarc], spf: &Spf, signatures: &[Signature]) -> Vec<Row> {
-    let name = |name: &str| {
-        name.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX).collect::<String>()
+pub(super) fn rows(authors: &[Dmarc], spf: &Spf, signatures: &[Signature]) -> Vec<Row> {
+    authors.iter().filter_map(|dmarc| row(dmarc, spf, signatures)).collect()
+}
+
+fn row(dmarc: &Dmarc, spf: &Spf, signatures: &[Signature]) -> Option<Row> {
+    let requested = match dmarc.result {
+        DmarcResult::Pass => None,
+        DmarcResult::TempError(_) if dmarc.published.is_some() => None,
+        DmarcResult::Fail(policy) => Some(policy),
+        _ => return None,
     };
-    let row = |dmarc: &Dmarc| {
-        let asked = match dmarc.result {
-            DmarcResult::Pass => None,
-            DmarcResult::TempError(_) if dmarc.published.is_some() => None,
-            DmarcResult::Fail(policy) => Some(policy),
-            _ => return None,
-        };
-        // The signature that has made DMARC pass must be among those that are kept.
-        let mut signatures = Vec::from_iter(signatures);
-        signatures.sort_by_key(|it| {
-            let labels = it.domain.rsplit('.').zip(dmarc.domain.rsplit('.'));
-            let shared = labels.take_while(|(signer, author)| signer == author).count();
-            (it.result != DkimResult::Pass, it.domain != dmarc.domain, Reverse(shared))
-        });
-        signatures.truncate(SIGNATURES_MAX);
-        let scope = if spf.is_helo { "helo" } else { "mfrom" };
-        Some(Row {
-            author: dmarc.domain.clone(),
-            spf: [name(&spf.domain), scope.to_owned(), spf.result.word().to_owned()],
-            dkim: signatures
-                .iter()
-                .map(|it| [name(&it.domain), name(&it.selector), it.result.word().to_owned()])
-                .collect(),
-            asked,
-            ..Row::default()
-        })
-    };
-    found.iter().filter_map(row).collect()
+    let signatures = most_relevant(signatures, &dmarc.domain);
+    Some(Row {
+        author: dmarc.domain.clone(),
+        spf: spf_columns(spf),
+        dkim: signatures.iter().copied().map(dkim_columns).collect(),
+        requested,
+        ..Row::default()
+    })
+}
+
+/// Chooses the signatures to list, so that the one that has made DMARC pass is among them.
+fn most_relevant<'a>(signatures: &'a [Signature], author: &str) -> Vec<&'a Signature> {
+    let mut chosen = Vec::from_iter(signatures);
+    chosen.sort_by_key(|signature| Reverse(Relevance::new(signature, author)));
+    chosen.truncate(SIGNATURES_MAX);
+    chosen
+}
+
+/// How much a signature matters for an author domain. The fields are compared in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Relevance {
+    is_valid: bool,
+    is_by_author: bool,
+    /// The number of trailing labels that the signer has in common with the author.
+    shared_labels: usize,
+}
+
+impl Relevance {
+    fn new(signature: &Signature, author: &str) -> Self {
+        let label_pairs = signature.domain.rsplit('.').zip(author.rsplit('.'));
+        Self {
+            is_valid: signature.result == DkimResult::Pass,
+            is_by_author: signature.domain == author,
+            shared_labels: label_pairs.take_while(|(left, right)| left == right).count(),
+        }
+    }
+}
+
+fn spf_columns(spf: &Spf) -> [String; 3] {
+    let scope = if spf.is_helo { "helo" } else { "mfrom" };
+    [sanitised(&spf.domain), scope.to_owned(), spf.result.word().to_owned()]
+}
+
+fn dkim_columns(signature: &Signature) -> [String; 3] {
+    let result = signature.result.word().to_owned();
+    [sanitised(&signature.domain), sanitised(&signature.selector), result]
+}
+
+/// Reduces a name that the sender has chosen to printable ASCII of a limited length.
+fn sanitised(name: &str) -> String {
+    name.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX).collect()
 }
 
 impl Row {
     /// Records how the message was treated. That is reported only if it has failed, because other
     /// refusals, such as those of spam, are none of the domain's business.
     pub fn treated(&self, treatment: Policy) -> Self {
-        let disposition = self.asked.map_or(Policy::None, |asked| treatment.min(asked));
-        let is_overridden = self.asked.is_some_and(|asked| asked != disposition);
+        let disposition = self.requested.map_or(Policy::None, |requested| treatment.min(requested));
+        let is_overridden = self.requested.is_some_and(|requested| requested != disposition);
         Self { disposition: disposition.word().to_owned(), is_overridden, ..self.clone() }
     }
 }
