@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::failure::Failure;
+use crate::failure::FilterError;
 
 /// A message up to this size is kept until the filter has answered. So another server can check it
 /// if the first one fails. Most messages are smaller.
@@ -28,7 +28,8 @@ pub(crate) struct Chunks {
     waiting_bytes: usize,
     /// Number of waiting chunks that were read.
     read: usize,
-    keeps: bool,
+    /// The message is still short enough for chunks to be kept after they are read.
+    keeps_chunks: bool,
     /// Chunks were read that are not kept.
     is_partly_gone: bool,
     has_ended: bool,
@@ -47,7 +48,7 @@ impl Chunks {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             read: 0,
-            keeps: true,
+            keeps_chunks: true,
             is_partly_gone: false,
             has_ended: false,
             size,
@@ -63,23 +64,23 @@ impl Chunks {
 
     /// Waits for the end of the message, and returns its size. Returns `None` as soon as the message
     /// is too long to be kept.
-    pub(crate) async fn whole(&mut self) -> Result<Option<u64>, Failure> {
-        while self.keeps && !self.has_ended {
+    pub(crate) async fn whole(&mut self) -> Result<Option<u64>, FilterError> {
+        while self.keeps_chunks && !self.has_ended {
             self.receive().await?;
         }
-        Ok(self.keeps.then_some(self.size))
+        Ok(if self.keeps_chunks { Some(self.size) } else { None })
     }
 
-    /// Returns the next chunk after the header: first the empty line, then the body. `None`: that was
-    /// all.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    /// Returns the next chunk after the header, or `None` at the end. The empty line comes first,
+    /// and then the body.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FilterError> {
         while self.read == self.waiting.len() {
             if self.has_ended {
                 return Ok(None);
             }
             self.receive().await?;
         }
-        if self.keeps {
+        if self.keeps_chunks {
             self.read += 1;
             return Ok(self.waiting.get(self.read - 1).cloned());
         }
@@ -95,19 +96,20 @@ impl Chunks {
         !self.is_partly_gone
     }
 
-    async fn receive(&mut self) -> Result<(), Failure> {
-        let Some(chunk) = self.arriving.recv().await.ok_or(Failure::Aborted)? else {
+    async fn receive(&mut self) -> Result<(), FilterError> {
+        let Some(chunk) = self.arriving.recv().await.ok_or(FilterError::Aborted)? else {
             self.has_ended = true;
             return Ok(());
         };
         self.size = self.size.saturating_add(chunk.len() as u64);
         if self.size > self.size_max {
-            return Err(Failure::larger_than(self.size_max));
+            return Err(FilterError::larger_than(self.size_max));
         }
+
         self.waiting_bytes += chunk.len();
         self.waiting.push_back(chunk);
-        if self.keeps && self.waiting_bytes > KEPT_BYTES_MAX {
-            self.keeps = false;
+        if self.keeps_chunks && self.waiting_bytes > KEPT_BYTES_MAX {
+            self.keeps_chunks = false;
             self.is_partly_gone = self.read > 0;
             let read = self.waiting.drain(..std::mem::take(&mut self.read));
             self.waiting_bytes -= read.map(|chunk| chunk.len()).sum::<usize>();
@@ -163,9 +165,9 @@ mod tests {
     async fn limit_and_abort_end_a_message() {
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"A: b\r\n"), 10);
         sender.send(Some(Bytes::from_static(b"12345"))).await.unwrap();
-        assert!(matches!(chunks.whole().await, Err(Failure::TooLarge(_))));
+        assert!(matches!(chunks.whole().await, Err(FilterError::TooLarge(_))));
         let (sender, mut chunks) = Chunks::new(Bytes::new(), 10);
         drop(sender);
-        assert!(matches!(chunks.next().await, Err(Failure::Aborted)));
+        assert!(matches!(chunks.next().await, Err(FilterError::Aborted)));
     }
 }

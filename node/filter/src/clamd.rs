@@ -1,9 +1,10 @@
-//! clamd: `INSTREAM` (clamd(8)). The server closes the connection after its answer.
+//! The client for the virus scanner clamd, which uses the command `INSTREAM` (clamd(8)). The server
+//! closes the connection after its answer.
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 use ppsw_policy::{Edit, Filter, FilterResult, Verdict};
 
-use crate::{chunks::Chunks, connection::Connection, failure::Failure};
+use crate::{chunks::Chunks, connection::Connection, failure::FilterError};
 
 /// Longest answer: the name of a virus.
 const ANSWER_BYTES_MAX: u64 = 4_096;
@@ -21,22 +22,26 @@ pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
     chunks: &mut Chunks,
-) -> Result<FilterResult, Failure> {
+) -> Result<FilterResult, FilterError> {
     let sent = match send(&mut connection, chunks).await {
-        Err(failure) if !failure.is_of_server() => return Err(failure),
+        Err(failure) if !failure.is_server_fault() => return Err(failure),
         sent => sent,
     };
-    // Beyond its limit, clamd answers before the end and closes the connection.
-    let answer = match (connection.read_until(0, ANSWER_BYTES_MAX).await, sent) {
-        (Ok(answer), _) if !answer.is_empty() => answer,
-        (_, Err(failure)) => return Err(failure),
-        (Ok(_), Ok(())) => return Err(Failure::answer(b"")),
-        (Err(failure), Ok(())) => return Err(failure),
-    };
-    read(&answer, filter)
+
+    // Beyond its size limit, clamd answers before the end and closes the connection. So an answer
+    // counts even if sending has failed.
+    let received = connection.read_until(0, ANSWER_BYTES_MAX).await;
+    if let Ok(answer) = &received
+        && !answer.is_empty()
+    {
+        return read(answer, filter);
+    }
+    sent?;
+    Err(FilterError::answer(&received?))
 }
 
-async fn send(connection: &mut Connection, chunks: &mut Chunks) -> Result<(), Failure> {
+/// Sends the message in chunks, each after its length. A length of zero ends it.
+async fn send(connection: &mut Connection, chunks: &mut Chunks) -> Result<(), FilterError> {
     connection.write(b"zINSTREAM\0").await?;
     let header = chunks.header().clone();
     let mut next = Some(header);
@@ -52,22 +57,24 @@ async fn send(connection: &mut Connection, chunks: &mut Chunks) -> Result<(), Fa
     connection.write(&[0; 4]).await
 }
 
-fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, Failure> {
+/// Interprets an answer such as `stream: OK` or `stream: NAME FOUND`.
+fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, FilterError> {
     let text = String::from_utf8_lossy(answer);
     let text = text.trim();
     let name = &filter.name;
     if text.ends_with("size limit exceeded. ERROR") {
-        return Err(Failure::TooLarge("it is larger than the scanner accepts".to_owned()));
+        return Err(FilterError::TooLarge("it is larger than the scanner accepts".to_owned()));
     }
     let Some(("stream", result)) = text.split_once(": ") else {
-        return Err(Failure::answer(answer));
+        return Err(FilterError::answer(answer));
     };
     if result == "OK" {
         return Ok(FilterResult { why: format!("{name}: no virus"), ..FilterResult::default() });
     }
-    let virus = result.strip_suffix(" FOUND").ok_or_else(|| Failure::answer(answer))?;
+
+    let virus = result.strip_suffix(" FOUND").ok_or_else(|| FilterError::answer(answer))?;
     if UNCHECKED.iter().any(|unchecked| virus.starts_with(unchecked)) {
-        return Err(Failure::TooLarge(format!("the scanner cannot scan all of it ({virus})")));
+        return Err(FilterError::TooLarge(format!("the scanner cannot scan all of it ({virus})")));
     }
     let why = format!("{name}: {virus}");
     if SUSPICIOUS.iter().any(|suspicious| virus.starts_with(suspicious)) {
@@ -104,12 +111,12 @@ mod tests {
             "stream: Heuristics.Limits.Exceeded.MaxFileSize FOUND",
             "stream: Heuristics.Encrypted.Zip FOUND",
         ] {
-            assert!(matches!(read(unchecked), Err(Failure::TooLarge(_))), "{unchecked}");
+            assert!(matches!(read(unchecked), Err(FilterError::TooLarge(_))), "{unchecked}");
         }
         let macros = read("stream: Heuristics.OLE2.ContainsMacros.VBA FOUND").unwrap();
         assert!(!macros.found_malware && matches!(macros.edits[..], [Edit::Hold { .. }]));
         for garbage in ["", "OK", "stream: ", "stream: Can't allocate memory ERROR", "\u{fffd}"] {
-            assert!(matches!(read(garbage), Err(Failure::Answer(_))), "{garbage}");
+            assert!(matches!(read(garbage), Err(FilterError::Answer(_))), "{garbage}");
         }
     }
 }

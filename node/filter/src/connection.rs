@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::failure::Failure;
+use crate::failure::FilterError;
 
 /// Connects to `HOST:PORT` or to the path of a socket. With a confined dialler, mail passes all
 /// filters and policy services, and logins that need a server fail temporarily.
@@ -16,17 +16,17 @@ pub(crate) async fn connect(
     dialler: &dyn Dialler,
     address: &str,
     max_wait: Duration,
-) -> Result<Box<dyn Stream>, Failure> {
+) -> Result<Box<dyn Stream>, FilterError> {
     if dialler.is_confined() {
-        return Err(Failure::SwitchedOff);
+        return Err(FilterError::SwitchedOff);
     }
     dial(dialler, address, max_wait).await.map_err(|error| match error.kind() {
-        io::ErrorKind::TimedOut => Failure::Late,
-        _ => Failure::Connect(error),
+        io::ErrorKind::TimedOut => FilterError::TimedOut,
+        _ => FilterError::Connect(error),
     })
 }
 
-/// A connection with a plain protocol.
+/// A buffered connection to a filter that does not use HTTP.
 pub(crate) struct Connection {
     socket: BufReader<Box<dyn Stream>>,
     max_wait: Duration,
@@ -45,7 +45,7 @@ impl Connection {
         dialler: &dyn Dialler,
         address: &str,
         max_wait: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, FilterError> {
         Ok(Self::over(connect(dialler, address, max_wait).await?, max_wait))
     }
 
@@ -59,31 +59,31 @@ impl Connection {
     }
 
     /// Writes bytes. The time for the answer begins now.
-    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), FilterError> {
         self.renew_deadline();
         Ok(timeout_at(self.deadline, self.socket.write_all(bytes)).await??)
     }
 
     /// Half-closes the connection.
-    pub(crate) async fn end_writing(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn end_writing(&mut self) -> Result<(), FilterError> {
         Ok(timeout_at(self.deadline, self.socket.shutdown()).await??)
     }
 
-    pub(crate) async fn read_exact(&mut self, length: usize) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn read_exact(&mut self, length: usize) -> Result<Vec<u8>, FilterError> {
         let mut bytes = vec![0; length];
         timeout_at(self.deadline, self.socket.read_exact(&mut bytes)).await??;
         Ok(bytes)
     }
 
-    /// Reads a line, and returns it without its LF. `None`: the connection ends before that.
-    pub(crate) async fn read_line(&mut self, max: u64) -> Result<Option<Vec<u8>>, Failure> {
+    /// Reads a line, and returns it without its LF. Returns `None` if the connection ends first.
+    pub(crate) async fn read_line(&mut self, max: u64) -> Result<Option<Vec<u8>>, FilterError> {
         let mut bytes = Vec::new();
         let mut limited = (&mut self.socket).take(max);
         timeout_at(self.deadline, limited.read_until(b'\n', &mut bytes)).await??;
         if bytes.pop_if(|last| *last == b'\n').is_some() {
             return Ok(Some(bytes));
         }
-        if bytes.len() as u64 == max { Err(Failure::answer(&bytes)) } else { Ok(None) }
+        if bytes.len() as u64 == max { Err(FilterError::answer(&bytes)) } else { Ok(None) }
     }
 
     /// Whether more has arrived than was read.
@@ -92,14 +92,14 @@ impl Connection {
     }
 
     /// Reads up to `end`, which is not returned, or up to the end of the connection.
-    pub(crate) async fn read_until(&mut self, end: u8, max: u64) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn read_until(&mut self, end: u8, max: u64) -> Result<Vec<u8>, FilterError> {
         let mut bytes = Vec::new();
         let mut limited = (&mut self.socket).take(max);
         timeout_at(self.deadline, limited.read_until(end, &mut bytes)).await??;
         if bytes.last() == Some(&end) {
             bytes.pop();
         } else if bytes.len() as u64 == max {
-            return Err(Failure::answer(&bytes));
+            return Err(FilterError::answer(&bytes));
         }
         Ok(bytes)
     }

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     connection::{Connection, connect},
-    failure::Failure,
+    failure::FilterError,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub enum Answer {
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
-    Connection(#[from] Failure),
+    Connection(#[from] FilterError),
     #[error(
         "it has closed the connection, or does not speak the protocol of an auth-client socket"
     )]
@@ -77,12 +77,13 @@ impl Error {
 
 /// Asks the servers in turn, until one gives a verdict.
 pub async fn check(dialler: &dyn Dialler, servers: &[String], request: &Request<'_>) -> Answer {
-    let (user, password) = (request.user, request.password);
+    let Request { user, password, .. } = *request;
     // A NUL would move the borders between the fields of PLAIN.
     let has_nul = password.contains(&0) || user.as_bytes().contains(&0);
     if has_nul || !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Answer::Wrong;
     }
+
     let mut failure = Answer::Unavailable;
     for server in servers {
         match ask(dialler, server, request).await {
@@ -105,6 +106,7 @@ async fn ask(dialler: &dyn Dialler, server: &str, request: &Request<'_>) -> Resu
     let hello = format!("VERSION\t1\t1\nCPID\t{}\n", std::process::id());
     connection.write(hello.as_bytes()).await?;
     read_greeting(&mut connection).await?;
+
     let Request { service, client, server, user, password } = *request;
     let plain = Zeroizing::new([&b"\0"[..], user.as_bytes(), b"\0", password].concat());
     let response = Zeroizing::new(STANDARD.encode(&*plain));
@@ -126,10 +128,12 @@ async fn read_greeting(connection: &mut Connection) -> Result<(), Error> {
     for _ in 0..GREETING_LINES_MAX {
         let line = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
         let mut fields = line.split(|byte| *byte == b'\t');
-        match (fields.next().unwrap_or_default(), fields.next()) {
-            (b"DONE", _) => return if has_plain { Ok(()) } else { Err(Error::NoPlain) },
-            (b"MECH", Some(name)) => has_plain |= name.eq_ignore_ascii_case(b"PLAIN"),
-            (b"", _) => break,
+        match fields.next().unwrap_or_default() {
+            b"DONE" => return if has_plain { Ok(()) } else { Err(Error::NoPlain) },
+            b"MECH" => {
+                has_plain |= fields.next().is_some_and(|name| name.eq_ignore_ascii_case(b"PLAIN"))
+            }
+            b"" => break,
             _ => {}
         }
     }
@@ -140,28 +144,48 @@ async fn read_greeting(connection: &mut Connection) -> Result<(), Error> {
 fn verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
     let [result, b"1", parameters @ ..] = fields.as_slice() else { return Err(Error::Protocol) };
-    let get = |name: &str| {
-        parameters.iter().find_map(|field| match field.strip_prefix(name.as_bytes())? {
-            [] => Some(&[][..]),
-            [b'=', value @ ..] => Some(value),
-            _ => None,
-        })
-    };
-    let has = |name: &str| get(name).is_some();
+    let parameters = Parameters(parameters);
     match *result {
-        b"FAIL" if has("temp") || get("code") == Some(&b"temp_fail"[..]) => Err(Error::Temporary),
+        b"FAIL" if parameters.has("temp") || parameters.get("code") == Some(&b"temp_fail"[..]) => {
+            Err(Error::Temporary)
+        }
         b"FAIL" => Ok(Answer::Wrong),
         // With these fields, Dovecot may say OK to any password, and the answer does not show whether
         // it has. A proxy leaves the check to the server behind it.
-        b"OK" if has("proxy") || has("proxy_maybe") => Err(Error::Proxy),
-        b"OK" if has("nologin") => Ok(Answer::Wrong),
+        b"OK" if parameters.has("proxy") || parameters.has("proxy_maybe") => Err(Error::Proxy),
+        b"OK" if parameters.has("nologin") => Ok(Answer::Wrong),
         b"OK" => {
-            let name = get("user").map_or(Ok(user), str::from_utf8).ok().filter(|name| {
-                (1..=USER_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
-            });
-            name.map(|name| Answer::Right(name.to_owned())).ok_or(Error::UserName)
+            let name = match parameters.get("user") {
+                Some(name) => str::from_utf8(name).map_err(|_| Error::UserName)?,
+                None => user,
+            };
+            if name.is_empty() || name.len() > USER_BYTES_MAX || name.contains(char::is_control) {
+                return Err(Error::UserName);
+            }
+            Ok(Answer::Right(name.to_owned()))
         }
         _ => Err(Error::Protocol),
+    }
+}
+
+/// The fields of an answer that have the form `name` or `name=value`.
+struct Parameters<'a>(&'a [&'a [u8]]);
+
+impl Parameters<'_> {
+    /// Returns the value of a parameter, which is empty if only its name is given.
+    fn get(&self, name: &str) -> Option<&[u8]> {
+        for field in self.0 {
+            match field.strip_prefix(name.as_bytes()) {
+                Some([]) => return Some(&[]),
+                Some([b'=', value @ ..]) => return Some(value),
+                _ => {}
+            }
+        }
+        None
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
     }
 }
 

@@ -10,22 +10,25 @@ use crate::Facts;
 /// A failure of this system (RFC 3463 §3.4).
 const SYSTEM_LATER: Enhanced = Enhanced::new("4.3.0");
 
+/// How much of an unexpected answer an error quotes.
+const QUOTED_BYTES_MAX: usize = 80;
+
 /// Why a filter did not check a message.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum FilterError {
     #[error("cannot connect: {0}")]
     Connect(io::Error),
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
     #[error("no answer in time")]
-    Late,
+    TimedOut,
     /// The server violated the protocol, or reports an error of its own.
     #[error("invalid response from the filter: {0}")]
     Answer(String),
     #[error("all connections are in use")]
     Busy,
     #[error("it has failed repeatedly and is skipped for a few seconds")]
-    Resting,
+    CircuitOpen,
     #[error("{0}")]
     TooLarge(String),
     #[error("the message ended too early")]
@@ -36,16 +39,16 @@ pub(crate) enum Failure {
     SwitchedOff,
 }
 
-impl Failure {
+impl FilterError {
     /// Whether another server may do better.
-    pub(crate) fn is_of_server(&self) -> bool {
+    pub(crate) fn is_server_fault(&self) -> bool {
         !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Skipped(_) | Self::SwitchedOff)
     }
 
     /// Quotes a short piece of an unexpected answer.
-    pub(crate) fn answer(found: &[u8]) -> Self {
-        let shown = &found[..found.len().min(80)];
-        Self::Answer(format!("{:?}", String::from_utf8_lossy(shown)))
+    pub(crate) fn answer(answer: &[u8]) -> Self {
+        let quoted = &answer[..answer.len().min(QUOTED_BYTES_MAX)];
+        Self::Answer(format!("{:?}", String::from_utf8_lossy(quoted)))
     }
 
     pub(crate) fn larger_than(size_max: u64) -> Self {
@@ -58,7 +61,10 @@ impl Failure {
 
     /// Logs the failure, unless it is expected or has been logged before.
     pub(crate) fn report(&self, filter: &Filter, facts: &Facts) {
-        if !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Resting | Self::SwitchedOff) {
+        if !matches!(
+            self,
+            Self::TooLarge(_) | Self::Aborted | Self::CircuitOpen | Self::SwitchedOff
+        ) {
             tracing::warn!(filter = filter.name, id = facts.id, "message not checked: {self}");
         }
     }
@@ -81,9 +87,9 @@ impl Failure {
                 ..unchecked
             },
             Fallback::Hold => {
-                // A milter wants to see a whole session, which is over by then.
-                let is_possible = self.is_of_server() && filter.protocol != Protocol::Milter;
-                let recheck = is_possible.then(|| filter.name.clone());
+                // A milter cannot check the message later, because it needs the whole session.
+                let can_recheck = self.is_server_fault() && filter.protocol != Protocol::Milter;
+                let recheck = if can_recheck { Some(filter.name.clone()) } else { None };
                 let hold = Edit::Hold {
                     reason: unchecked.why.clone(),
                     score: None,
@@ -96,8 +102,8 @@ impl Failure {
     }
 }
 
-impl From<tokio::time::error::Elapsed> for Failure {
+impl From<tokio::time::error::Elapsed> for FilterError {
     fn from(_: tokio::time::error::Elapsed) -> Self {
-        Self::Late
+        Self::TimedOut
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ppsw_policy::{EnvelopeAddress, Filter, Protocol};
 
 use crate::{
-    Facts, Message, NewBodies, chunks::Chunks, clamd, connection::Connection, failure::Failure,
+    Facts, Message, NewBodies, chunks::Chunks, clamd, connection::Connection, failure::FilterError,
     milter, rspamd, spamd,
 };
 
@@ -41,7 +41,7 @@ pub fn filter_answer(data: &[u8]) {
         ..Filter::new("filter", protocol, Vec::new())
     };
     let socket = tokio::io::join(Cursor::new(answer.to_vec()), tokio::io::sink());
-    let _: Result<_, Failure> = runtime.block_on(async {
+    let _: Result<_, FilterError> = runtime.block_on(async {
         let connection = Connection::over(Box::new(socket), filter.timeout);
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"Subject: x\r\n"), 1_000);
         for chunk in [Some(Bytes::from_static(b"\r\nx\r\n")), None] {
@@ -51,7 +51,8 @@ pub fn filter_answer(data: &[u8]) {
             Protocol::Clamd => clamd::check(connection, &filter, &mut chunks).await,
             Protocol::Spamd => spamd::check(connection, &filter, &mut chunks).await,
             _ => {
-                let (header, body) = (chunks.header(), &Bytes::from_static(b"\r\nx\r\n"));
+                let header = chunks.header();
+                let body = &Bytes::from_static(b"\r\nx\r\n");
                 let message = Message { header, body, new_bodies: &Ignored };
                 milter::Link::negotiate(connection, &filter)
                     .await?

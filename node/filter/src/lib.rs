@@ -35,7 +35,7 @@ pub use policy_service::PolicyServices;
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult};
 pub use scan::{Filters, Scan};
 
-use failure::Failure;
+use failure::FilterError;
 
 /// The facts that filters may know about a message besides its content.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ pub struct Facts {
 /// Returns the result for a message that a filter did not check.
 #[must_use]
 pub fn unchecked(filter: &Filter, why: &str) -> FilterResult {
-    Failure::Skipped(why.to_owned()).filter_result(filter)
+    FilterError::Skipped(why.to_owned()).filter_result(filter)
 }
 
 /// The content of a message that was not accepted yet.
@@ -77,7 +77,7 @@ pub trait Arrived: Debug + Send + Sync {
 #[async_trait]
 impl Arrived for Bytes {
     async fn part(&self, number: usize) -> Result<Option<Self>, String> {
-        Ok((number == 0).then(|| self.clone()))
+        Ok(if number == 0 { Some(self.clone()) } else { None })
     }
 }
 

@@ -9,7 +9,7 @@ use ppsw_dial::Dialler;
 use ppsw_policy::{PolicyService, ServiceAnswer};
 use tokio::time::timeout;
 
-use crate::{connection::Connection, failure::Failure, server::Server};
+use crate::{connection::Connection, failure::FilterError, server::Server};
 
 /// Connections to one service: as many as Postfix has server processes by default.
 const CONNECTIONS_MAX: usize = 100;
@@ -39,7 +39,7 @@ impl PolicyServices {
         let server = self.server(&service.server);
         let asked = async {
             if !server.may_ask() {
-                return Err(Failure::Resting);
+                return Err(FilterError::CircuitOpen);
             }
             timeout(service.timeout, ask(&server, service, request)).await?
         };
@@ -48,15 +48,16 @@ impl PolicyServices {
                 server.succeeded();
                 ("answered", ServiceAnswer::Action(action))
             }
-            Err(Failure::SwitchedOff) => return ServiceAnswer::Action("DUNNO".to_owned()),
+            Err(FilterError::SwitchedOff) => return ServiceAnswer::Action("DUNNO".to_owned()),
             Err(failure) => {
-                if !matches!(failure, Failure::Resting) {
+                if !matches!(failure, FilterError::CircuitOpen) {
                     server.failed();
                     tracing::warn!(server = service.server, "policy service failed: {failure}");
                 }
                 ("failed", ServiceAnswer::Failed(failure.to_string()))
             }
         };
+
         let server = service.server.clone();
         counter!("ppsw_policy_service_requests_total", "server" => server, "result" => result)
             .increment(1);
@@ -64,21 +65,23 @@ impl PolicyServices {
     }
 
     fn server(&self, address: &str) -> Arc<Server<Connection>> {
-        let new = || Arc::new(Server::new(&self.dialler, address, CONNECTIONS_MAX));
-        self.servers.get_with_by_ref(address, new)
+        self.servers.get_with_by_ref(address, || {
+            Arc::new(Server::new(&self.dialler, address, CONNECTIONS_MAX))
+        })
     }
 }
 
+/// Sends a request on an idle connection if there is one, and otherwise on a new one.
 async fn ask(
     server: &Server<Connection>,
     service: &PolicyService,
     request: &str,
-) -> Result<String, Failure> {
-    let _place = server.place(service.timeout).await?;
+) -> Result<String, FilterError> {
+    let _permit = server.permit(service.timeout).await?;
     if let Some(connection) = server.idle(|_| true) {
         match exchange(server, connection, request).await {
             // The service may close an idle connection at any time.
-            Err(Failure::Broken(_)) => {}
+            Err(FilterError::Broken(_)) => {}
             result => return result,
         }
     }
@@ -91,28 +94,28 @@ async fn exchange(
     server: &Server<Connection>,
     mut connection: Connection,
     request: &str,
-) -> Result<String, Failure> {
+) -> Result<String, FilterError> {
     connection.write(request.as_bytes()).await?;
     let mut action = None;
     for _ in 0..LINES_MAX {
         let line = connection.read_line(LINE_BYTES_MAX).await?;
         let line = line.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        let line = str::from_utf8(&line).map_err(|_| Failure::answer(&line))?;
+        let line = str::from_utf8(&line).map_err(|_| FilterError::answer(&line))?;
         match line.trim_end_matches('\r').split_once('=') {
             Some(("action", value)) => action = Some(value.to_owned()),
             Some(_) => {}
             None if line.trim().is_empty() => {
-                let action = action.ok_or_else(|| Failure::Answer("no action".to_owned()))?;
-                // Otherwise, the rest would pass for the answer to another client's request.
+                let action = action.ok_or_else(|| FilterError::Answer("no action".to_owned()))?;
+                // Unread input would be taken for the answer to the next request.
                 if !connection.has_unread_input() {
                     server.keep(connection);
                 }
                 return Ok(action);
             }
-            None => return Err(Failure::answer(line.as_bytes())),
+            None => return Err(FilterError::answer(line.as_bytes())),
         }
     }
-    Err(Failure::Answer(format!("more than {LINES_MAX} attributes")))
+    Err(FilterError::Answer(format!("more than {LINES_MAX} attributes")))
 }
 
 #[cfg(test)]

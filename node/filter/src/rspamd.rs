@@ -1,4 +1,5 @@
-//! rspamd: `POST /checkv2` over HTTP.
+//! The client for the spam filter rspamd. It streams a message to `POST /checkv2`, with the facts
+//! of the session in HTTP headers.
 
 mod answer;
 
@@ -21,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 pub(crate) use answer::read;
 
-use crate::{Facts, chunks::Chunks, connection::connect, failure::Failure, server::Server};
+use crate::{Facts, chunks::Chunks, connection::connect, failure::FilterError, server::Server};
 
 /// Longest answer. One of 500 rules has 50 KiB.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
@@ -31,22 +32,24 @@ type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 /// An HTTP connection.
 pub(crate) type Link = SendRequest<Body>;
 
+/// Checks a message, on an idle connection if there is one.
 pub(crate) async fn check(
     server: &Server<Link>,
     filter: &Filter,
     facts: &Facts,
     chunks: &mut Chunks,
-) -> Result<FilterResult, Failure> {
-    let _place = server.place(filter.timeout).await?;
+) -> Result<FilterResult, FilterError> {
+    let _permit = server.permit(filter.timeout).await?;
     if let Some(mut link) = server.idle(|_| true)
         && link.ready().await.is_ok()
     {
         match ask(link, server, filter, facts, chunks).await {
             // The server may have closed it just now.
-            Err(Failure::Broken(_)) if chunks.rewind() => {}
+            Err(FilterError::Broken(_)) if chunks.rewind() => {}
             result => return result,
         }
     }
+
     let socket = connect(&*server.dialler, &server.address, filter.timeout).await?;
     let (link, driver) = http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
     // Ends when the link is dropped. Errors reach us through the link.
@@ -54,17 +57,19 @@ pub(crate) async fn check(
     ask(link, server, filter, facts, chunks).await
 }
 
+/// Makes one request. After a valid answer, the connection is kept for the next message.
 async fn ask(
     mut link: Link,
     server: &Server<Link>,
     filter: &Filter,
     facts: &Facts,
     chunks: &mut Chunks,
-) -> Result<FilterResult, Failure> {
+) -> Result<FilterResult, FilterError> {
     let length = chunks.whole().await?;
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, std::io::Error>>(1);
     let body = StreamBody::new(ReceiverStream::new(receiver).into_stream());
     let request = request(&server.address, facts, length, body.boxed_unsync())?;
+
     let mut deadline = Instant::now() + filter.timeout;
     let mut response = std::pin::pin!(link.send_request(request));
     let mut next = Some(chunks.header().clone());
@@ -83,6 +88,7 @@ async fn ask(
         deadline = Instant::now() + filter.timeout;
     };
     drop(sender);
+
     let response = match early {
         Some(response) => response,
         None => timeout_at(deadline, response).await?,
@@ -91,10 +97,11 @@ async fn ask(
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect();
     let body = timeout_at(deadline, body).await?;
-    let body = body.map_err(|error| Failure::Answer(error.to_string()))?.to_bytes();
+    let body = body.map_err(|error| FilterError::Answer(error.to_string()))?.to_bytes();
     if status != StatusCode::OK {
-        return Err(Failure::Answer(format!("{status}")));
+        return Err(FilterError::Answer(format!("{status}")));
     }
+
     let filter_result = read(&body, &filter.name, chunks.header())?;
     server.keep(link);
     Ok(filter_result)
@@ -105,28 +112,28 @@ fn request(
     facts: &Facts,
     length: Option<u64>,
     body: Body,
-) -> Result<Request<Body>, Failure> {
+) -> Result<Request<Body>, FilterError> {
     // A socket's path is no host name.
     let host = if address.starts_with('/') { "localhost" } else { address };
     let mut request = Request::post("/checkv2").header(header::HOST, host);
     if let Some(length) = length {
         request = request.header(header::CONTENT_LENGTH, length);
     }
-    let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
-    let sender = facts.sender.address.as_str();
-    let mut facts_given = vec![
+
+    // Without a sender, rspamd would believe the header of a bounce.
+    let sender = if facts.sender.address.is_empty() { "<>" } else { &facts.sender.address };
+    let mut headers = vec![
         ("IP", facts.client.ip().to_canonical().to_string()),
         ("Helo", facts.helo.clone()),
-        ("Hostname", or_empty(&facts.client_name)),
-        // Without it, rspamd would believe the header of a bounce.
-        ("From", if sender.is_empty() { "<>" } else { sender }.to_owned()),
+        ("Hostname", facts.client_name.clone().unwrap_or_default()),
+        ("From", sender.to_owned()),
         ("User", facts.user.as_ref().map(|(name, _)| name.clone()).unwrap_or_default()),
         ("Queue-Id", facts.id.clone()),
         ("MTA-Name", facts.host_name.clone()),
-        ("TLS-Version", or_empty(&facts.tls)),
+        ("TLS-Version", facts.tls.clone().unwrap_or_default()),
     ];
-    facts_given.extend(facts.recipients.iter().map(|to| ("Rcpt", to.address.clone())));
-    for (name, value) in facts_given {
+    headers.extend(facts.recipients.iter().map(|to| ("Rcpt", to.address.clone())));
+    for (name, value) in headers {
         // Control characters cannot be sent, and no name or address has any.
         if !value.is_empty()
             && let Ok(value) = header::HeaderValue::from_bytes(value.as_bytes())
@@ -134,9 +141,9 @@ fn request(
             request = request.header(name, value);
         }
     }
-    request.body(body).map_err(|error| Failure::Answer(error.to_string()))
+    request.body(body).map_err(|error| FilterError::Answer(error.to_string()))
 }
 
-fn broken(error: hyper::Error) -> Failure {
-    Failure::Broken(std::io::Error::other(error))
+fn broken(error: hyper::Error) -> FilterError {
+    FilterError::Broken(std::io::Error::other(error))
 }

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use crate::{
     connection::Connection,
     dovecot::{Answer, Request},
-    failure::Failure,
+    failure::FilterError,
 };
 
 /// The time for each step. PAM delays its answer to a wrong password by several seconds.
@@ -27,6 +27,7 @@ pub async fn check(
     if user.is_empty() || user.trim() != user || request.password.is_empty() {
         return Answer::Wrong;
     }
+
     let fields = [user.as_bytes(), request.password, request.service.as_bytes(), realm.as_bytes()];
     let Some(question) = encode(fields) else { return Answer::Wrong };
     match ask(dialler, socket, &question).await {
@@ -40,8 +41,8 @@ pub async fn check(
     }
 }
 
-/// Most mechanisms of saslauthd ignore the realm. So any other domain stays in the name, or a user
-/// could log in as their namesake in that domain.
+/// Splits off the configured realm. Any other domain stays in the name, because most mechanisms of
+/// saslauthd ignore the realm, and a user could otherwise log in as their namesake in that domain.
 fn user_and_realm<'a>(name: &'a str, realm: &'a str) -> (&'a str, &'a str) {
     match AddrSpec::new(name).parts() {
         None => (name, realm),
@@ -50,29 +51,33 @@ fn user_and_realm<'a>(name: &'a str, realm: &'a str) -> (&'a str, &'a str) {
     }
 }
 
-/// Puts its length before each field. `None` if saslauthd would cut a field or refuse its length.
+/// Encodes each field after its length. Returns `None` if saslauthd would cut a field at a NUL, or
+/// refuse its length.
 fn encode(fields: [&[u8]; 4]) -> Option<Zeroizing<Vec<u8>>> {
     // A buffer that grows would leave a copy of the password behind.
     let size = fields.iter().map(|field| field.len() + 2).sum();
     let mut bytes = Zeroizing::new(Vec::with_capacity(size));
     for field in fields {
-        let length = u8::try_from(field.len()).ok().filter(|_| !field.contains(&0))?;
+        if field.contains(&0) {
+            return None;
+        }
+        let length = u8::try_from(field.len()).ok()?;
         bytes.extend_from_slice(&[0, length]);
         bytes.extend_from_slice(field);
     }
     Some(bytes)
 }
 
-async fn ask(dialler: &dyn Dialler, socket: &str, question: &[u8]) -> Result<bool, Failure> {
+async fn ask(dialler: &dyn Dialler, socket: &str, question: &[u8]) -> Result<bool, FilterError> {
     let mut connection = Connection::open(dialler, socket, TIMEOUT).await?;
     connection.write(question).await?;
     let length = connection.read_exact(2).await?;
-    let length = length.iter().fold(0, |sum, byte| (sum << 8) | usize::from(*byte));
+    let length = usize::from(u16::from_be_bytes([length[0], length[1]]));
     let answer = connection.read_exact(length).await?;
     match answer.first_chunk::<2>() {
         Some(b"OK") => Ok(true),
         Some(b"NO") => Ok(false),
-        _ => Err(Failure::answer(&answer)),
+        _ => Err(FilterError::answer(&answer)),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Passes one message on to one scanner, and returns its result.
+//! Runs the check of one message by one scanner (clamd, spamd or rspamd) in a task of its own. If a
+//! server fails, the next server of the same filter is tried.
 
 use std::{
     pin::pin,
@@ -22,7 +23,7 @@ use crate::{
     chunks::{Chunks, Sender},
     clamd,
     connection::Connection,
-    failure::Failure,
+    failure::FilterError,
     milter::Link,
     rspamd,
     server::{Server, lock},
@@ -46,7 +47,7 @@ pub struct Filters {
 /// The task that talks to a filter about one message.
 type Check = BoxFuture<'static, FilterResult>;
 
-/// A server, by what its idle connections are.
+/// A server with either kind of connection.
 #[derive(Clone, Debug)]
 enum AnyServer {
     /// Keeps no idle connections.
@@ -127,8 +128,8 @@ impl Filters {
             Some(wrap) => wrap(check),
             None => check,
         });
-        let (filter, task) = (Arc::clone(filter), Mutex::new(Some(task)));
-        Scan { filter, sender, task, filter_result: OnceCell::new() }
+        let task = Mutex::new(Some(task));
+        Scan { filter: Arc::clone(filter), sender, task, filter_result: OnceCell::new() }
     }
 
     /// Whether each server of a filter has failed on its last message.
@@ -137,46 +138,59 @@ impl Filters {
         filter.servers.iter().all(|address| self.server(filter, address).has_failed())
     }
 
-    /// Whether any server of a filter checks a small message of our own, or, for a milter, negotiates a connection. The test
-    /// bypasses the connection limits and circuit breakers, on which strangers have an influence.
+    /// Whether any server of a filter checks a small message of our own, or, for a milter,
+    /// negotiates a connection. The test bypasses the connection limits and circuit breakers, on
+    /// which strangers have an influence.
     pub async fn works(&self, filter: &Filter, facts: &Facts) -> bool {
         if self.dialler.is_confined() {
             return true;
         }
-        let tests = filter.servers.iter().map(|address| async move {
-            if filter.protocol == Protocol::Milter {
-                let opened = Connection::open(self.dialler(), address, filter.timeout).await;
-                let Ok(connection) = opened else { return false };
-                return Link::negotiate(connection, filter).await.is_ok();
-            }
-            let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
-            let server = Self::new(Arc::clone(&self.dialler)).server(filter, address);
-            sender.send(None).await.is_ok()
-                && chunks.whole().await.is_ok()
-                && server.ask(filter, facts, &mut chunks).await.is_ok()
-        });
+        let tests = filter.servers.iter().map(|address| self.server_works(filter, address, facts));
         tests.collect::<FuturesUnordered<_>>().any(ready).await
     }
 
-    pub(crate) fn milter_servers(&self, filter: &Filter) -> Vec<Arc<Server<Connection>>> {
-        let plain = |address: &String| match self.server(filter, address) {
-            AnyServer::Plain(server) => Some(server),
-            AnyServer::Http(_) => None,
-        };
-        filter.servers.iter().filter_map(plain).collect()
+    async fn server_works(&self, filter: &Filter, address: &str, facts: &Facts) -> bool {
+        if filter.protocol == Protocol::Milter {
+            let opened = Connection::open(self.dialler(), address, filter.timeout).await;
+            let Ok(connection) = opened else { return false };
+            return Link::negotiate(connection, filter).await.is_ok();
+        }
+
+        let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
+        let server = Self::new(Arc::clone(&self.dialler)).server(filter, address);
+        sender.send(None).await.is_ok()
+            && chunks.whole().await.is_ok()
+            && server.ask(filter, facts, &mut chunks).await.is_ok()
     }
 
+    pub(crate) fn milter_servers(&self, filter: &Filter) -> Vec<Arc<Server<Connection>>> {
+        let mut servers = Vec::new();
+        for address in &filter.servers {
+            if let AnyServer::Plain(server) = self.server(filter, address) {
+                servers.push(server);
+            }
+        }
+        servers
+    }
+
+    /// Returns the shared state of a server. It starts afresh if its connection limit has changed.
     fn server(&self, filter: &Filter, address: &str) -> AnyServer {
         let key = (filter.protocol, address.to_owned());
+        let entry = self.servers.entry(key).or_insert_with_if(
+            || self.new_server(filter, address),
+            |server| server.connections_max() != filter.connections_max,
+        );
+        entry.into_value()
+    }
+
+    fn new_server(&self, filter: &Filter, address: &str) -> AnyServer {
         let max = filter.connections_max;
-        let new = || match filter.protocol {
+        match filter.protocol {
             Protocol::Clamd | Protocol::Spamd | Protocol::Milter => {
                 AnyServer::Plain(Arc::new(Server::new(&self.dialler, address, max)))
             }
             Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(&self.dialler, address, max))),
-        };
-        let is_outdated = |known: &AnyServer| known.connections_max() != max;
-        self.servers.entry(key).or_insert_with_if(new, is_outdated).into_value()
+        }
     }
 }
 
@@ -213,7 +227,7 @@ impl Scan {
                 Some(task) => task.await.ok(),
                 None => None,
             };
-            result.unwrap_or_else(|| Failure::Aborted.filter_result(&self.filter))
+            result.unwrap_or_else(|| FilterError::Aborted.filter_result(&self.filter))
         };
         self.filter_result.get_or_init(|| wait).await.clone()
     }
@@ -235,11 +249,11 @@ async fn check(
 ) -> FilterResult {
     let size = chunks.whole().await;
     let begun = Instant::now();
-    let asked = async {
-        size.map(drop)?;
-        ask_servers(&servers, &filter, &facts, &mut chunks).await
+    let result = match size {
+        Ok(_) => ask_servers(&servers, &filter, &facts, &mut chunks).await,
+        Err(failure) => Err(failure),
     };
-    let filter_result = match asked.await {
+    let filter_result = match result {
         Ok(filter_result) => filter_result,
         Err(failure) => {
             failure.report(&filter, &facts);
@@ -251,9 +265,9 @@ async fn check(
 }
 
 /// Passes a body on, as far as the filter reads it.
-async fn feed(body: &dyn Arrived, sender: &Sender) -> Result<(), Failure> {
+async fn feed(body: &dyn Arrived, sender: &Sender) -> Result<(), FilterError> {
     for number in 0.. {
-        let part = body.part(number).await.map_err(Failure::unreadable)?;
+        let part = body.part(number).await.map_err(FilterError::unreadable)?;
         let is_last = part.is_none();
         if sender.send(part).await.is_err() || is_last {
             break;
@@ -264,7 +278,8 @@ async fn feed(body: &dyn Arrived, sender: &Sender) -> Result<(), Failure> {
 
 /// Adds a result to the metrics.
 pub(crate) fn record(filter: &Filter, filter_result: &FilterResult, begun: Instant) {
-    let (name, result) = (filter.name.clone(), result(filter_result));
+    let name = filter.name.clone();
+    let result = result(filter_result);
     counter!("ppsw_filter_messages_total", "filter" => name.clone(), "result" => result)
         .increment(1);
     histogram!("ppsw_filter_seconds", "filter" => name).record(begun.elapsed().as_secs_f64());
@@ -286,20 +301,20 @@ async fn ask_servers(
     filter: &Filter,
     facts: &Facts,
     chunks: &mut Chunks,
-) -> Result<FilterResult, Failure> {
-    let mut last = Failure::Resting;
+) -> Result<FilterResult, FilterError> {
+    let mut last_failure = FilterError::CircuitOpen;
     for server in servers.iter().filter(|server| server.may_ask()) {
         match server.ask(filter, facts, chunks).await {
             Ok(filter_result) => {
                 server.succeeded();
                 return Ok(filter_result);
             }
-            Err(failure) if failure.is_of_server() => {
-                // A server whose connections are all in use works.
-                if !matches!(failure, Failure::Busy) {
+            Err(failure) if failure.is_server_fault() => {
+                // A server is not faulty just because all its connections are in use.
+                if !matches!(failure, FilterError::Busy) {
                     server.failed();
                 }
-                last = failure;
+                last_failure = failure;
                 if !chunks.rewind() {
                     break;
                 }
@@ -310,7 +325,7 @@ async fn ask_servers(
             }
         }
     }
-    Err(last)
+    Err(last_failure)
 }
 
 /// Calls a method of the server, whatever its connections are.
@@ -349,13 +364,13 @@ impl AnyServer {
         filter: &Filter,
         facts: &Facts,
         chunks: &mut Chunks,
-    ) -> Result<FilterResult, Failure> {
+    ) -> Result<FilterResult, FilterError> {
         match self {
             Self::Plain(_) if filter.protocol == Protocol::Milter => {
-                Err(Failure::Skipped("a milter needs an SMTP session".to_owned()))
+                Err(FilterError::Skipped("a milter needs an SMTP session".to_owned()))
             }
             Self::Plain(server) => {
-                let _place = server.place(filter.timeout).await?;
+                let _permit = server.permit(filter.timeout).await?;
                 let connection =
                     Connection::open(&*server.dialler, &server.address, filter.timeout).await?;
                 if filter.protocol == Protocol::Clamd {

@@ -11,13 +11,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::failure::Failure;
+use crate::failure::FilterError;
 
 /// Consecutive failures that open the circuit breaker, so that messages do not wait for the server.
 const FAILURES_MAX: u32 = 3;
 
 /// Time after which one message probes a failed server.
-const REST: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a connection may be idle. Servers close idle connections, but not that soon.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -28,9 +28,9 @@ pub(crate) struct Server<C> {
     pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) address: String,
     pub(crate) connections_max: usize,
-    places: Semaphore,
+    permits: Semaphore,
     idle: Mutex<Vec<(Instant, C)>>,
-    health: Mutex<Health>,
+    breaker: Mutex<CircuitBreaker>,
 }
 
 impl<C> Server<C> {
@@ -39,29 +39,32 @@ impl<C> Server<C> {
             dialler: Arc::clone(dialler),
             address: address.to_owned(),
             connections_max,
-            places: Semaphore::new(connections_max),
+            permits: Semaphore::new(connections_max),
             idle: Mutex::default(),
-            health: Mutex::default(),
+            breaker: Mutex::default(),
         }
     }
 
     /// Waits until one more connection is allowed.
-    pub(crate) async fn place(&self, max_wait: Duration) -> Result<SemaphorePermit<'_>, Failure> {
-        match timeout(max_wait, self.places.acquire()).await {
+    pub(crate) async fn permit(
+        &self,
+        max_wait: Duration,
+    ) -> Result<SemaphorePermit<'_>, FilterError> {
+        match timeout(max_wait, self.permits.acquire()).await {
             Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) | Err(_) => Err(Failure::Busy),
+            Ok(Err(_)) | Err(_) => Err(FilterError::Busy),
         }
     }
 
-    /// Returns the idle connection that was used last, of those that fit. The caller has a place.
+    /// Takes the most recently used idle connection that `fits`. The caller must hold a permit.
     pub(crate) fn idle(&self, fits: impl Fn(&C) -> bool) -> Option<C> {
         let mut idle = lock(&self.idle);
         idle.retain(|(since, _)| since.elapsed() < IDLE_MAX);
         if let Some(at) = idle.iter().rposition(|(_, connection)| fits(connection)) {
             return Some(idle.remove(at).1);
         }
-        // The caller opens a new one, for which there may be no room.
-        let excess = idle.len().saturating_sub(self.places.available_permits());
+        // The caller will open a new connection, so idle ones are closed to stay within the limit.
+        let excess = idle.len().saturating_sub(self.permits.available_permits());
         idle.drain(..excess);
         None
     }
@@ -73,37 +76,37 @@ impl<C> Server<C> {
 
     /// Whether a message may ask this server now.
     pub(crate) fn may_ask(&self) -> bool {
-        lock(&self.health).may_ask(Instant::now())
+        lock(&self.breaker).may_ask(Instant::now())
     }
 
     /// Whether the last message has failed.
     pub(crate) fn has_failed(&self) -> bool {
-        lock(&self.health).failures > 0
+        lock(&self.breaker).failures > 0
     }
 
     pub(crate) fn succeeded(&self) {
-        *lock(&self.health) = Health::default();
+        *lock(&self.breaker) = CircuitBreaker::default();
     }
 
     pub(crate) fn failed(&self) {
-        lock(&self.health).fail(Instant::now());
+        lock(&self.breaker).fail(Instant::now());
     }
 }
 
 /// A circuit breaker.
 #[derive(Debug, Default)]
-struct Health {
+struct CircuitBreaker {
     failures: u32,
-    rests_until: Option<Instant>,
+    open_until: Option<Instant>,
 }
 
-impl Health {
+impl CircuitBreaker {
     fn may_ask(&mut self, now: Instant) -> bool {
-        match self.rests_until {
+        match self.open_until {
             Some(until) if now < until => false,
             Some(_) => {
-                // This message tries it. The others wait for the result.
-                self.rests_until = Some(now + REST);
+                // This message probes the server. Others skip it until the result is known.
+                self.open_until = Some(now + PROBE_INTERVAL);
                 true
             }
             None => true,
@@ -113,7 +116,7 @@ impl Health {
     fn fail(&mut self, now: Instant) {
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
-            self.rests_until = Some(now + REST);
+            self.open_until = Some(now + PROBE_INTERVAL);
         }
     }
 }
@@ -128,13 +131,13 @@ mod tests {
 
     #[test]
     fn broken_server_gets_a_rest() {
-        let (mut health, now) = (Health::default(), Instant::now());
+        let (mut breaker, now) = (CircuitBreaker::default(), Instant::now());
         for _ in 0..FAILURES_MAX {
-            assert!(health.may_ask(now));
-            health.fail(now);
+            assert!(breaker.may_ask(now));
+            breaker.fail(now);
         }
-        assert!(!health.may_ask(now + REST / 2));
-        assert!(health.may_ask(now + REST), "one message tries it again");
-        assert!(!health.may_ask(now + REST), "the others do not");
+        assert!(!breaker.may_ask(now + PROBE_INTERVAL / 2));
+        assert!(breaker.may_ask(now + PROBE_INTERVAL), "one message tries it again");
+        assert!(!breaker.may_ask(now + PROBE_INTERVAL), "the others do not");
     }
 }

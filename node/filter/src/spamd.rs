@@ -1,9 +1,10 @@
-//! spamd of SpamAssassin: the protocol of spamc. Each connection is for one message.
+//! The client for spamd of SpamAssassin, which speaks the protocol of spamc. Each connection
+//! carries one message.
 
 use bytes::Bytes;
 use ppsw_policy::{Edit, Filter, FilterResult};
 
-use crate::{chunks::Chunks, connection::Connection, failure::Failure};
+use crate::{chunks::Chunks, connection::Connection, failure::FilterError};
 
 /// Longest line of an answer, and of the list of rules after it.
 const LINE_BYTES_MAX: u64 = 4_096;
@@ -15,11 +16,14 @@ const LINES_MAX: usize = 100;
 /// Names of rules that explanations quote.
 const RULES_SHOWN_MAX: usize = 12;
 
+/// A score beyond this, in either direction, is taken for an error.
+const SCORE_MAX: f64 = 1e6;
+
 pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
     chunks: &mut Chunks,
-) -> Result<FilterResult, Failure> {
+) -> Result<FilterResult, FilterError> {
     // Without a length, the message ends with the sending side of the connection.
     let length = chunks.whole().await?;
     let length = length.map_or(String::new(), |length| format!("Content-length: {length}\r\n"));
@@ -30,64 +34,64 @@ pub(crate) async fn check(
         next = chunks.next().await?;
     }
     connection.end_writing().await?;
-    let answer = Answer::read(&mut connection).await?;
+    let answer = SpamdAnswer::read(&mut connection).await?;
     Ok(answer.filter_result(&filter.name))
 }
 
 /// The result of spamd.
 #[derive(Debug, Default, PartialEq)]
-struct Answer {
+struct SpamdAnswer {
     is_spam: bool,
     /// In hundredths of a point.
     score: Option<i32>,
     rules: String,
 }
 
-impl Answer {
-    async fn read(connection: &mut Connection) -> Result<Self, Failure> {
+impl SpamdAnswer {
+    async fn read(connection: &mut Connection) -> Result<Self, FilterError> {
         let first = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
         let text = String::from_utf8_lossy(&first);
         let mut words = text.split_whitespace();
         // `SPAMD/1.1 0 EX_OK`; other numbers are errors.
         if !words.next().is_some_and(|word| word.starts_with("SPAMD/")) || words.next() != Some("0")
         {
-            return Err(Failure::answer(&first));
+            return Err(FilterError::answer(&first));
         }
-        let (mut found, mut length) = (None, 0);
+
+        let mut verdict = None;
+        let mut length = 0;
         for _ in 0..LINES_MAX {
             let line = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
             let text = String::from_utf8_lossy(&line);
             let Some((name, value)) = text.split_once(':') else { break };
             if name.eq_ignore_ascii_case("spam") {
-                found = Some(result(value).ok_or_else(|| Failure::answer(&line))?);
+                verdict = Some(result(value).ok_or_else(|| FilterError::answer(&line))?);
             } else if name.eq_ignore_ascii_case("content-length") {
                 length = value.trim().parse().unwrap_or(0);
             }
         }
-        let (is_spam, score) = found.ok_or_else(|| Failure::answer(&first))?;
+
+        let (is_spam, score) = verdict.ok_or_else(|| FilterError::answer(&first))?;
         let rules = connection.read_exact(length.min(RULES_BYTES_MAX)).await.unwrap_or_default();
         Ok(Self { is_spam, score, rules: String::from_utf8_lossy(&rules).into_owned() })
     }
 
     fn filter_result(&self, name: &str) -> FilterResult {
-        let points = |score| format!(", {} points", f64::from(score) / 100.0);
-        let points = self.score.map_or_else(|| ", no readable score".to_owned(), points);
+        let points = match self.score {
+            Some(score) => format!(", {} points", f64::from(score) / 100.0),
+            None => ", no readable score".to_owned(),
+        };
         let rules = self.rules.split([',', '\r', '\n']).filter(|rule| !rule.is_empty());
         let rules = rules.take(RULES_SHOWN_MAX).collect::<Vec<_>>().join(" ");
-        let mut edits = Vec::new();
-        if self.is_spam {
-            edits = mark();
-        }
         let word = if self.is_spam { "spam" } else { "no spam" };
         let why = format!("{name}: {word}{points} ({rules})").replace(" ()", "");
-        let (spam, score) = (self.is_spam, self.score);
-        let hints_at_virus = names_virus(&self.rules);
+
         FilterResult {
             why,
-            found_spam: spam,
-            score,
-            edits,
-            hints_at_virus,
+            found_spam: self.is_spam,
+            score: self.score,
+            edits: if self.is_spam { mark() } else { Vec::new() },
+            hints_at_virus: names_virus(&self.rules),
             ..FilterResult::default()
         }
     }
@@ -101,7 +105,8 @@ pub(crate) fn names_virus(rules: &str) -> bool {
 
 /// Marks a message as spam. Existing spam headers cannot be trusted.
 pub(crate) fn mark() -> Vec<Edit> {
-    let (name, value) = ("X-Spam".to_owned(), "Yes".to_owned());
+    let name = "X-Spam".to_owned();
+    let value = "Yes".to_owned();
     vec![Edit::RemoveFields { name: name.clone() }, Edit::AddField { name, value }]
 }
 
@@ -117,10 +122,12 @@ fn result(text: &str) -> Option<(bool, Option<i32>)> {
     Some((is_spam, score.and_then(hundredths)))
 }
 
-/// Converts a score. Returns `None` if it is absurd.
+/// Converts a score to hundredths of a point. Returns `None` if it is absurd.
 pub(crate) fn hundredths(score: f64) -> Option<i32> {
-    // In this range the conversion is exact enough.
-    (-1e6..=1e6).contains(&score).then(|| (score * 100.0).round() as i32)
+    if !(-SCORE_MAX..=SCORE_MAX).contains(&score) {
+        return None;
+    }
+    Some((score * 100.0).round() as i32)
 }
 
 #[cfg(test)]
@@ -136,7 +143,8 @@ mod tests {
         }
         assert_eq!((result(""), result("Maybe ; 1 / 5")), (None, None));
         let rules = "BAYES_99,GTUBE\r\n".to_owned();
-        let filter_result = Answer { is_spam: true, score: Some(750), rules }.filter_result("spam");
+        let filter_result =
+            SpamdAnswer { is_spam: true, score: Some(750), rules }.filter_result("spam");
         assert_eq!(filter_result.why, "spam: spam, 7.5 points (BAYES_99 GTUBE)");
         assert_eq!((filter_result.score, filter_result.edits.len()), (Some(750), 2));
     }

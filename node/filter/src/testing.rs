@@ -101,13 +101,17 @@ impl Arrived for Filler {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
         let Some(number) = number.checked_sub(1) else { return Ok(Some(Bytes::from("\r\n"))) };
         let size = self.0.saturating_sub(number << 16).min(1 << 16);
-        Ok((size > 0).then(|| Bytes::from(vec![b'x'; size])))
+        if size == 0 {
+            return Ok(None);
+        }
+        Ok(Some(Bytes::from(vec![b'x'; size])))
     }
 }
 
 /// Lets a filter check a message with a body of this size.
 pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> FilterResult {
-    let (filter, header) = (Arc::new(filter.clone()), b"Subject: test\r\n");
+    let filter = Arc::new(filter.clone());
+    let header = b"Subject: test\r\n";
     if filter.protocol == Protocol::Milter {
         let message = Message { header, body: &Filler(size), new_bodies: &Bodies::default() };
         return Milters::new(filters.clone()).check(&filter, &facts(), message).await.result;

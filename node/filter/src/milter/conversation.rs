@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_policy::{EnvelopeAddress, Filter, FilterResult, Verdict};
+use ppsw_policy::{Filter, FilterResult, Verdict};
 
 use super::{
     link::{Link, Message},
@@ -15,8 +15,10 @@ use super::{
     packet::{client, path, texts},
     step::Step,
 };
-use crate::{Facts, connection::Connection, failure::Failure, server::Server};
+use crate::{Facts, connection::Connection, failure::FilterError, server::Server};
 
+// The positions of the commands. `DATA` follows the last recipient.
+const CONNECT: usize = 0;
 const HELO: usize = 1;
 const MAIL: usize = 2;
 const FIRST_RECIPIENT: usize = 3;
@@ -40,7 +42,7 @@ impl Event<'_> {
     fn position(self, facts: &Facts) -> usize {
         let data = FIRST_RECIPIENT + facts.recipients.len();
         match self {
-            Self::Connect => 0,
+            Self::Connect => CONNECT,
             Self::Helo => HELO,
             Self::Mail => MAIL,
             Self::Rcpt | Self::RefusedRcpt(_) => data - 1,
@@ -51,11 +53,11 @@ impl Event<'_> {
 
 /// An open connection.
 #[derive(Debug)]
-struct Open {
+struct OpenLink {
     server: Arc<Server<Connection>>,
     link: Link,
     /// The position of the first command that the milter has not been told.
-    told: usize,
+    next_position: usize,
 }
 
 #[derive(Debug)]
@@ -63,11 +65,11 @@ pub(super) struct Conversation {
     pub(super) filter: Arc<Filter>,
     servers: Vec<Arc<Server<Connection>>>,
     /// Taken out during each exchange, so that one that is cancelled closes the connection.
-    open: Option<Open>,
+    open: Option<OpenLink>,
     /// The decision about the connection or `HELO`, which holds for all messages.
-    of_session: Option<FilterResult>,
+    session_decision: Option<FilterResult>,
     /// The decision about the current message, or the fallback.
-    pub(super) of_message: Option<FilterResult>,
+    pub(super) message_decision: Option<FilterResult>,
     /// Recipients, by number, that the milter has refused after the client was told otherwise.
     pub(super) refused: Vec<(usize, FilterResult)>,
 }
@@ -75,7 +77,14 @@ pub(super) struct Conversation {
 impl Conversation {
     pub(super) fn new(filter: Arc<Filter>, servers: Vec<Arc<Server<Connection>>>) -> Self {
         let refused = Vec::new();
-        Self { filter, servers, open: None, of_session: None, of_message: None, refused }
+        Self {
+            filter,
+            servers,
+            open: None,
+            session_decision: None,
+            message_decision: None,
+            refused,
+        }
     }
 
     /// Returns the milter's decision, if it has made one by now. For a message, it always has.
@@ -83,11 +92,11 @@ impl Conversation {
         let greets_again = matches!(event, Event::Helo) && self.open.is_some();
         if self.decided().is_none() || greets_again {
             match self.ask_servers(event, facts).await {
-                Ok(Some(of_recipient)) => return Some(of_recipient),
+                Ok(Some(recipient_refusal)) => return Some(recipient_refusal),
                 Ok(None) => {}
                 Err(failure) => {
                     failure.report(&self.filter, facts);
-                    self.of_message = Some(failure.filter_result(&self.filter));
+                    self.message_decision = Some(failure.filter_result(&self.filter));
                 }
             }
         }
@@ -95,7 +104,7 @@ impl Conversation {
     }
 
     fn decided(&self) -> Option<&FilterResult> {
-        self.of_session.as_ref().or(self.of_message.as_ref())
+        self.session_decision.as_ref().or(self.message_decision.as_ref())
     }
 
     /// Lets the milter know that the client starts afresh.
@@ -103,13 +112,14 @@ impl Conversation {
         if let Some(mut open) = self.open.take()
             && open.link.abort().await.is_ok()
         {
-            open.told = open.told.min(MAIL);
+            open.next_position = open.next_position.min(MAIL);
             self.open = Some(open);
         }
     }
 
     pub(super) async fn end_message(&mut self) {
-        (self.of_message, self.refused) = (None, Vec::new());
+        self.message_decision = None;
+        self.refused = Vec::new();
         self.abort().await;
     }
 
@@ -125,25 +135,26 @@ impl Conversation {
         &mut self,
         event: Event<'_>,
         facts: &Facts,
-    ) -> Result<Option<FilterResult>, Failure> {
+    ) -> Result<Option<FilterResult>, FilterError> {
         let mut waiting = self.servers.clone();
-        let mut last = Failure::Resting;
+        let mut last_failure = FilterError::CircuitOpen;
         loop {
             let open = self.open.take();
             let was_open = open.is_some();
             let server = match &open {
                 Some(open) => Arc::clone(&open.server),
-                None if waiting.is_empty() => return Err(last),
+                None if waiting.is_empty() => return Err(last_failure),
                 None => waiting.remove(0),
             };
             if !was_open && !server.may_ask() {
                 continue;
             }
-            last = match self.ask_server(&server, open, event, facts).await {
+
+            last_failure = match self.ask_server(&server, open, event, facts).await {
                 // Milters close connections when they restart, or when the client is idle for long.
-                Err(failure @ Failure::Broken(_)) if was_open => failure,
-                Err(failure) if failure.is_of_server() => {
-                    if !matches!(failure, Failure::Busy) {
+                Err(failure @ FilterError::Broken(_)) if was_open => failure,
+                Err(failure) if failure.is_server_fault() => {
+                    if !matches!(failure, FilterError::Busy) {
                         server.failed();
                     }
                     waiting.retain(|other| !Arc::ptr_eq(other, &server));
@@ -160,13 +171,13 @@ impl Conversation {
     async fn ask_server(
         &mut self,
         server: &Arc<Server<Connection>>,
-        open: Option<Open>,
+        open: Option<OpenLink>,
         event: Event<'_>,
         facts: &Facts,
-    ) -> Result<Option<FilterResult>, Failure> {
-        // Only complete messages take a place, so that slow clients cannot use up the places.
-        let _place = match event {
-            Event::Message(_) => Some(server.place(self.filter.timeout).await?),
+    ) -> Result<Option<FilterResult>, FilterError> {
+        // Only complete messages need a permit, so that slow clients cannot use up the permits.
+        let _permit = match event {
+            Event::Message(_) => Some(server.permit(self.filter.timeout).await?),
             _ => None,
         };
         let mut open = match open {
@@ -177,69 +188,85 @@ impl Conversation {
                     Connection::open(&*server.dialler, &server.address, self.filter.timeout)
                         .await?;
                 let link = Link::negotiate(connection, &self.filter).await?;
-                Open { server: Arc::clone(server), link, told: 0 }
+                OpenLink { server: Arc::clone(server), link, next_position: CONNECT }
             }
         };
-        let of_recipient = self.tell(&mut open, event, facts).await?;
+
+        let recipient_refusal = self.send_up_to(&mut open, event, facts).await?;
         // libmilter closes the connection after a decision about the session.
-        self.open = self.of_session.is_none().then_some(open);
-        Ok(of_recipient)
+        self.open = if self.session_decision.is_none() { Some(open) } else { None };
+        Ok(recipient_refusal)
     }
 
-    async fn tell(
+    /// Sends the commands up to `event` that the milter has not seen, until it makes a decision.
+    /// The result is that of [`Self::ask_servers`].
+    async fn send_up_to(
         &mut self,
-        open: &mut Open,
+        open: &mut OpenLink,
         event: Event<'_>,
         facts: &Facts,
-    ) -> Result<Option<FilterResult>, Failure> {
+    ) -> Result<Option<FilterResult>, FilterError> {
         let last = event.position(facts);
         if !matches!(event, Event::Message(_)) {
             // A refused recipient or an earlier greeting may have had this position.
-            open.told = open.told.min(last);
+            open.next_position = open.next_position.min(last);
         }
-        for position in open.told..=last {
+
+        for position in open.next_position..=last {
             let (mut macros, data) = command(position, facts);
-            if let (Event::RefusedRcpt(reply), true) = (event, position == last) {
+            if position == last
+                && let Event::RefusedRcpt(reply) = event
+            {
                 if !open.link.negotiated.wants_refused_recipients() {
                     break;
                 }
                 macros.refusal = Some(reply);
             }
             if macros.step == Step::Data && !facts.recipients.is_empty() {
-                let all = self.refused.len() >= facts.recipients.len();
-                self.of_message = self.refused.first().filter(|_| all).map(|first| first.1.clone());
-                if all {
+                self.message_decision = self.refusal_of_all(facts).cloned();
+                if self.message_decision.is_some() {
                     return Ok(None);
                 }
             }
-            open.told = position + 1;
+
+            open.next_position = position + 1;
             let Some(decided) = open.link.ask(macros, &data).await? else { continue };
             let decided = self.named(decided);
-            match (macros.step, &decided.verdict) {
-                (Step::Connect | Step::Helo, Verdict::Discard) => {
+            let is_refusal = matches!(decided.verdict, Verdict::Deny(_) | Verdict::Defer(_));
+            match macros.step {
+                Step::Connect | Step::Helo if decided.verdict == Verdict::Discard => {
                     tracing::warn!(filter = self.filter.name, "\"discard\" before MAIL is ignored");
                     continue;
                 }
-                (Step::Connect | Step::Helo, _) => self.of_session = Some(decided),
-                (Step::Rcpt, Verdict::Deny(_) | Verdict::Defer(_)) => {
+                Step::Connect | Step::Helo => self.session_decision = Some(decided),
+                Step::Rcpt if is_refusal => {
                     if position == last {
                         return Ok(Some(decided));
                     }
                     self.refused.push((position - FIRST_RECIPIENT, decided));
                     continue;
                 }
-                _ => self.of_message = Some(decided),
+                _ => self.message_decision = Some(decided),
             }
             return Ok(None);
         }
+
         if let Event::Message(message) = event {
             let decided = open.link.content(&self.filter, facts, message).await?;
-            self.of_message = Some(self.named(decided));
+            self.message_decision = Some(self.named(decided));
         }
         Ok(None)
     }
 
-    /// Adds the name of the filter to what people see.
+    /// Returns the first refusal, if the milter has refused every recipient.
+    fn refusal_of_all(&self, facts: &Facts) -> Option<&FilterResult> {
+        if self.refused.len() < facts.recipients.len() {
+            return None;
+        }
+        self.refused.first().map(|(_, refusal)| refusal)
+    }
+
+    /// Gives a decision an explanation that names the filter.
     fn named(&self, decided: FilterResult) -> FilterResult {
         let result = match &decided.verdict {
             Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text) => text.as_str(),
@@ -251,13 +278,20 @@ impl Conversation {
 
 /// Returns the macros and the data of the command at a position.
 fn command(position: usize, facts: &Facts) -> (Macros<'_>, Vec<u8>) {
-    let (step, data, recipient): (_, _, Option<&EnvelopeAddress>) = match position {
-        0 => (Step::Connect, client(facts.client_name.as_deref(), facts.client), None),
-        HELO => (Step::Helo, texts([&*facts.helo]), None),
-        MAIL => (Step::Mail, path(&facts.sender), None),
+    let mut recipient = None;
+    let (step, data) = match position {
+        CONNECT => (Step::Connect, client(facts.client_name.as_deref(), facts.client)),
+        HELO => (Step::Helo, texts([&*facts.helo])),
+        MAIL => (Step::Mail, path(&facts.sender)),
         _ => match facts.recipients.get(position - FIRST_RECIPIENT) {
-            Some(recipient) => (Step::Rcpt, path(recipient), Some(recipient)),
-            None => (Step::Data, Vec::new(), facts.recipients.last()),
+            Some(current) => {
+                recipient = Some(current);
+                (Step::Rcpt, path(current))
+            }
+            None => {
+                recipient = facts.recipients.last();
+                (Step::Data, Vec::new())
+            }
         },
     };
     let recipient = recipient.map(|recipient| recipient.address.as_str());

@@ -9,9 +9,16 @@ use tokio::time::Instant;
 use super::{
     macros::Macros,
     packet::{BODY_CHUNK_BYTES_MAX, decision, edit, header, packet, texts},
+    response,
     step::{Negotiated, Step},
 };
-use crate::{Arrived, Facts, NewBodies, connection::Connection, failure::Failure};
+use crate::{Arrived, Facts, NewBodies, connection::Connection, failure::FilterError};
+
+// The commands that are not steps of a session.
+const NEGOTIATE: u8 = b'O';
+const DEFINE_MACROS: u8 = b'D';
+const ABORT: u8 = b'A';
+const QUIT: u8 = b'Q';
 
 /// Longest packet of a milter. Bodies come in chunks of 64 KiB.
 const PACKET_BYTES_MAX: u32 = 1024 * 1024;
@@ -47,17 +54,17 @@ impl Link {
     pub(crate) async fn negotiate(
         connection: Connection,
         filter: &Filter,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, FilterError> {
         let mut link = Self {
             connection,
             negotiated: Negotiated::default(),
             skipped: None,
             configured: filter.macros.clone(),
         };
-        link.send(b'O', &Negotiated::offer()).await?;
+        link.send(NEGOTIATE, &Negotiated::offer()).await?;
         let (kind, data) = link.receive().await?;
-        let negotiated = if kind == b'O' { Negotiated::read(&data) } else { None };
-        link.negotiated = negotiated.ok_or_else(|| Failure::answer(&data))?;
+        let negotiated = if kind == NEGOTIATE { Negotiated::read(&data) } else { None };
+        link.negotiated = negotiated.ok_or_else(|| FilterError::answer(&data))?;
         Ok(link)
     }
 
@@ -67,7 +74,7 @@ impl Link {
         &mut self,
         macros: Macros<'_>,
         data: &[u8],
-    ) -> Result<Option<FilterResult>, Failure> {
+    ) -> Result<Option<FilterResult>, FilterError> {
         let step = macros.step;
         if self.skipped == Some(step) {
             return Ok(None);
@@ -77,8 +84,8 @@ impl Link {
             return Ok(None);
         }
         match self.receive().await? {
-            (b'c', _) => Ok(None),
-            (b's', _) => {
+            (response::CONTINUE, _) => Ok(None),
+            (response::SKIP, _) => {
                 self.skipped = Some(step);
                 Ok(None)
             }
@@ -92,41 +99,43 @@ impl Link {
         filter: &Filter,
         facts: &Facts,
         message: Message<'_>,
-    ) -> Result<FilterResult, Failure> {
+    ) -> Result<FilterResult, FilterError> {
         let recipient = facts.recipients.last().map(|last| last.address.as_str());
-        let at = |step| Macros { step, facts, recipient, refusal: None };
+        let macros = Macros { step: Step::Field, facts, recipient, refusal: None };
         for field in header(message.header, self.negotiated.has_leading_space()) {
-            if let Some(decided) = self.ask(at(Step::Field), &field).await? {
+            if let Some(decided) = self.ask(macros, &field).await? {
                 return Ok(decided);
             }
         }
-        if let Some(decided) = self.ask(at(Step::EndOfHeader), &[]).await? {
+        if let Some(decided) = self.ask(macros.at(Step::EndOfHeader), &[]).await? {
             return Ok(decided);
         }
-        if let Some(decided) = self.body(at(Step::Body), filter.size_max, message).await? {
+        if let Some(decided) = self.body(macros.at(Step::Body), filter.size_max, message).await? {
             return Ok(decided);
         }
-        self.command(at(Step::EndOfMessage), &[]).await?;
+        self.command(macros.at(Step::EndOfMessage), &[]).await?;
         self.changes(filter, message.new_bodies).await
     }
 
+    /// Sends the body in chunks of the largest size, until the milter makes a decision.
     async fn body(
         &mut self,
         macros: Macros<'_>,
         size_max: u64,
         message: Message<'_>,
-    ) -> Result<Option<FilterResult>, Failure> {
+    ) -> Result<Option<FilterResult>, FilterError> {
         let mut size = message.header.len() as u64;
         let mut waiting = Vec::new();
         // The empty line after the header is not part of the body.
-        let mut separator = 2;
+        let mut separator = "\r\n".len();
         for number in 0.. {
-            let part = message.body.part(number).await.map_err(Failure::unreadable)?;
+            let part = message.body.part(number).await.map_err(FilterError::unreadable)?;
             let Some(part) = part else { break };
             size += part.len() as u64;
             if size > size_max {
-                return Err(Failure::larger_than(size_max));
+                return Err(FilterError::larger_than(size_max));
             }
+
             let skipped = part.len().min(separator);
             separator -= skipped;
             waiting.extend_from_slice(&part[skipped..]);
@@ -146,55 +155,59 @@ impl Link {
         &mut self,
         filter: &Filter,
         new_bodies: &dyn NewBodies,
-    ) -> Result<FilterResult, Failure> {
-        let (mut edits, mut has_body) = (Vec::new(), false);
+    ) -> Result<FilterResult, FilterError> {
+        let mut edits = Vec::new();
+        let mut has_body = false;
         let end = Instant::now() + ANSWER_TIME_MAX;
         let decided = loop {
             let (kind, data) = match self.receive().await {
-                Ok(_) if Instant::now() > end => break Err(Failure::Late),
+                Ok(_) if Instant::now() > end => break Err(FilterError::TimedOut),
                 Ok(packet) => packet,
                 Err(failure) => break Err(failure),
             };
-            if kind == b'b' {
+            if kind == response::REPLACE_BODY {
                 has_body = true;
                 let stored = new_bodies.add(&filter.name, Bytes::from(data)).await;
                 if let Err(error) = stored {
-                    break Err(Failure::Skipped(error));
+                    break Err(FilterError::Skipped(error));
                 }
             } else if let Some(edit) = edit(kind, &data, self.negotiated.has_leading_space()) {
                 if edits.len() >= EDITS_MAX {
                     let what = format!("more than {EDITS_MAX} changes of one message");
-                    break Err(Failure::Answer(what));
+                    break Err(FilterError::Answer(what));
                 }
                 edits.push(edit);
-            } else if matches!(kind, b'c' | b'a' | b's') {
-                edits.extend(has_body.then(|| Edit::ReplaceBody(filter.name.clone())));
+            } else if matches!(kind, response::CONTINUE | response::ACCEPT | response::SKIP) {
+                if has_body {
+                    edits.push(Edit::ReplaceBody(filter.name.clone()));
+                }
                 break Ok(FilterResult { edits, ..FilterResult::default() });
             } else {
                 break decision(Step::EndOfMessage, kind, &data);
             }
         };
+
         match decided {
             // No other server is asked, because its body would be appended to this one.
             Err(failure) if has_body => {
-                Err(Failure::Skipped(format!("in its new body: {failure}")))
+                Err(FilterError::Skipped(format!("in its new body: {failure}")))
             }
             decided => decided,
         }
     }
 
     /// Tells the milter to forget the current message.
-    pub(super) async fn abort(&mut self) -> Result<(), Failure> {
+    pub(super) async fn abort(&mut self) -> Result<(), FilterError> {
         self.skipped = None;
-        self.send(b'A', &[]).await
+        self.send(ABORT, &[]).await
     }
 
     pub(super) async fn quit(mut self) {
         // The connection is closed in any case.
-        let _ = self.send(b'Q', &[]).await;
+        let _ = self.send(QUIT, &[]).await;
     }
 
-    async fn command(&mut self, macros: Macros<'_>, data: &[u8]) -> Result<(), Failure> {
+    async fn command(&mut self, macros: Macros<'_>, data: &[u8]) -> Result<(), FilterError> {
         let step = macros.step;
         self.skipped = None;
         let mut packets = Vec::new();
@@ -203,7 +216,7 @@ impl Link {
             for (name, value) in macros.list(self.negotiated.macros(step), &self.configured) {
                 list.extend(texts([name, &value]));
             }
-            packets = packet(b'D', &list);
+            packets = packet(DEFINE_MACROS, &list);
         }
         if self.negotiated.wants(step) {
             packets.extend(packet(step.letter(), data));
@@ -211,27 +224,27 @@ impl Link {
         self.connection.write(&packets).await
     }
 
-    async fn send(&mut self, command: u8, data: &[u8]) -> Result<(), Failure> {
+    async fn send(&mut self, command: u8, data: &[u8]) -> Result<(), FilterError> {
         self.connection.write(&packet(command, data)).await
     }
 
     /// Returns the next packet. Progress packets extend the timeout.
-    async fn receive(&mut self) -> Result<(u8, Vec<u8>), Failure> {
+    async fn receive(&mut self) -> Result<(u8, Vec<u8>), FilterError> {
         let end = Instant::now() + ANSWER_TIME_MAX;
         loop {
             self.connection.renew_deadline();
             let length = self.connection.read_exact(4).await?;
             let length = length.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
             if length == 0 || length > PACKET_BYTES_MAX {
-                return Err(Failure::Answer(format!("a packet of {length} bytes")));
+                return Err(FilterError::Answer(format!("a packet of {length} bytes")));
             }
             let mut data = self.connection.read_exact(length as usize).await?;
             let kind = data.remove(0);
-            if kind != b'p' {
+            if kind != response::PROGRESS {
                 return Ok((kind, data));
             }
             if Instant::now() > end {
-                return Err(Failure::Late);
+                return Err(FilterError::TimedOut);
             }
         }
     }

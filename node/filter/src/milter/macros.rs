@@ -1,4 +1,5 @@
-//! The values of the macros that Sendmail has defined for milters.
+//! Macros: named facts about a session, such as `{client_addr}`, that a milter is sent before each
+//! command. Their names and values follow Sendmail.
 
 use std::net::IpAddr;
 
@@ -18,20 +19,35 @@ pub(super) struct Macros<'a> {
     pub(super) refusal: Option<&'a Reply>,
 }
 
+/// A macro in the policy: its name, and its value if that is fixed.
+type Setting = (String, Option<String>);
+
+/// The values of the macros `rcpt_addr`, `rcpt_host` and `rcpt_mailer`.
+struct Route {
+    address: String,
+    host: String,
+    mailer: &'static str,
+}
+
 impl Macros<'_> {
-    /// Returns the macros of this step that have values. `configured` are those of the policy.
+    /// Returns the same state at another step.
+    pub(super) fn at(self, step: Step) -> Self {
+        Self { step, ..self }
+    }
+
+    /// Returns the macros of this step that have values. The `configured` ones of the policy are
+    /// added at the first step, and their fixed values apply at every step.
     pub(super) fn list<'n>(
         self,
         usual: impl Iterator<Item = &'n str>,
-        configured: &'n [(String, Option<String>)],
+        configured: &'n [Setting],
     ) -> impl Iterator<Item = (&'n str, String)> {
-        let setting = move |name: &str| configured.iter().find(|(known, _)| known == name);
-        let is_first = self.step == Step::Connect;
-        let usual = usual.filter(move |name| !is_first || setting(name).is_none());
-        let added = configured.iter().filter(move |_| is_first).map(|(name, _)| name.as_str());
-        usual.chain(added).filter_map(move |name| {
-            let fixed = setting(name).and_then(|(_, value)| value.clone());
-            Some((name, fixed.or_else(|| self.value(name))?))
+        let added = if self.step == Step::Connect { configured } else { &[] };
+        let usual = usual.filter(move |name| find_setting(added, name).is_none());
+        let names = usual.chain(added.iter().map(|(name, _)| name.as_str()));
+        names.filter_map(move |name| match find_setting(configured, name) {
+            Some((_, Some(fixed))) => Some((name, fixed.clone())),
+            _ => Some((name, self.value(name)?)),
         })
     }
 
@@ -40,10 +56,13 @@ impl Macros<'_> {
         let facts = self.facts;
         let client = facts.client.ip().to_canonical();
         let client_name = facts.client_name.as_deref().unwrap_or("unknown");
-        let tls = facts.tls.as_deref().and_then(|tls| tls.split_once(':'));
+        let (tls_version, cipher) =
+            facts.tls.as_deref().and_then(|tls| tls.split_once(':')).unzip();
         let in_message = self.step >= Step::Mail;
-        let user = facts.user.as_ref().filter(|_| in_message);
-        let sender = in_message.then_some(facts.sender.address.as_str());
+        let (user, mechanism) =
+            facts.user.as_ref().map(|(user, mechanism)| (user, *mechanism)).unzip();
+        let sender = &facts.sender;
+
         Some(match name.trim_matches(['{', '}']) {
             // Milters trust the `Authentication-Results` that have the name in `j`.
             "j" | "daemon_name" => facts.service_name.clone(),
@@ -55,40 +74,50 @@ impl Macros<'_> {
             "client_addr" => client.to_string(),
             "client_port" => facts.client.port().to_string(),
             "client_name" | "client_ptr" => client_name.to_owned(),
-            "client_resolve" => if facts.client_name.is_some() { "OK" } else { "FAIL" }.to_owned(),
-            "tls_version" => tls?.0.replace("TLS", "TLSv"),
-            "cipher" => tls?.1.to_owned(),
+            "client_resolve" if facts.client_name.is_some() => "OK".to_owned(),
+            "client_resolve" => "FAIL".to_owned(),
+            "tls_version" => tls_version?.replace("TLS", "TLSv"),
+            "cipher" => cipher?.to_owned(),
+            "cipher_bits" if cipher?.contains("AES_128") => "128".to_owned(),
             // The keys of ChaCha20 and AES-256 have the same length.
-            "cipher_bits" => if tls?.1.contains("AES_128") { "128" } else { "256" }.to_owned(),
+            "cipher_bits" => "256".to_owned(),
             "cert_subject" => facts.certificate.clone()?,
             "i" if in_message && !facts.id.is_empty() => facts.id.clone(),
-            "auth_type" => user?.1.to_owned(),
-            "auth_authen" => user?.0.clone(),
-            "auth_author" => {
-                let mut parameters = user.map(|_| facts.sender.parameters.iter())?;
-                parameters.find_map(|word| word.strip_prefix("AUTH="))?.to_owned()
+            "auth_type" if in_message => mechanism?.to_owned(),
+            "auth_authen" if in_message => user?.clone(),
+            "auth_author" if in_message && user.is_some() => {
+                sender.parameters.iter().find_map(|word| word.strip_prefix("AUTH="))?.to_owned()
             }
-            "mail_addr" => sender?.to_owned(),
-            "mail_host" => AddrSpec::new(sender?).parts_or(&facts.service_name).1.to_owned(),
-            "mail_mailer" => sender.map(|_| "smtp")?.to_owned(),
-            "rcpt_addr" => self.route()?[0].clone(),
-            "rcpt_host" => self.route()?[1].clone(),
-            "rcpt_mailer" => self.route()?[2].clone(),
+            "mail_addr" if in_message => sender.address.clone(),
+            "mail_host" if in_message => {
+                let (_, domain) = AddrSpec::new(&sender.address).parts_or(&facts.service_name);
+                domain.to_owned()
+            }
+            "mail_mailer" if in_message => "smtp".to_owned(),
+            "rcpt_addr" => self.route()?.address,
+            "rcpt_host" => self.route()?.host,
+            "rcpt_mailer" => self.route()?.mailer.to_owned(),
             _ => return None,
         })
     }
 
     /// Returns the address, host and mailer of the recipient. Those of a refused one are the text of
     /// the reply, its enhanced status code, and `error`.
-    fn route(&self) -> Option<[String; 3]> {
+    fn route(&self) -> Option<Route> {
         let address = self.recipient?;
         let Some(summary) = self.refusal.map(Reply::summary) else {
-            return Some([address, AddrSpec::new(address).domain(), "smtp"].map(str::to_owned));
+            let host = AddrSpec::new(address).domain().to_owned();
+            return Some(Route { address: address.to_owned(), host, mailer: "smtp" });
         };
         let mut words = summary.splitn(3, ' ').skip(1);
-        let (status, text) = (words.next()?, words.next().unwrap_or_default());
-        Some([text, status, "error"].map(str::to_owned))
+        let status = words.next()?;
+        let text = words.next().unwrap_or_default();
+        Some(Route { address: text.to_owned(), host: status.to_owned(), mailer: "error" })
     }
+}
+
+fn find_setting<'a>(settings: &'a [Setting], name: &str) -> Option<&'a Setting> {
+    settings.iter().find(|(setting_name, _)| setting_name == name)
 }
 
 #[cfg(test)]

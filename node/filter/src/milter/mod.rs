@@ -6,6 +6,7 @@ mod conversation;
 mod link;
 mod macros;
 mod packet;
+mod response;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -52,8 +53,10 @@ impl Milters {
     pub async fn choose(&mut self, chain: &[Arc<Filter>]) {
         let mut former = std::mem::take(&mut self.chain);
         for filter in chain {
-            let known = former.iter().position(|known| known.filter == *filter);
-            let milter = known.map_or_else(|| self.begin(filter), |at| former.remove(at));
+            let milter = match former.iter().position(|milter| milter.filter == *filter) {
+                Some(index) => former.remove(index),
+                None => self.begin(filter),
+            };
             self.chain.push(milter);
         }
         for milter in &mut former {
@@ -92,14 +95,15 @@ impl Milters {
         if let Some(discard) = self.discard_before(filter) {
             return Opinion { result: discard.clone(), refused: Vec::new() };
         }
-        let mut late = self.begin(filter);
+
+        let mut outside_chain = self.begin(filter);
         let in_chain = self.chain.iter_mut().find(|milter| milter.filter == *filter);
-        let milter = in_chain.unwrap_or(&mut late);
+        let milter = in_chain.unwrap_or(&mut outside_chain);
         let begun = Instant::now();
         let result = milter.ask(Event::Message(message), facts).await.unwrap_or_default();
         record(filter, &result, begun);
         let refused = milter.refused.clone();
-        late.quit().await;
+        outside_chain.quit().await;
         Opinion { result, refused }
     }
 
@@ -128,7 +132,7 @@ impl Milters {
     /// Returns the decision of an earlier milter to discard the message, which ends the chain.
     fn discard_before(&self, filter: &Arc<Filter>) -> Option<&FilterResult> {
         let earlier = self.chain.iter().take_while(|milter| milter.filter != *filter);
-        let mut decided = earlier.filter_map(|milter| milter.of_message.as_ref());
+        let mut decided = earlier.filter_map(|milter| milter.message_decision.as_ref());
         decided.find(|decided| decided.verdict == Verdict::Discard)
     }
 

@@ -3,13 +3,16 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ppsw_mail::{
-    message::{RawField, fields},
+    message::fields,
     smtp::codes::{Class, Codes},
 };
 use ppsw_policy::{Edit, EnvelopeAddress, FilterResult, Verdict};
 
-use super::step::{Step, number};
-use crate::{bare, failure::Failure, is_field_name};
+use super::{
+    response,
+    step::{Step, number},
+};
+use crate::{bare, failure::FilterError, is_field_name};
 
 /// Longest chunk of a body.
 pub(super) const BODY_CHUNK_BYTES_MAX: usize = 65_535;
@@ -25,7 +28,7 @@ pub(super) fn packet(command: u8, data: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// Writes texts that end with NUL. They contain none.
+/// Encodes texts, each ended by a NUL. Any NUL within them is dropped.
 pub(super) fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
     let mut data = Vec::new();
     for text in texts {
@@ -35,7 +38,7 @@ pub(super) fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
     data
 }
 
-/// The client: its name, kind of address, port and address.
+/// Encodes the client: its name, address family, port and address.
 pub(super) fn client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
     let ip = address.ip().to_canonical();
     let mut data = texts([name.unwrap_or(&format!("[{ip}]"))]);
@@ -45,77 +48,86 @@ pub(super) fn client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
     data
 }
 
-/// The arguments of `MAIL` or `RCPT`.
+/// Encodes the arguments of `MAIL` or `RCPT`.
 pub(super) fn path(path: &EnvelopeAddress) -> Vec<u8> {
     let mut data = texts([&*format!("<{}>", path.address)]);
     data.extend(texts(path.parameters.iter().map(String::as_str)));
     data
 }
 
-/// The fields of a header, each as the data of a command. Lines of a field are separated by LF. All
-/// other bytes stay as they are, because a signature may cover them.
+/// Encodes each field of a header as the data of a command. Lines of a field are separated by LF.
+/// All other bytes stay as they are, because a signature may cover them.
 pub(super) fn header(header: &[u8], has_leading_space: bool) -> Vec<Vec<u8>> {
-    let one = |field: RawField<'_>| {
-        let field = field.bytes.strip_suffix(b"\n").unwrap_or(field.bytes);
-        let colon = field.iter().position(|byte| *byte == b':')?;
-        let (name, mut value) = (field[..colon].trim_ascii_end(), &field[colon + 1..]);
-        if !has_leading_space {
-            value = value.strip_prefix(b" ").unwrap_or(value);
-        }
-        let mut data = Vec::with_capacity(field.len() + 2);
-        data.extend_from_slice(name);
-        data.push(0);
-        // A stored header has a CR only at the end of a line, and a NUL would end the value.
-        data.extend(value.iter().filter(|byte| !matches!(byte, 0 | b'\r')));
-        data.push(0);
-        Some(data)
-    };
-    fields(header).filter_map(one).collect()
+    fields(header).filter_map(|field| encode_field(field.bytes, has_leading_space)).collect()
 }
 
-/// A change that a milter sends after the end of a message. `None`: the data is no such change.
+fn encode_field(field: &[u8], has_leading_space: bool) -> Option<Vec<u8>> {
+    let field = field.strip_suffix(b"\n").unwrap_or(field);
+    let colon = field.iter().position(|byte| *byte == b':')?;
+    let name = field[..colon].trim_ascii_end();
+    let mut value = &field[colon + 1..];
+    if !has_leading_space {
+        value = value.strip_prefix(b" ").unwrap_or(value);
+    }
+
+    let mut data = Vec::with_capacity(field.len() + 2);
+    data.extend_from_slice(name);
+    data.push(0);
+    // A stored header has a CR only at the end of a line, and a NUL would end the value.
+    data.extend(value.iter().filter(|byte| !matches!(byte, 0 | b'\r')));
+    data.push(0);
+    Some(data)
+}
+
+/// Reads a change that a milter sends after the end of a message. Returns `None` for other packets.
 pub(super) fn edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
-    let field = |data| {
-        let (name, value) = pair(data);
-        let name = String::from_utf8_lossy(name).into_owned();
-        is_field_name(&name).then_some((name, value))
-    };
     let space: &[u8] = if has_leading_space { b"" } else { b" " };
-    let address = || {
-        let (address, parameters) = pair(data);
-        let parameters = String::from_utf8_lossy(parameters);
-        EnvelopeAddress {
-            address: bare(&String::from_utf8_lossy(address)),
-            parameters: parameters.split_whitespace().map(str::to_owned).collect(),
-        }
-    };
     Some(match kind {
-        b'+' | b'2' => Edit::AddRecipient(address()),
-        b'-' => Edit::RemoveRecipient(address().address),
-        b'e' => Edit::Sender(address()),
-        b'q' => {
+        response::ADD_RECIPIENT | response::ADD_RECIPIENT_WITH_PARAMETERS => {
+            Edit::AddRecipient(read_address(data))
+        }
+        response::DELETE_RECIPIENT => Edit::RemoveRecipient(read_address(data).address),
+        response::CHANGE_SENDER => Edit::Sender(read_address(data)),
+        response::QUARANTINE => {
             let reason = String::from_utf8_lossy(pair(data).0).into_owned();
             Edit::Hold { reason, score: None, recheck: None, is_spam: false }
         }
-        b'h' => {
-            let (name, value) = field(data)?;
+        response::ADD_HEADER => {
+            let (name, value) = read_field(data)?;
             Edit::InsertField { at: usize::MAX, name, value: [space, value].concat() }
         }
-        b'i' => {
+        response::INSERT_HEADER => {
             let (at, rest) = number(data)?;
-            let (name, value) = field(rest)?;
+            let (name, value) = read_field(rest)?;
             // Our new `Received`, which the milter has not seen, counts as the first one.
             let at = (at as usize).saturating_sub(1);
             Edit::InsertField { at, name, value: [space, value].concat() }
         }
-        b'm' => {
+        response::CHANGE_HEADER => {
             let (number, rest) = number(data)?;
-            let (name, value) = field(rest)?;
-            let value = (!value.is_empty()).then(|| [space, value].concat());
+            let (name, value) = read_field(rest)?;
+            // An empty value removes the field.
+            let value = if value.is_empty() { None } else { Some([space, value].concat()) };
             Edit::ChangeField { name, number: (number as usize).max(1), value }
         }
         _ => return None,
     })
+}
+
+/// Reads the name and the value of a field, unless the name is invalid.
+fn read_field(data: &[u8]) -> Option<(String, &[u8])> {
+    let (name, value) = pair(data);
+    let name = String::from_utf8_lossy(name).into_owned();
+    if is_field_name(&name) { Some((name, value)) } else { None }
+}
+
+fn read_address(data: &[u8]) -> EnvelopeAddress {
+    let (address, parameters) = pair(data);
+    let parameters = String::from_utf8_lossy(parameters);
+    EnvelopeAddress {
+        address: bare(&String::from_utf8_lossy(address)),
+        parameters: parameters.split_whitespace().map(str::to_owned).collect(),
+    }
 }
 
 /// Reads two texts that end with NUL. One that is missing is empty.
@@ -125,8 +137,7 @@ fn pair(data: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Reads the decision with which a milter answers a step.
-pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult, Failure> {
-    let unknown = || Failure::answer(&[&[kind], data].concat());
+pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult, FilterError> {
     let subject = match step {
         Step::Connect | Step::Helo => "Client",
         Step::Mail => "Sender",
@@ -134,21 +145,25 @@ pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult
         _ => "Message",
     };
     let (verdict, codes) = match kind {
-        b'a' => (Verdict::Accept, Codes::default()),
-        b'd' => (Verdict::Discard, Codes::default()),
-        b'r' => (Verdict::Deny(format!("{subject} refused")), Codes::default()),
-        b't' => {
+        response::ACCEPT => (Verdict::Accept, Codes::default()),
+        response::DISCARD => (Verdict::Discard, Codes::default()),
+        response::REJECT => (Verdict::Deny(format!("{subject} refused")), Codes::default()),
+        response::TEMPFAIL => {
             let text = format!("{subject} refused for now, try again later");
             (Verdict::Defer(text), Codes::default())
         }
-        b'4' | b'f' => {
+        response::SHUTDOWN | response::CONNECTION_FAIL => {
             let codes = Codes { reply: Some(421), enhanced: None };
             (Verdict::Defer("Service not available, closing connection".to_owned()), codes)
         }
-        b'y' => reply(data).ok_or_else(unknown)?,
-        _ => return Err(unknown()),
+        response::REPLY_CODE => reply(data).ok_or_else(|| unexpected(kind, data))?,
+        _ => return Err(unexpected(kind, data)),
     };
     Ok(FilterResult { verdict, codes, ..FilterResult::default() })
+}
+
+fn unexpected(kind: u8, data: &[u8]) -> FilterError {
+    FilterError::answer(&[&[kind], data].concat())
 }
 
 /// Reads a reply such as `550 5.7.1 text`, which may have several lines. `%%` stands for `%`.

@@ -3,6 +3,9 @@
 /// The version of the protocol that we speak.
 const VERSION: u32 = 6;
 
+/// The oldest version that a milter may choose.
+const VERSION_MIN: u32 = 2;
+
 /// Changes that a milter may ask for: all.
 const ACTIONS: u32 = 0x1ff;
 
@@ -32,25 +35,32 @@ pub(super) enum Step {
     EndOfMessage,
 }
 
+/// How a step is represented in the protocol.
+struct StepCodes {
+    letter: u8,
+    /// The option by which a milter asks not to be sent this step.
+    omit: u32,
+    /// The option by which a milter announces that it will not answer this step.
+    no_reply: u32,
+}
+
 impl Step {
-    /// The letter of the command, the option that leaves it out, and the one that leaves out its
-    /// answer.
-    const fn codes(self) -> (u8, u32, u32) {
+    const fn codes(self) -> StepCodes {
         match self {
-            Self::Connect => (b'C', 0x1, 0x1000),
-            Self::Helo => (b'H', 0x2, 0x2000),
-            Self::Mail => (b'M', 0x4, 0x4000),
-            Self::Rcpt => (b'R', 0x8, 0x8000),
-            Self::Data => (b'T', 0x200, 0x1_0000),
-            Self::Field => (b'L', 0x20, 0x80),
-            Self::EndOfHeader => (b'N', 0x40, 0x4_0000),
-            Self::Body => (b'B', 0x10, 0x8_0000),
-            Self::EndOfMessage => (b'E', 0, 0),
+            Self::Connect => StepCodes { letter: b'C', omit: 0x1, no_reply: 0x1000 },
+            Self::Helo => StepCodes { letter: b'H', omit: 0x2, no_reply: 0x2000 },
+            Self::Mail => StepCodes { letter: b'M', omit: 0x4, no_reply: 0x4000 },
+            Self::Rcpt => StepCodes { letter: b'R', omit: 0x8, no_reply: 0x8000 },
+            Self::Data => StepCodes { letter: b'T', omit: 0x200, no_reply: 0x1_0000 },
+            Self::Field => StepCodes { letter: b'L', omit: 0x20, no_reply: 0x80 },
+            Self::EndOfHeader => StepCodes { letter: b'N', omit: 0x40, no_reply: 0x4_0000 },
+            Self::Body => StepCodes { letter: b'B', omit: 0x10, no_reply: 0x8_0000 },
+            Self::EndOfMessage => StepCodes { letter: b'E', omit: 0, no_reply: 0 },
         }
     }
 
     pub(super) const fn letter(self) -> u8 {
-        self.codes().0
+        self.codes().letter
     }
 
     /// The number under which a milter asks for the macros of this step, and the default list. The
@@ -90,6 +100,10 @@ impl Negotiated {
         let (version, rest) = number(data)?;
         let (_actions, rest) = number(rest)?;
         let (options, mut rest) = number(rest)?;
+        if !(VERSION_MIN..=VERSION).contains(&version) {
+            return None;
+        }
+
         let mut negotiated = Self { version, options, ..Self::default() };
         while let Some((step, behind)) = number(rest) {
             let mut parts = behind.splitn(2, |byte| *byte == 0);
@@ -99,7 +113,7 @@ impl Negotiated {
             }
             rest = parts.next().unwrap_or_default();
         }
-        (2..=VERSION).contains(&version).then_some(negotiated)
+        Some(negotiated)
     }
 
     /// Whether the milter's version has this step. Version 4 brought `DATA`.
@@ -108,7 +122,7 @@ impl Negotiated {
     }
 
     pub(super) fn wants(&self, step: Step) -> bool {
-        self.knows(step) && self.options & step.codes().1 == 0
+        self.knows(step) && self.options & step.codes().omit == 0
     }
 
     /// Whether the macros of a step are sent. A milter that leaves out a step of the envelope may still
@@ -118,7 +132,7 @@ impl Negotiated {
     }
 
     pub(super) fn is_answered(&self, step: Step) -> bool {
-        self.options & step.codes().2 == 0
+        self.options & step.codes().no_reply == 0
     }
 
     pub(super) fn wants_refused_recipients(&self) -> bool {
@@ -132,8 +146,11 @@ impl Negotiated {
     /// Returns the names of the macros for a step.
     pub(super) fn macros(&self, step: Step) -> impl Iterator<Item = &str> {
         let (number, default) = step.macros();
-        let own = self.macros.get(number).map(String::as_str).filter(|own| !own.is_empty());
-        own.unwrap_or(default).split([' ', ',', '\t']).filter(|name| !name.is_empty())
+        let list = match self.macros.get(number) {
+            Some(requested) if !requested.is_empty() => requested,
+            _ => default,
+        };
+        list.split([' ', ',', '\t']).filter(|name| !name.is_empty())
     }
 }
 

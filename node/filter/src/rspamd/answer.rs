@@ -1,5 +1,5 @@
-//! The answer of rspamd, in JSON. Its shapes change between versions, so each member is read by
-//! itself, and none can hide the action.
+//! Interprets the JSON answer of rspamd. Its shape changes between versions, so each member is read
+//! separately, and one that cannot be understood does not prevent the action from being applied.
 
 use ppsw_mail::{
     message::field_values,
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::{
     bare,
-    failure::Failure,
+    failure::FilterError,
     is_field_name,
     spamd::{hundredths, mark, names_virus},
 };
@@ -34,7 +34,7 @@ struct MinimalReply {
     score: Value,
 }
 
-struct Answer<'a> {
+struct RspamdAnswer<'a> {
     /// The name of the filter.
     name: &'a str,
     /// The header that rspamd has seen.
@@ -42,31 +42,27 @@ struct Answer<'a> {
     json: Value,
 }
 
-pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, Failure> {
+pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, FilterError> {
     // The answer quotes the message, which may be in any character set.
     let text = String::from_utf8_lossy(body);
-    let minimal = serde_json::from_str::<MinimalReply>(&text).ok();
-    let minimal = minimal.filter(|minimal| !minimal.action.is_empty());
-    let minimal = minimal.ok_or_else(|| Failure::answer(body))?;
+    let minimal = match serde_json::from_str::<MinimalReply>(&text) {
+        Ok(minimal) if !minimal.action.is_empty() => minimal,
+        _ => return Err(FilterError::answer(body)),
+    };
     let json = serde_json::from_str(&text).unwrap_or_else(|error| {
         tracing::warn!(filter = name, "only the action and the score can be read: {error}");
         Value::Null
     });
-    Ok(Answer { name, header, json }.filter_result(&minimal))
+    Ok(RspamdAnswer { name, header, json }.filter_result(&minimal))
 }
 
-impl Answer<'_> {
+impl RspamdAnswer<'_> {
     fn filter_result(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
         let points = number(score);
         let score = points.and_then(hundredths);
         let points = points.map_or_else(String::new, |points| format!(", {points} points"));
         let why = format!("{}: {action}{points} ({})", self.name, self.rules()).replace(" ()", "");
         let spam = matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
-        // The site's rules can choose another way to carry out `reject`, and only that action.
-        let action = match (action.as_str(), self.json["milter"]["reject"].as_str()) {
-            ("reject", Some(instead @ ("discard" | "quarantine"))) => instead,
-            (action, _) => action,
-        };
         let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
         let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
         let filter_result = FilterResult {
@@ -74,33 +70,37 @@ impl Answer<'_> {
             found_spam: spam,
             score,
             hints_at_virus,
-            ..<_>::default()
+            ..FilterResult::default()
         };
-        let text = |default: &str| {
-            let own = self.json["messages"]["smtp_message"].as_str();
-            own.filter(|own| !own.is_empty()).unwrap_or(default).to_owned()
+
+        // The site's rules can choose another way to carry out `reject`, and only that action.
+        let action = match self.json["milter"]["reject"].as_str() {
+            Some(instead @ ("discard" | "quarantine")) if action == "reject" => instead,
+            _ => action.as_str(),
         };
         match action {
             "reject" => {
-                let verdict = Verdict::Deny(text("Message looks like spam"));
+                let verdict = Verdict::Deny(self.reply_text_or("Message looks like spam"));
                 return FilterResult { verdict, codes: Codes::of(REFUSED), ..filter_result };
             }
             "soft reject" => {
-                let verdict = Verdict::Defer(text("Try again later"));
+                let verdict = Verdict::Defer(self.reply_text_or("Try again later"));
                 return FilterResult { verdict, codes: Codes::of(REFUSED_LATER), ..filter_result };
             }
             "discard" => return FilterResult { verdict: Verdict::Discard, ..filter_result },
             _ => {}
         }
+
         let mut edits = self.removals();
         edits.extend(self.changes());
-        match (action, self.json["subject"].as_str()) {
-            ("quarantine", _) => {
+        let subject = self.json["subject"].as_str().unwrap_or_default();
+        match action {
+            "quarantine" => {
                 let is_spam = !hints_at_virus;
                 edits.push(Edit::Hold { reason: why, score, recheck: None, is_spam });
             }
-            ("add header", _) => edits.extend(mark()),
-            ("rewrite subject", Some(subject)) if !subject.is_empty() => {
+            "add header" => edits.extend(mark()),
+            "rewrite subject" if !subject.is_empty() => {
                 edits.push(Edit::RemoveFields { name: "Subject".to_owned() });
                 edits.push(insertion("Subject", subject));
             }
@@ -110,6 +110,15 @@ impl Answer<'_> {
         FilterResult { edits, ..filter_result }
     }
 
+    /// Returns the text that rspamd wants in the SMTP reply, or else `default`.
+    fn reply_text_or(&self, default: &str) -> String {
+        match self.json["messages"]["smtp_message"].as_str() {
+            Some(text) if !text.is_empty() => text.to_owned(),
+            _ => default.to_owned(),
+        }
+    }
+
+    /// Lists the names of the rules with the highest scores.
     fn rules(&self) -> String {
         let symbols = self.json["symbols"].as_object().into_iter().flatten();
         let mut rules: Vec<(&String, f64)> =
@@ -126,15 +135,19 @@ impl Answer<'_> {
         let mut edits = Vec::new();
         for (name, numbers) in self.fields("remove_headers") {
             let numbers: Option<Vec<i64>> = items(numbers).iter().map(Value::as_i64).collect();
-            // If in doubt, all is the safe choice: the fields are removed because they may be
-            // forged.
-            let is_usable = |numbers: &Vec<i64>| {
-                !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX
+            let numbers = match numbers {
+                Some(numbers)
+                    if !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX =>
+                {
+                    numbers
+                }
+                // If in doubt, removing all is safe: the fields go because they may be forged.
+                _ => {
+                    edits.push(Edit::RemoveFields { name: name.clone() });
+                    continue;
+                }
             };
-            let Some(numbers) = numbers.filter(is_usable) else {
-                edits.push(Edit::RemoveFields { name: name.clone() });
-                continue;
-            };
+
             let values: Vec<&[u8]> = field_values(self.header, name).collect();
             for number in numbers {
                 let distance = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
@@ -157,16 +170,18 @@ impl Answer<'_> {
         for (name, values) in self.fields("add_headers") {
             edits.extend(self.texts(values).iter().map(|value| insertion(name, value)));
         }
-        let addresses = |member: &str| {
-            let texts = self.texts(&self.json["milter"][member]).into_iter();
-            texts.filter(|text| !text.is_empty()).map(|text| bare(&text))
-        };
-        edits.extend(addresses("change_from").map(EnvelopeAddress::new).map(Edit::Sender));
-        edits.extend(addresses("add_rcpt").map(EnvelopeAddress::new).map(Edit::AddRecipient));
-        edits.extend(addresses("del_rcpt").map(Edit::RemoveRecipient));
+        edits.extend(self.addresses("change_from").map(EnvelopeAddress::new).map(Edit::Sender));
+        edits.extend(self.addresses("add_rcpt").map(EnvelopeAddress::new).map(Edit::AddRecipient));
+        edits.extend(self.addresses("del_rcpt").map(Edit::RemoveRecipient));
         let signatures = self.texts(&self.json["dkim-signature"]);
         edits.extend(signatures.iter().map(|value| insertion("DKIM-Signature", value)));
         edits
+    }
+
+    /// Returns the addresses in a member of `milter`.
+    fn addresses(&self, member: &str) -> impl Iterator<Item = String> {
+        let texts = self.texts(&self.json["milter"][member]).into_iter();
+        texts.filter(|text| !text.is_empty()).map(|text| bare(&text))
     }
 
     /// Returns the members of an object that are named after fields.
@@ -176,32 +191,33 @@ impl Answer<'_> {
         if !value.is_object() && !items(value).is_empty() {
             self.ignore(value);
         }
-        let mut fields: Vec<_> = value.as_object().into_iter().flatten().collect();
-        fields.retain(|(name, _)| {
-            let is_usable = is_field_name(name);
-            if !is_usable {
+
+        let mut fields = Vec::new();
+        for (name, content) in value.as_object().into_iter().flatten() {
+            if is_field_name(name) {
+                fields.push((name, content));
+            } else {
                 self.ignore(&Value::from(name.as_str()));
             }
-            is_usable
-        });
+        }
         fields
     }
 
     /// Returns the texts of a value: one, a list, or objects with a `value`.
     fn texts(&self, value: &Value) -> Vec<String> {
-        let one = |item: &Value| match item.get("value").unwrap_or(item) {
-            Value::String(text) => Some(text.clone()),
-            Value::Number(number) => Some(number.to_string()),
-            other => {
-                self.ignore(other);
-                None
+        let mut texts = Vec::new();
+        for item in items(value) {
+            match item.get("value").unwrap_or(item) {
+                Value::String(text) => texts.push(text.clone()),
+                Value::Number(number) => texts.push(number.to_string()),
+                other => self.ignore(other),
             }
-        };
-        items(value).iter().filter_map(one).collect()
+        }
+        texts
     }
 
     fn ignore(&self, value: &Value) {
-        let shown = Failure::answer(value.to_string().as_bytes());
+        let shown = FilterError::answer(value.to_string().as_bytes());
         tracing::warn!(filter = self.name, "a change of the message is ignored: {shown}");
     }
 }
@@ -317,7 +333,7 @@ mod tests {
     fn garbage_is_no_result() {
         for garbage in ["", "{}", "[]", "{\"action\":1}", "<html>", "{\"action\":\"reject\""] {
             assert!(
-                matches!(read(garbage.as_bytes(), "x", b""), Err(Failure::Answer(_))),
+                matches!(read(garbage.as_bytes(), "x", b""), Err(FilterError::Answer(_))),
                 "{garbage}"
             );
         }
