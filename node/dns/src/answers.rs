@@ -8,7 +8,7 @@ use std::{
 };
 
 use metrics::Counter;
-use moka::sync::Cache as Bounded;
+use moka::sync::Cache;
 use ppsw_base::ascii;
 use ppsw_policy::dns::{Dane, DnsError, Mx};
 use ppsw_sys::limits::DNS_TTL_MAX;
@@ -22,14 +22,15 @@ const OVERHEAD_BYTES: usize = 300;
 
 /// Cached answers of one type, by name.
 pub(super) struct Answers<T> {
-    known: Bounded<String, (Instant, Answer<T>)>,
+    /// Each answer with the time at which it expires.
+    cache: Cache<String, (Instant, CachedAnswer<T>)>,
     /// Label of this type in the metrics.
     kind: &'static str,
     hits: OnceLock<Counter>,
 }
 
 /// Records, or the reason why there are none. Never a temporary error.
-type Answer<T> = Result<Arc<[T]>, DnsError>;
+type CachedAnswer<T> = Result<Arc<[T]>, DnsError>;
 
 pub(super) type Hosts = Answers<Mx>;
 pub(super) type Addresses = Answers<IpAddr>;
@@ -39,26 +40,29 @@ pub(super) type Certificates = Answers<Dane>;
 impl<T: Clone + Send + Sync + 'static> Answers<T> {
     /// Creates a cache. `heap` returns the memory that a record uses in addition to its own size.
     pub(super) fn new(kind: &'static str, heap: fn(&T) -> usize) -> Self {
-        let size = move |name: &String, (_, answer): &(Instant, Answer<T>)| {
-            let records = answer.iter().flat_map(|records| records.iter());
-            let records: usize = records.map(|record| size_of::<T>() + heap(record)).sum();
-            u32::try_from(OVERHEAD_BYTES + name.len() + records).unwrap_or(u32::MAX)
-        };
-        // Most names are never asked for again, and their answers would otherwise stay until the cache is full.
-        let known =
-            Bounded::builder().time_to_live(DNS_TTL_MAX).max_capacity(CACHE_BYTES).weigher(size);
-        Self { known: known.build(), kind, hits: OnceLock::new() }
+        // Most names are never asked for again. Without a time to live, their answers would stay
+        // until the cache is full.
+        let cache = Cache::builder()
+            .time_to_live(DNS_TTL_MAX)
+            .max_capacity(CACHE_BYTES)
+            .weigher(move |name: &String, (_, answer): &(Instant, CachedAnswer<T>)| {
+                entry_bytes(name, answer, heap)
+            })
+            .build();
+        Self { cache, kind, hits: OnceLock::new() }
     }
 
     /// Returns an answer that is still valid.
     pub(super) fn get(&self, name: &str, now: Instant) -> Option<Result<Vec<T>, DnsError>> {
-        let (until, found) = self.known.get(&*key(name))?;
+        let (until, answer) = self.cache.get(&*key(name))?;
         if until <= now {
             return None;
         }
-        let hits = || metrics::counter!("ppsw_dns_cache_hits_total", "type" => self.kind);
-        self.hits.get_or_init(hits).increment(1);
-        Some(found.map(|found| found.to_vec()))
+        let hits = self
+            .hits
+            .get_or_init(|| metrics::counter!("ppsw_dns_cache_hits_total", "type" => self.kind));
+        hits.increment(1);
+        Some(answer.map(|records| records.to_vec()))
     }
 
     /// Stores an answer that is valid for `time`. Ignores temporary errors.
@@ -76,9 +80,16 @@ impl<T: Clone + Send + Sync + 'static> Answers<T> {
         };
         let until = now + time.min(DNS_TTL_MAX);
         if !time.is_zero() {
-            self.known.insert(key(name).into_owned(), (until, answer));
+            self.cache.insert(key(name).into_owned(), (until, answer));
         }
     }
+}
+
+/// Estimates the memory that an entry of the cache takes.
+fn entry_bytes<T>(name: &str, answer: &CachedAnswer<T>, heap: fn(&T) -> usize) -> u32 {
+    let records = answer.as_deref().unwrap_or_default();
+    let record_bytes: usize = records.iter().map(|record| size_of::<T>() + heap(record)).sum();
+    u32::try_from(OVERHEAD_BYTES + name.len() + record_bytes).unwrap_or(u32::MAX)
 }
 
 fn key(name: &str) -> Cow<'_, str> {
@@ -127,8 +138,8 @@ mod tests {
         for n in 0..100 {
             answers.put(&n.to_string(), &long, now, Duration::from_secs(60));
         }
-        answers.known.run_pending_tasks();
-        let kept = answers.known.entry_count();
+        answers.cache.run_pending_tasks();
+        let kept = answers.cache.entry_count();
         assert!((8..=16).contains(&kept), "{kept}");
     }
 }

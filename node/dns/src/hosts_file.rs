@@ -1,4 +1,4 @@
-//! The names in `/etc/hosts`, for the hosts of routes.
+//! Looks up names in `/etc/hosts`, so that a route can name a host that the DNS does not know.
 
 use std::{
     io,
@@ -18,26 +18,27 @@ use ppsw_sys::files;
 use super::name;
 
 /// A change of the file takes effect after this time.
-const KEPT: Duration = Duration::from_secs(5);
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) struct HostsFile {
     path: PathBuf,
     /// The content, and when the file was read.
-    read: Mutex<(Hosts, Option<Instant>)>,
+    cached: Mutex<(Hosts, Option<Instant>)>,
 }
 
 impl HostsFile {
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), read: Mutex::default() }
+        Self { path: path.to_owned(), cached: Mutex::default() }
     }
 
+    /// Returns the addresses of a host, those of IPv6 first.
     pub(super) fn addresses(&self, host: &str, now: Instant) -> Vec<IpAddr> {
         let Some(name) = name::parse(host) else { return Vec::new() };
-        let (hosts, read) = &mut *self.read.locked();
-        if read.is_none_or(|read| now >= read + KEPT) {
-            *read = Some(now);
+        let (hosts, read_at) = &mut *self.cached.locked();
+        if read_at.is_none_or(|read_at| now >= read_at + REREAD_INTERVAL) {
+            *read_at = Some(now);
             match self.parse() {
                 Ok(new) => *hosts = new,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => *hosts = Hosts::default(),
@@ -47,11 +48,15 @@ impl HostsFile {
                 }
             }
         }
-        let lookup = |kind| hosts.lookup_static_host(&Query::query(name.clone(), kind));
-        let found: Vec<_> =
-            [RecordType::AAAA, RecordType::A].into_iter().filter_map(lookup).collect();
-        let records = found.iter().flat_map(|lookup| lookup.answers());
-        records.filter_map(|record| record.data.ip_addr()).collect()
+
+        let mut addresses = Vec::new();
+        for kind in [RecordType::AAAA, RecordType::A] {
+            if let Some(lookup) = hosts.lookup_static_host(&Query::query(name.clone(), kind)) {
+                addresses
+                    .extend(lookup.answers().iter().filter_map(|record| record.data.ip_addr()));
+            }
+        }
+        addresses
     }
 
     fn parse(&self) -> io::Result<Hosts> {
@@ -81,6 +86,6 @@ mod tests {
         assert_eq!(found("store", now), "[fd00::24, 10.0.0.24]");
         assert_eq!(found("mail", now), "[]");
         files::replace(&path, b"10.0.0.25 store\n").unwrap();
-        assert_eq!(found("store", now + KEPT), "[10.0.0.25]");
+        assert_eq!(found("store", now + REREAD_INTERVAL), "[10.0.0.25]");
     }
 }

@@ -17,8 +17,9 @@ pub fn parse(text: &str) -> Option<Name> {
     if text.len() > 4 * DNS_NAME_BYTES_MAX {
         return None;
     }
+
     let mut name = Name::root();
-    let mut label = Part::default();
+    let mut label = PartialLabel::default();
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         match character {
@@ -26,6 +27,7 @@ pub fn parse(text: &str) -> Option<Name> {
             '.' | '\u{3002}' | '\u{ff0e}' | '\u{ff61}' => {
                 name = name.append_label(std::mem::take(&mut label).finish()?).ok()?;
             }
+            // `\DDD` is an octet in decimal, and `\X` is the character itself.
             '\\' => {
                 let rest = characters.as_str();
                 match rest.get(..3).filter(|digits| digits.bytes().all(|b| b.is_ascii_digit())) {
@@ -42,7 +44,7 @@ pub fn parse(text: &str) -> Option<Name> {
     if !label.octets.is_empty() {
         name = name.append_label(label.finish()?).ok()?;
     }
-    (!name.is_root()).then_some(name)
+    if name.is_root() { None } else { Some(name) }
 }
 
 /// Formats a name in lower case, without the final dot, and with `\` before all characters except
@@ -71,13 +73,13 @@ pub(super) fn text(name: &Name) -> String {
 
 /// A label while it is being read.
 #[derive(Default)]
-struct Part {
+struct PartialLabel {
     octets: Vec<u8>,
     /// Whether the label has characters beyond ASCII.
     unicode: bool,
 }
 
-impl Part {
+impl PartialLabel {
     fn push(&mut self, character: char) {
         self.unicode |= !character.is_ascii();
         let character = character.to_ascii_lowercase();

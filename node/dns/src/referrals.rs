@@ -18,7 +18,7 @@ use hickory_resolver::{
     },
     proto::{
         op::{DnsRequest, DnsResponse, Message, ResponseCode},
-        rr::RecordType,
+        rr::{Record, RecordType},
     },
 };
 
@@ -56,29 +56,37 @@ impl DnsHandle for Connection {
     type Runtime = Sockets;
 
     fn send(&self, request: DnsRequest) -> Self::Response {
-        let examine = |response: Result<DnsResponse, NetError>| match response {
-            Ok(response) if is_referral(&response) => {
-                Err(DnsError::ResponseCode(ResponseCode::NoError).into())
-            }
-            other => other,
-        };
-        self.0.send(request).map(examine).boxed()
+        self.0.send(request).map(refuse_referral).boxed()
     }
+}
+
+fn refuse_referral(response: Result<DnsResponse, NetError>) -> Result<DnsResponse, NetError> {
+    let response = response?;
+    if is_referral(&response) {
+        return Err(DnsError::ResponseCode(ResponseCode::NoError).into());
+    }
+    Ok(response)
+}
+
+/// Returns the first record of a type in the authority section.
+fn authority(response: &Message, kind: RecordType) -> Option<&Record> {
+    response.authorities.iter().find(|record| record.record_type() == kind)
 }
 
 /// Whether a response leaves the question to other servers, whether or not it names them.
 fn is_referral(response: &Message) -> bool {
-    let of_type = |kind| response.authorities.iter().find(|record| record.record_type() == kind);
     let is_empty = response.response_code == ResponseCode::NoError && response.answers.is_empty();
-    if !is_empty || response.truncation || of_type(RecordType::SOA).is_some() {
+    if !is_empty || response.truncation || authority(response, RecordType::SOA).is_some() {
         return false;
     }
     if !response.authoritative && !response.recursion_available {
         return true;
     }
+
     // A forwarder claims recursion for whatever it passes on. But some name servers of domains deny
     // a record with their own NS records instead of SOA, and those domains must still get mail.
-    match of_type(RecordType::NS).map(|record| record.name.num_labels()) {
+    // So only the NS records of the root and of top-level domains count as a referral.
+    match authority(response, RecordType::NS).map(|record| record.name.num_labels()) {
         Some(0) => true,
         Some(1) => !response.authoritative,
         _ => false,

@@ -11,11 +11,11 @@ use std::{
 use ppsw_sys::{files, net};
 
 /// A change of the file takes effect after this time.
-const KEPT: Duration = Duration::from_secs(1);
+const REREAD_INTERVAL: Duration = Duration::from_secs(1);
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The C library uses only three.
+/// A generous limit: the C library uses only the first three servers.
 const SERVERS_MAX: usize = 16;
 
 const PORT: u16 = 53;
@@ -39,12 +39,15 @@ impl ResolvConf {
     /// Returns the servers, unless they were read a moment ago. It also returns `None` while the
     /// file is missing or empty, as it is while a program replaces it.
     pub(super) fn poll(&mut self, now: Instant) -> Option<Vec<SocketAddr>> {
-        if self.read_at.is_some_and(|read_at| now < read_at + KEPT) {
+        if self.read_at.is_some_and(|read_at| now < read_at + REREAD_INTERVAL) {
             return None;
         }
         self.read_at = Some(now);
+
         let servers = self.read();
-        if let (Err(error), false) = (&servers, self.is_failing) {
+        if !self.is_failing
+            && let Err(error) = &servers
+        {
             tracing::warn!(path = %self.path.display(), %error,
                 "cannot read the DNS servers, so the last known ones or 127.0.0.1 are asked; \
                  repair the file, or set dns in ppswd.toml");
@@ -69,9 +72,12 @@ fn servers(text: &str) -> Vec<SocketAddr> {
 
 fn server(line: &str) -> Option<SocketAddr> {
     let mut words = line.split_ascii_whitespace();
-    let (Some("nameserver"), Some(value)) = (words.next(), words.next()) else { return None };
+    if words.next()? != "nameserver" {
+        return None;
+    }
+
     // A comment or an interface may follow the address.
-    let value = value.split(['#', ';']).next()?;
+    let value = words.next()?.split(['#', ';']).next()?;
     let (address, interface) = value.split_once('%').unwrap_or((value, ""));
     let mut server = SocketAddr::new(address.parse().ok()?, PORT);
     if let SocketAddr::V6(server) = &mut server
@@ -115,8 +121,8 @@ mod tests {
         assert_eq!(file.poll(start), None);
         files::replace(&path, b"# B\xfcro\nnameserver 127.0.0.1\n").unwrap();
         assert_eq!(file.poll(start), None, "it was read a moment ago");
-        assert_eq!(file.poll(start + KEPT), Some(vec![DEFAULT_SERVER]));
+        assert_eq!(file.poll(start + REREAD_INTERVAL), Some(vec![DEFAULT_SERVER]));
         files::replace(&path, b"").unwrap();
-        assert_eq!(file.poll(start + KEPT * 2), None);
+        assert_eq!(file.poll(start + REREAD_INTERVAL * 2), None);
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Servers {
     ways: Vec<Way>,
 }
 
-/// A server and a protocol.
+/// One way to ask a question: a server together with a protocol.
 struct Way {
     server: SocketAddr,
     protocol: Protocol,
@@ -105,15 +105,16 @@ impl Servers {
     }
 
     /// Asks one server after the other, until one returns records or says that there are none. The
-    /// caller limits the time. `checked`: the answer tells whether DNSSEC protects it.
+    /// caller limits the time. If `checked` is set, the answer tells whether DNSSEC protects it.
     pub(super) async fn ask(&self, query: &Query, checked: bool) -> Result<DnsResponse, NetError> {
         let begun = SystemClock.instant();
         // A server may leave out the AD bit without EDNS. So a question that is merely slow or
-        // difficult, which a stranger can arrange, must not lead there.
+        // difficult, which a stranger can arrange, must not fall back to asking without EDNS.
         let knows_edns = self.has_answered_with_edns(begun);
         let needs_edns = checked && knows_edns;
         let mut ways = self.by_standing(begun);
         ways.retain(|way| way.protocol.has_edns() || !needs_edns);
+
         let mut asked = Vec::new();
         let mut under_way = FuturesUnordered::new();
         let mut error = NetError::NoConnections;
@@ -129,8 +130,10 @@ impl Servers {
                     if is_answer {
                         // The server would give the same answer again, unless EDNS is the cause.
                         let blames_edns = may_refuse_edns(&e, knows_edns);
-                        let may_help = |it: &Way| blames_edns && !it.protocol.has_edns();
-                        ways.retain(|it| it.server != way.server || may_help(it));
+                        ways.retain(|other| {
+                            other.server != way.server
+                                || (blames_edns && !other.protocol.has_edns())
+                        });
                     }
                     // Prefer a server's answer to a timeout, because it says more.
                     if is_answer || !matches!(error, NetError::Dns(_)) {
@@ -173,6 +176,7 @@ impl Way {
         // Sessions, deliveries and other nodes each have their own limit.
         options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
+
         let mut connections = match protocol {
             Protocol::Tcp => vec![ConnectionConfig::tcp()],
             // Include TCP, for answers that do not fit into a datagram.
@@ -252,7 +256,8 @@ fn note(answered: &Way, asked: &[&Way], begun: Instant) {
 }
 
 /// Whether this is how a server without EDNS answers (RFC 6891 §7, RFC 2671 §5.3). SERVFAIL and
-/// REFUSED are far more often about the name or the client, so they count only until a server has shown that it `knows_edns`.
+/// REFUSED are far more often about the name or the client, so they count only until a server has
+/// shown that it `knows_edns`.
 const fn may_refuse_edns(error: &NetError, knows_edns: bool) -> bool {
     let NetError::Dns(DnsError::ResponseCode(code)) = error else { return false };
     match code {

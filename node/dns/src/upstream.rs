@@ -38,8 +38,10 @@ impl Upstream {
     /// Returns the servers for a new question. Questions that are under way keep theirs.
     pub(super) fn servers(&self) -> Arc<Servers> {
         let mut state = self.0.locked();
-        let listed = state.file.as_mut().and_then(|file| file.poll(SystemClock.instant()));
-        if let Some(addresses) = listed.filter(|listed| *listed != state.servers.addresses) {
+        if let Some(file) = &mut state.file
+            && let Some(addresses) = file.poll(SystemClock.instant())
+            && addresses != state.servers.addresses
+        {
             state.change_to(&addresses);
         }
         Arc::clone(&state.servers)

@@ -1,4 +1,7 @@
-//! The checks by which a node finds out whether its own resolver can be believed. No stranger controls their names.
+//! Self-checks of this node's DNS servers.
+//!
+//! They are asked for names whose answers are known, and which no stranger controls: the root zone
+//! and one of our domains must exist, and a made-up name must not.
 
 use std::net::IpAddr;
 
@@ -23,7 +26,8 @@ pub(super) type Response = Result<DnsResponse, NetError>;
 /// The results of the last checks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
-    /// The root zone was denied. A denial of our own domain is left to the majority, because it may be right.
+    /// The servers say that the root zone does not exist. If they say so of our own domain, they
+    /// may be right, so the majority of the nodes judges that.
     pub(super) denies: bool,
     /// A name that must exist got no answer.
     pub(super) fails: bool,
@@ -49,43 +53,47 @@ pub(super) fn answer_of(response: &Response) -> Answer {
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => (none.response_code, false),
         Err(_) => return Answer::Failure,
     };
-    match (code, has_records) {
-        (ResponseCode::NXDomain, _) => Answer::NoName,
-        (_, false) => Answer::NoRecord,
-        (_, true) => Answer::Records,
+    if code == ResponseCode::NXDomain {
+        return Answer::NoName;
     }
+    if has_records { Answer::Records } else { Answer::NoRecord }
 }
 
 pub(super) fn addresses_in(response: &Response) -> impl Iterator<Item = IpAddr> {
-    response.iter().flat_map(|it| &it.answers).filter_map(|record| record.data.ip_addr())
+    let records = response.iter().flat_map(|response| &response.answers);
+    records.filter_map(|record| record.data.ip_addr())
+}
+
+fn self_check(subject: &str, passed: bool) -> SelfCheck {
+    SelfCheck { kind: FaultKind::Resolver.into(), subject: subject.to_owned(), passed }
 }
 
 impl Resolver {
-    /// Asks this node's servers for the root zone, for one of our domains, and for a name that cannot exist.
+    /// Runs all checks, remembers their findings, and returns the results for the other nodes.
+    /// `domain` is one of our own.
     pub async fn check(&self, domain: &str) -> Vec<SelfCheck> {
-        let ((root, ours), missing) =
+        let ((root, own_domain), missing) =
             tokio::join!(self.ask_for_known_names(domain), self.ask_for_missing_name());
         // DNS firewalls refuse questions about the root zone, which no mail needs.
         let is_root_refused =
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
-        let (root, ours) = (answer_of(&root), answer_of(&ours));
-        let is_dead = root == Answer::Failure && ours == Answer::Failure;
-        let result = |subject: &str, passed| SelfCheck {
-            kind: FaultKind::Resolver.into(),
-            subject: subject.to_owned(),
-            passed,
-        };
+        let root = answer_of(&root);
+        let own_domain = answer_of(&own_domain);
+        let is_dead = root == Answer::Failure && own_domain == Answer::Failure;
+
         let mut results = vec![
-            result(".", root != Answer::NoName && !is_dead),
-            result(domain, ours != Answer::NoName && !is_dead),
+            self_check(".", root != Answer::NoName && !is_dead),
+            self_check(domain, own_domain != Answer::NoName && !is_dead),
         ];
         let invented: Vec<IpAddr> = addresses_in(&missing).collect();
-        // Silence is no pass. Other nodes would take it as proof that their own resolvers are worse.
+        // A timeout must not count as a pass, which other nodes would take as proof that their own
+        // resolvers are worse.
         if matches!(missing, Ok(_) | Err(NetError::Dns(_))) {
-            results.push(result(MISSING_NAME, invented.is_empty()));
+            results.push(self_check(MISSING_NAME, invented.is_empty()));
         }
+
         let denies = root == Answer::NoName;
-        let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
+        let fails = own_domain == Answer::Failure || root == Answer::Failure && !is_root_refused;
         *self.findings.locked() = Findings { denies, fails, is_dead, invented };
         results
     }
@@ -103,20 +111,24 @@ impl Resolver {
         self.outage.locked().is_confirmed
     }
 
-    /// Returns the responses for the root zone and for one of our domains, and notes whether they show an outage.
+    /// Returns the responses for the root zone and for one of our domains, and notes whether they
+    /// show an outage.
     async fn ask_for_known_names(&self, domain: &str) -> (Response, Response) {
         let root = Query::query(Name::root(), RecordType::NS);
-        let ours =
-            name::parse(domain).map_or_else(|| root.clone(), |it| Query::query(it, RecordType::MX));
-        let (root, ours) = tokio::join!(self.ask_in_time(root), self.ask_in_time(ours));
+        let own_domain = match name::parse(domain) {
+            Some(name) => Query::query(name, RecordType::MX),
+            None => root.clone(),
+        };
+        let (root, own_domain) = tokio::join!(self.ask_in_time(root), self.ask_in_time(own_domain));
+
         let mut outage = self.outage.locked();
         outage.has_had_root |= matches!(answer_of(&root), Answer::Records | Answer::NoRecord);
-        outage.is_confirmed = match (answer_of(&root), answer_of(&ours)) {
+        outage.is_confirmed = match (answer_of(&root), answer_of(&own_domain)) {
             (Answer::Failure, Answer::Failure) => true,
             (Answer::NoName, Answer::NoName) => outage.has_had_root,
             _ => false,
         };
-        (root, ours)
+        (root, own_domain)
     }
 
     /// Returns the addresses that our servers give now for a name that cannot exist.

@@ -7,17 +7,17 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::dns::{Dane, DnsError, Tlsa};
 
-use super::{Care, Found, Missing, Resolver};
+use super::{Care, NoRecords, RecordSet, Resolver};
 use crate::name;
 
 /// TLSA records of a server that count. During a change of keys, some publish four.
 const TLSA_RECORDS_MAX: usize = 32;
 
-/// Questions that lead to one result.
+/// A series of questions that lead to one result, which may be cached for their shortest TTL.
 struct Inquiry<'a> {
     resolver: &'a Resolver,
     /// Time for which all answers so far are valid.
-    time: Duration,
+    ttl: Duration,
 }
 
 impl Resolver {
@@ -25,57 +25,61 @@ impl Resolver {
         let Some(generation) = self.trusted_generation() else { return Ok(Dane::default()) };
         let key = format!("{generation} _{port}._tcp.{host}");
         let answer = match self.certificates.get(&key, SystemClock.instant()) {
-            Some(known) => known,
+            Some(cached) => cached,
             None => {
-                let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+                let mut inquiry = Inquiry { resolver: self, ttl: Duration::MAX };
                 let answer = Box::pin(inquiry.dane(host, port)).await.map(Vec::from_iter);
                 self.confirm(generation)?;
-                self.certificates.put(&key, &answer, SystemClock.instant(), inquiry.time);
+                self.certificates.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
                 answer
             }
         };
         Ok(answer?.pop().unwrap_or_default())
     }
 
-    /// Returns the TLSA records of one of our own mail servers, and for how long caches may keep them. They count even
-    /// without DNSSEC, because other servers may validate them although our resolver does not.
+    /// Returns the TLSA records of one of our own mail servers, and for how long caches may keep
+    /// them. They count even without DNSSEC, because other servers may validate them although our
+    /// resolver does not.
     pub async fn own_tlsa(&self, host: &str) -> Result<(Vec<Tlsa>, Duration), DnsError> {
-        let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+        let mut inquiry = Inquiry { resolver: self, ttl: Duration::MAX };
         let found = match name::parse(&format!("_25._tcp.{host}")) {
             Some(owner) => inquiry.ask(owner, RecordType::TLSA).await?,
             None => None,
         };
         let records = found.iter().flat_map(|found| found.records.iter()).filter_map(tlsa);
-        Ok((records.take(TLSA_RECORDS_MAX).collect(), inquiry.time))
+        Ok((records.take(TLSA_RECORDS_MAX).collect(), inquiry.ttl))
     }
 
+    /// Returns the name that owns a domain's MX records, if DNSSEC protects them.
     pub(super) async fn owner_of_signed_mx(
         &self,
         domain: &str,
     ) -> Result<Option<String>, DnsError> {
         let Some(generation) = self.trusted_generation() else { return Ok(None) };
         let key = format!("{generation} {domain}");
-        if let Some(known) = self.signed_mx.get(&key, SystemClock.instant()) {
-            return Ok(known?.pop());
+        if let Some(cached) = self.signed_mx.get(&key, SystemClock.instant()) {
+            return Ok(cached?.pop());
         }
+
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
-        let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+        let mut inquiry = Inquiry { resolver: self, ttl: Duration::MAX };
         let found = inquiry.ask(name, RecordType::MX).await?;
         self.confirm(generation)?;
+
         let owner = found.filter(|found| found.signed).map(|found| name::text(&found.name));
         let answer = Ok(Vec::from_iter(owner.clone()));
-        self.signed_mx.put(&key, &answer, SystemClock.instant(), inquiry.time);
+        self.signed_mx.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
         Ok(owner)
     }
 
-    /// Identifies the servers, if their word on DNSSEC counts. Results are cached for these servers
-    /// only, because their predecessors may not have validated anything.
+    /// Identifies the current servers, if they can be trusted about DNSSEC. Results are cached for
+    /// these servers only, because their predecessors may not have validated anything.
     fn trusted_generation(&self) -> Option<u64> {
         let servers = self.upstream.servers();
-        servers.is_local().then_some(servers.generation)
+        if servers.is_local() { Some(servers.generation) } else { None }
     }
 
-    /// Fails if some answers may have come from other servers, whose word may not count.
+    /// Fails if the servers have changed, because some answers may then come from untrusted ones.
     fn confirm(&self, generation: u64) -> Result<(), DnsError> {
         if self.trusted_generation() == Some(generation) {
             return Ok(());
@@ -86,8 +90,11 @@ impl Resolver {
 
 impl Inquiry<'_> {
     async fn dane(&mut self, host: &str, port: u16) -> Result<Option<Dane>, DnsError> {
-        let host = name::parse(host).filter(|_| host.parse::<IpAddr>().is_err());
-        let Some(host) = host else { return Ok(None) };
+        if host.parse::<IpAddr>().is_ok() {
+            return Ok(None);
+        }
+        let Some(host) = name::parse(host) else { return Ok(None) };
+
         for base in self.base_domains(host).await? {
             let base = name::text(&base);
             let Some(owner) = name::parse(&format!("_{port}._tcp.{base}")) else { continue };
@@ -108,34 +115,34 @@ impl Inquiry<'_> {
         let addresses = match self.ask(host.clone(), RecordType::A).await {
             Ok(Some(found)) => Some(found),
             // Either family tells whether the name is signed.
-            four => match self.ask(host.clone(), RecordType::AAAA).await? {
+            ipv4 => match self.ask(host.clone(), RecordType::AAAA).await? {
                 Some(found) => Some(found),
-                None => four?,
+                None => ipv4?,
             },
         };
         Ok(match addresses {
-            Some(Found { signed: true, name, .. }) if name == host => vec![host],
-            Some(Found { signed: true, name, .. }) => vec![name, host],
-            Some(Found { name, .. }) if name == host => Vec::new(),
+            Some(RecordSet { signed: true, name, .. }) if name == host => vec![host],
+            Some(RecordSet { signed: true, name, .. }) => vec![name, host],
+            Some(RecordSet { name, .. }) if name == host => Vec::new(),
             // An alias may be signed although its target is not, or seems to have gone.
             _ => match self.ask(host.clone(), RecordType::CNAME).await? {
-                Some(Found { signed: true, .. }) => vec![host],
+                Some(RecordSet { signed: true, .. }) => vec![host],
                 _ => Vec::new(),
             },
         })
     }
 
     /// Asks for records and their DNSSEC state. Returns `None` if they do not exist.
-    async fn ask(&mut self, name: Name, kind: RecordType) -> Result<Option<Found>, DnsError> {
-        let (answer, time) = match self.resolver.question(name, kind, Care::Checked).await {
+    async fn ask(&mut self, name: Name, kind: RecordType) -> Result<Option<RecordSet>, DnsError> {
+        let (answer, ttl) = match self.resolver.question(name, kind, Care::Checked).await {
             Ok(found) => {
-                let time = found.time;
-                (Some(found), time)
+                let ttl = found.ttl;
+                (Some(found), ttl)
             }
-            Err(Missing { error: DnsError::NoName | DnsError::NoRecord, time }) => (None, time),
-            Err(Missing { error, .. }) => return Err(error),
+            Err(NoRecords { error: DnsError::NoName | DnsError::NoRecord, ttl }) => (None, ttl),
+            Err(NoRecords { error, .. }) => return Err(error),
         };
-        self.time = self.time.min(time);
+        self.ttl = self.ttl.min(ttl);
         Ok(answer)
     }
 }

@@ -13,11 +13,11 @@ use std::{
 
 use async_trait::async_trait;
 use hickory_resolver::{
-    net::{DnsError as Answer, NetError},
+    net::{DnsError as ProtocolError, NetError},
     proto::{
         op::{DnsResponse, Query, ResponseCode},
         rr::{
-            Name, RData, Record, RecordType,
+            Name, RData, RecordType,
             domain::usage::{INVALID, ONION},
             rdata::{A, AAAA, PTR},
         },
@@ -85,19 +85,19 @@ enum Care {
 }
 
 /// Records, and how long they are valid.
-struct Found {
+struct RecordSet {
     /// Their owner: the name in the question, or the target of its aliases.
     name: Name,
     records: Vec<RData>,
-    time: Duration,
+    ttl: Duration,
     /// Whether the servers say that DNSSEC protects them.
     signed: bool,
 }
 
 /// Reason why there are no records, and how long it is valid.
-struct Missing {
+struct NoRecords {
     error: DnsError,
-    time: Duration,
+    ttl: Duration,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -151,11 +151,12 @@ impl Resolver {
         let Some(name) = name::parse(host) else { return Ok(false) };
         match self.records(name, RecordType::CNAME).await {
             Ok(_) => Ok(true),
-            Err(Missing { error: DnsError::NoName | DnsError::NoRecord, .. }) => Ok(false),
+            Err(NoRecords { error: DnsError::NoName | DnsError::NoRecord, .. }) => Ok(false),
             Err(missing) => Err(missing.error),
         }
     }
 
+    /// Returns the A or the AAAA records of a host, from `cache` if possible.
     async fn one_family(
         &self,
         cache: &Addresses,
@@ -163,61 +164,70 @@ impl Resolver {
         kind: RecordType,
         care: Care,
     ) -> Result<Vec<IpAddr>, DnsError> {
-        if let Some(known) = cache.get(host, SystemClock.instant()) {
-            return known;
+        if let Some(cached) = cache.get(host, SystemClock.instant()) {
+            return cached;
         }
         let name = name::parse(host).ok_or(DnsError::NoName)?;
-        let (answer, time) = match self.question(name, kind, care).await {
-            Ok(Found { records, time, .. }) => {
-                (Ok(records.iter().filter_map(RData::ip_addr).collect()), time)
+        let (answer, ttl) = match self.question(name, kind, care).await {
+            Ok(RecordSet { records, ttl, .. }) => {
+                (Ok(records.iter().filter_map(RData::ip_addr).collect()), ttl)
             }
-            Err(Missing { error, time }) => (Err(error), time),
+            Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        cache.put(host, &answer, SystemClock.instant(), time);
+        cache.put(host, &answer, SystemClock.instant(), ttl);
         answer
     }
 
+    /// Returns the PTR names of an address. `care` is called only if they are not cached.
     async fn names_of(
         &self,
         address: IpAddr,
         care: impl FnOnce() -> Care,
     ) -> Result<Vec<String>, DnsError> {
         let key = address.to_string();
-        if let Some(known) = self.names.get(&key, SystemClock.instant()) {
-            return known;
+        if let Some(cached) = self.names.get(&key, SystemClock.instant()) {
+            return cached;
         }
         let care = care();
-        let (answer, time) = match self.question(Name::from(address), RecordType::PTR, care).await {
-            Ok(Found { records, time, .. }) => (Ok(pointers(&records)), time),
+        let (answer, ttl) = match self.question(Name::from(address), RecordType::PTR, care).await {
+            Ok(RecordSet { records, ttl, .. }) => (Ok(pointers(&records)), ttl),
             // A rule that refuses clients without a name asks again, and must not get this answer.
-            Err(Missing { error, .. }) if care == Care::Alone => return Err(error),
-            Err(Missing { error, time }) => (Err(error), time),
+            Err(NoRecords { error, .. }) if care == Care::Alone => return Err(error),
+            Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.names.put(&key, &answer, SystemClock.instant(), time);
+        self.names.put(&key, &answer, SystemClock.instant(), ttl);
         answer
     }
 
     /// Returns the records of one type, in the order of the answer.
-    async fn records(&self, name: Name, kind: RecordType) -> Result<Found, Missing> {
+    async fn records(&self, name: Name, kind: RecordType) -> Result<RecordSet, NoRecords> {
         self.question(name, kind, Care::Confirmed).await
     }
 
-    async fn question(&self, name: Name, kind: RecordType, care: Care) -> Result<Found, Missing> {
+    /// Asks a question within the limits for time and concurrency, and records it in the metrics.
+    async fn question(
+        &self,
+        name: Name,
+        kind: RecordType,
+        care: Care,
+    ) -> Result<RecordSet, NoRecords> {
         // Do not ask any server for these (RFC 6761 §6.4, RFC 7686 §2).
         if [&*INVALID, &*ONION].iter().any(|zone| zone.zone_of(&name)) {
-            return Err(Missing { error: DnsError::NoName, time: limits::DNS_TTL_MAX });
+            return Err(NoRecords { error: DnsError::NoName, ttl: limits::DNS_TTL_MAX });
         }
+
         let start = SystemClock.instant();
-        let places = match Scope::current_task() {
+        let permits = match Scope::current_task() {
             Some(Task::Session) => &self.questions_of_sessions,
             _ => &self.questions,
         };
         let question = async {
-            let _place = places.acquire().await;
+            let _permit = permits.acquire().await;
             self.follow(&name, kind, care).await
         };
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let answer = Box::pin(timeout(DNS_QUESTION_TIMEOUT, question)).await;
+
         let seconds = SystemClock.instant().saturating_duration_since(start).as_secs_f64();
         let label = label(kind);
         metrics::histogram!("ppsw_dns_question_seconds", "type" => label).record(seconds);
@@ -232,11 +242,12 @@ impl Resolver {
         };
         metrics::counter!("ppsw_dns_questions_total", "type" => label, "result" => result)
             .increment(1);
+
         let answer = answer.unwrap_or_else(|_| {
             let error = DnsError::Temporary("no answer in time".to_owned());
-            Err(Missing { error, time: Duration::ZERO })
+            Err(NoRecords { error, ttl: Duration::ZERO })
         });
-        if matches!(answer, Err(Missing { error: DnsError::Temporary(_), .. })) {
+        if matches!(answer, Err(NoRecords { error: DnsError::Temporary(_), .. })) {
             self.outage.locked().is_suspected = true;
         }
         answer.or_else(|missing| of_localhost(&name, kind, missing))
@@ -244,7 +255,12 @@ impl Resolver {
 
     /// Returns the records at the end of a name's aliases. Most recursive servers send the whole
     /// chain at once; some send only the first alias.
-    async fn follow(&self, name: &Name, kind: RecordType, care: Care) -> Result<Found, Missing> {
+    async fn follow(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        care: Care,
+    ) -> Result<RecordSet, NoRecords> {
         let mut query = Query::query(name.clone(), kind);
         let mut signed = care == Care::Checked;
         for _ in 0..ALIASES_MAX {
@@ -252,24 +268,25 @@ impl Resolver {
             signed &= answer.authentic_data;
             let (target, found) = read(&answer, &query);
             if !found.records.is_empty() {
-                return Ok(Found { signed, ..found });
+                return Ok(RecordSet { signed, ..found });
             }
             let negative_ttl = answer.negative_ttl();
             if answer.response_code == ResponseCode::NXDomain {
-                return Err(Missing { error: DnsError::NoName, time: seconds(negative_ttl) });
+                return Err(NoRecords { error: DnsError::NoName, ttl: seconds(negative_ttl) });
             }
             if negative_ttl.is_some() || target == *query.name() {
-                return Err(Missing { error: DnsError::NoRecord, time: seconds(negative_ttl) });
+                return Err(NoRecords { error: DnsError::NoRecord, ttl: seconds(negative_ttl) });
             }
             query = Query::query(target, kind);
         }
-        Err(Missing { error: DnsError::NoRecord, time: Duration::ZERO })
+        Err(NoRecords { error: DnsError::NoRecord, ttl: Duration::ZERO })
     }
 }
 
 /// Follows the aliases in an answer. Returns the last name and its records.
-fn read(answer: &DnsResponse, query: &Query) -> (Name, Found) {
-    let (mut name, mut ttl) = (query.name(), u32::MAX);
+fn read(answer: &DnsResponse, query: &Query) -> (Name, RecordSet) {
+    let mut name = query.name();
+    let mut ttl = u32::MAX;
     let aliases = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
     for _ in 0..aliases {
         let alias = answer.answers.iter().find_map(|record| match &record.data {
@@ -277,16 +294,21 @@ fn read(answer: &DnsResponse, query: &Query) -> (Name, Found) {
             _ => None,
         });
         let Some((target, alias_ttl)) = alias else { break };
-        (name, ttl) = (target, ttl.min(alias_ttl));
+        name = target;
+        ttl = ttl.min(alias_ttl);
     }
-    let is_wanted =
-        |record: &&Record| record.name == *name && record.record_type() == query.query_type();
-    let records = answer.answers.iter().filter(is_wanted).map(|record| {
-        ttl = ttl.min(record.ttl);
-        record.data.clone()
-    });
-    let records = records.collect();
-    (name.clone(), Found { name: name.clone(), records, time: seconds(Some(ttl)), signed: false })
+
+    let mut records = Vec::new();
+    for record in &answer.answers {
+        if record.name == *name && record.record_type() == query.query_type() {
+            ttl = ttl.min(record.ttl);
+            records.push(record.data.clone());
+        }
+    }
+    (
+        name.clone(),
+        RecordSet { name: name.clone(), records, ttl: seconds(Some(ttl)), signed: false },
+    )
 }
 
 fn seconds(ttl: Option<u32>) -> Duration {
@@ -294,22 +316,25 @@ fn seconds(ttl: Option<u32>) -> Duration {
 }
 
 /// Answers questions about `localhost`, if the servers do not know it (RFC 6761 §6.3).
-fn of_localhost(name: &Name, kind: RecordType, missing: Missing) -> Result<Found, Missing> {
-    const OWN: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+fn of_localhost(name: &Name, kind: RecordType, missing: NoRecords) -> Result<RecordSet, NoRecords> {
+    const LOOPBACK: [IpAddr; 2] =
+        [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
     if missing.error == DnsError::NoRecord {
         return Err(missing);
     }
     let data = match kind {
         RecordType::A if name.is_localhost() => RData::A(A(Ipv4Addr::LOCALHOST)),
         RecordType::AAAA if name.is_localhost() => RData::AAAA(AAAA(Ipv6Addr::LOCALHOST)),
-        _ if name.is_localhost() => return Err(Missing { error: DnsError::NoRecord, ..missing }),
-        RecordType::PTR if OWN.map(Name::from).contains(name) => match name::parse("localhost") {
-            Some(name) => RData::PTR(PTR(name)),
-            None => return Err(missing),
-        },
+        _ if name.is_localhost() => return Err(NoRecords { error: DnsError::NoRecord, ..missing }),
+        RecordType::PTR if LOOPBACK.map(Name::from).contains(name) => {
+            match name::parse("localhost") {
+                Some(name) => RData::PTR(PTR(name)),
+                None => return Err(missing),
+            }
+        }
         _ => return Err(missing),
     };
-    Ok(Found { name: name.clone(), records: vec![data], time: missing.time, signed: false })
+    Ok(RecordSet { name: name.clone(), records: vec![data], ttl: missing.ttl, signed: false })
 }
 
 /// Returns the label of a record type for metrics, from a fixed set.
@@ -325,24 +350,24 @@ const fn label(kind: RecordType) -> &'static str {
     }
 }
 
-fn missing(error: &NetError) -> Missing {
+fn missing(error: &NetError) -> NoRecords {
     let ttl = match error {
-        NetError::Dns(Answer::NoRecordsFound(none)) => none.negative_ttl,
+        NetError::Dns(ProtocolError::NoRecordsFound(none)) => none.negative_ttl,
         _ => None,
     };
     let error = match error {
-        NetError::Dns(Answer::NoRecordsFound(none)) => match none.response_code {
+        NetError::Dns(ProtocolError::NoRecordsFound(none)) => match none.response_code {
             ResponseCode::NXDomain => DnsError::NoName,
             _ => DnsError::NoRecord,
         },
-        NetError::Dns(Answer::ResponseCode(code)) => DnsError::Temporary(mnemonic(*code)),
+        NetError::Dns(ProtocolError::ResponseCode(code)) => DnsError::Temporary(mnemonic(*code)),
         other => DnsError::Temporary(other.to_string()),
     };
-    Missing { error, time: seconds(ttl) }
+    NoRecords { error, ttl: seconds(ttl) }
 }
 
-impl From<Missing> for DnsError {
-    fn from(missing: Missing) -> Self {
+impl From<NoRecords> for DnsError {
+    fn from(missing: NoRecords) -> Self {
         missing.error
     }
 }
@@ -365,36 +390,32 @@ fn unusable(error: &NetError) -> DnsError {
 #[async_trait]
 impl Dns for Resolver {
     async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
-        if let Some(known) = self.hosts.get(domain, SystemClock.instant()) {
-            return known;
+        if let Some(cached) = self.hosts.get(domain, SystemClock.instant()) {
+            return cached;
         }
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
-        let (answer, time) = match self.records(name, RecordType::MX).await {
-            Ok(Found { records, time, .. }) => (hosts(&records), time),
-            Err(Missing { error, time }) => (Err(error), time),
+        let (answer, ttl) = match self.records(name, RecordType::MX).await {
+            Ok(RecordSet { records, ttl, .. }) => (hosts(&records), ttl),
+            Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.hosts.put(domain, &answer, SystemClock.instant(), time);
+        self.hosts.put(domain, &answer, SystemClock.instant(), ttl);
         answer
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
-        if let Some(known) = self.addresses.get(host, SystemClock.instant()) {
-            return known;
+        if let Some(cached) = self.addresses.get(host, SystemClock.instant()) {
+            return cached;
         }
         let name = name::parse(host).ok_or(DnsError::NoName)?;
-        let (six, four) = tokio::join!(
+        let (ipv6, ipv4) = tokio::join!(
             Box::pin(self.records(name.clone(), RecordType::AAAA)),
             Box::pin(self.records(name, RecordType::A))
         );
         // A family that failed temporarily is valid for no time at all, so the answer is not
         // cached.
-        let time = |answer: &Result<Found, Missing>| match answer {
-            Ok(found) => found.time,
-            Err(missing) => missing.time,
-        };
-        let time = time(&six).min(time(&four));
-        let answer = both(six, four);
-        self.addresses.put(host, &answer, SystemClock.instant(), time);
+        let ttl = ttl_of(&ipv6).min(ttl_of(&ipv4));
+        let answer = merge_families(ipv6, ipv4);
+        self.addresses.put(host, &answer, SystemClock.instant(), ttl);
         answer
     }
 
@@ -420,16 +441,16 @@ impl Dns for Resolver {
         self.names_of(address, || self.care_for_client()).await
     }
 
-    async fn texts(&self, of: &str) -> Result<Vec<String>, DnsError> {
-        if let Some(known) = self.texts.get(of, SystemClock.instant()) {
-            return known;
+    async fn texts(&self, owner: &str) -> Result<Vec<String>, DnsError> {
+        if let Some(cached) = self.texts.get(owner, SystemClock.instant()) {
+            return cached;
         }
-        let name = name::parse(of).ok_or(DnsError::NoName)?;
-        let (answer, time) = match self.records(name, RecordType::TXT).await {
-            Ok(Found { records, time, .. }) => (Ok(strings(&records)), time),
-            Err(Missing { error, time }) => (Err(error), time),
+        let name = name::parse(owner).ok_or(DnsError::NoName)?;
+        let (answer, ttl) = match self.records(name, RecordType::TXT).await {
+            Ok(RecordSet { records, ttl, .. }) => (Ok(strings(&records)), ttl),
+            Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.texts.put(of, &answer, SystemClock.instant(), time);
+        self.texts.put(owner, &answer, SystemClock.instant(), ttl);
         answer
     }
 
@@ -474,32 +495,45 @@ fn strings(records: &[RData]) -> Vec<String> {
 }
 
 /// Returns the addresses of both families, or the reason why there are none.
-fn both(
-    six: Result<Found, Missing>,
-    four: Result<Found, Missing>,
+fn merge_families(
+    ipv6: Result<RecordSet, NoRecords>,
+    ipv4: Result<RecordSet, NoRecords>,
 ) -> Result<Vec<IpAddr>, DnsError> {
-    let address = |data: &RData| match data {
+    let mut addresses = Vec::new();
+    for family in [&ipv6, &ipv4].into_iter().flatten() {
+        // Limit each family on its own, so that many addresses of one do not hide the other.
+        let records = family.records.iter().take(HOST_ADDRESSES_MAX);
+        addresses.extend(records.filter_map(usable_address));
+    }
+    if !addresses.is_empty() {
+        return Ok(addresses);
+    }
+
+    if let Err(NoRecords { error: error @ DnsError::Temporary(_), .. }) = ipv6 {
+        return Err(error);
+    }
+    match ipv4.and(ipv6) {
+        Err(missing) => Err(missing.error),
+        // There were only addresses that are ignored.
+        Ok(_) => Err(DnsError::NoRecord),
+    }
+}
+
+fn usable_address(data: &RData) -> Option<IpAddr> {
+    match data {
         RData::A(a) => Some(IpAddr::V4(a.0)),
         // ::ffff:192.0.2.1 is an IPv4 address, which belongs in an A record. No mail is sent to it
         // as an IPv6 address.
         RData::AAAA(aaaa) if aaaa.0.to_ipv4_mapped().is_some() => None,
         RData::AAAA(aaaa) => Some(IpAddr::V6(aaaa.0)),
         _ => None,
-    };
-    // Limit each family on its own, so that many addresses of one do not hide the other.
-    let records = [&six, &four]
-        .into_iter()
-        .flatten()
-        .flat_map(|found| found.records.iter().take(HOST_ADDRESSES_MAX));
-    let found: Vec<IpAddr> = records.filter_map(address).collect();
-    if !found.is_empty() {
-        return Ok(found);
     }
-    let error = |answer: Result<Found, Missing>| answer.err().map(DnsError::from);
-    match (error(six), error(four)) {
-        (Some(e @ DnsError::Temporary(_)), _) | (_, Some(e)) | (Some(e), None) => Err(e),
-        // There were only addresses that are ignored.
-        (None, None) => Err(DnsError::NoRecord),
+}
+
+fn ttl_of(answer: &Result<RecordSet, NoRecords>) -> Duration {
+    match answer {
+        Ok(found) => found.ttl,
+        Err(missing) => missing.ttl,
     }
 }
 

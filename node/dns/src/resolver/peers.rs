@@ -1,5 +1,8 @@
-//! Asks other nodes before a name counts as missing, because this node's resolver may be the only one that lacks it.
-//! [`ppsw_healing::names`] decides whose answer counts.
+//! Asks other nodes before a name counts as missing, because this node's DNS servers may be the
+//! only ones that lack it. [`ppsw_healing::names`] decides whose answer counts.
+//!
+//! A *denial* is an answer that a name or record does not exist. An answer is *borrowed* if that of
+//! a peer is used instead of ours. Servers *invent* addresses if they give some for any name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,6 +97,7 @@ impl Peers for Plane {
     }
 }
 
+/// What the resolver remembers about comparing its answers with those of the peers.
 pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.
@@ -127,21 +131,30 @@ impl Default for Comparisons {
     }
 }
 
+impl Comparisons {
+    /// Whether a peer has recently been too slow to confirm an answer.
+    fn is_late(&self, node: NodeId, now: Instant) -> bool {
+        self.late.locked().get(&node).is_some_and(|at| now < *at + LATE_FOR)
+    }
+}
+
 /// The answers of the peers to one question.
 #[derive(Default)]
-struct Views {
+struct PeerAnswers {
     answers: Vec<(NodeId, Answer)>,
     responses: BTreeMap<NodeId, Response>,
 }
 
-impl Views {
-    /// Only mail hosts are compared, because large providers give each resolver other addresses for the same host.
+impl PeerAnswers {
+    /// Adds a peer's response, and notes whether its records contradict an earlier one. Only mail
+    /// hosts are compared, because large providers give each resolver different addresses.
     fn add(&mut self, node: NodeId, response: Response) {
         let hosts = mail_hosts(&response);
-        let mut earlier = self.responses.values().map(mail_hosts).filter(|it| !it.is_empty());
-        let differs = !hosts.is_empty() && earlier.any(|it| it.is_disjoint(&hosts));
-        self.answers
-            .push((node, if differs { Answer::OtherRecords } else { answer_of(&response) }));
+        let mut earlier = self.responses.values().map(mail_hosts);
+        let differs = !hosts.is_empty()
+            && earlier.any(|other| !other.is_empty() && other.is_disjoint(&hosts));
+        let answer = if differs { Answer::OtherRecords } else { answer_of(&response) };
+        self.answers.push((node, answer));
         self.responses.insert(node, response);
     }
 
@@ -177,19 +190,22 @@ impl Resolver {
         let Some(peers) = self.comparisons.peers.get().map(|peers| &**peers) else {
             return own.await;
         };
+
+        // Wait for our own servers alone, until they are both silent and unhealthy.
         let is_silent = &self.comparisons.is_silent;
-        while !(is_silent.load(Ordering::Relaxed) && self.health(peers) != Health::Sound) {
+        while !is_silent.load(Ordering::Relaxed) || self.health(peers) == Health::Sound {
             match timeout(PATIENCE, &mut own).await {
                 Ok(own) => return self.compare(peers, query, care, own).await,
                 Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
             }
         }
+
         // Boxed, so that the future of every question does not grow.
         let borrowed = Box::pin(self.borrow(peers, query, care));
         tokio::select! {
             biased;
             own = own => self.compare(peers, query, care, own).await,
-            Some(theirs) = borrowed => theirs,
+            Some(response) = borrowed => response,
         }
     }
 
@@ -210,14 +226,16 @@ impl Resolver {
             return None;
         }
         let question = question(query, care, Answer::Failure, self.health(peers));
-        let mut views = self.ask_peers(peers, query, care, question).await;
-        let Verdict::Borrowed(node) = question.judge(&views.answers) else {
+        let mut from_peers = self.ask_peers(peers, query, care, question).await;
+        let Verdict::Borrowed(node) = question.judge(&from_peers.answers) else {
             // Waiting for servers that answer nothing would end with the same error.
-            let has_answer = views.answers.iter().any(|(_, answer)| *answer != Answer::Failure);
-            return (has_answer && self.findings.locked().is_dead).then(unreliable);
+            let has_answer =
+                from_peers.answers.iter().any(|(_, answer)| *answer != Answer::Failure);
+            let is_hopeless = has_answer && self.findings.locked().is_dead;
+            return if is_hopeless { Some(unreliable()) } else { None };
         };
-        self.note_missed("gives no answer for", query, &views);
-        Some(views.take(node))
+        self.note_missed("gives no answer for", query, &from_peers);
+        Some(from_peers.take(node))
     }
 
     /// Returns our own response, unless the peers overrule it.
@@ -235,9 +253,10 @@ impl Resolver {
         if question.own != Answer::Failure {
             self.comparisons.is_silent.store(false, Ordering::Relaxed);
         }
+
         let lacks_only_ipv6 =
             question.own == Answer::NoRecord && query.query_type() == RecordType::AAAA;
-        // A failure may mean that DNSSEC has exposed a forgery, which another resolver might not notice.
+        // A failure may mean that DNSSEC has exposed a forgery, which a peer might not notice.
         let may_be_forged = question.own == Answer::Failure && care == Care::Checked;
         let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
         if question.own == Answer::Records || is_final && question.is_believed() {
@@ -247,37 +266,41 @@ impl Resolver {
         if question.is_believed() && self.comparisons.agreed.contains_key(&key) {
             return own;
         }
-        let mut views = Box::pin(self.ask_peers(peers, query, care, question)).await;
-        match question.judge(&views.answers) {
+
+        let mut from_peers = Box::pin(self.ask_peers(peers, query, care, question)).await;
+        match question.judge(&from_peers.answers) {
             Verdict::Own => {
                 // A denial that nobody has confirmed is compared again the next time.
-                if question.is_settled(&views.answers) || question.own == Answer::Failure {
+                if question.is_settled(&from_peers.answers) || question.own == Answer::Failure {
                     self.comparisons.agreed.insert(key, ());
                 }
                 own
             }
             Verdict::Unknown => unreliable(),
             Verdict::Borrowed(node) => {
-                if let Some(again) = Box::pin(self.ask_again(query, care, question, &views)).await {
+                if let Some(again) =
+                    Box::pin(self.ask_again(query, care, question, &from_peers)).await
+                {
                     return again;
                 }
-                if peers.may_stand_in() { views.take(node) } else { unreliable() }
+                if peers.may_stand_in() { from_peers.take(node) } else { unreliable() }
             }
         }
     }
 
-    /// Returns the records if our servers have them after all. Otherwise, it notes their fault if they have one.
+    /// Asks our servers once more after the peers have found records. Returns the records if ours
+    /// now have them too, and otherwise notes the miss if our servers are to blame.
     async fn ask_again(
         &self,
         query: &Query,
         care: Care,
         question: Question,
-        views: &Views,
+        from_peers: &PeerAnswers,
     ) -> Option<Response> {
         if question.own == Answer::Failure {
             // Strangers can make a healthy resolver fail.
             if question.health != Health::Sound {
-                self.note_missed("gives no answer for", query, views);
+                self.note_missed("gives no answer for", query, from_peers);
             }
             return None;
         }
@@ -286,7 +309,7 @@ impl Resolver {
         let again = timeout(PATIENCE, servers.ask(query, care == Care::Checked)).await.ok()?;
         match answer_of(&again) {
             Answer::Records if !self.is_invented(&again) => return Some(again),
-            Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, views),
+            Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, from_peers),
             Answer::Records | Answer::OtherRecords | Answer::Failure => {}
         }
         None
@@ -297,8 +320,9 @@ impl Resolver {
         addresses_in(response).any(|address| findings.invented.contains(&address))
     }
 
-    fn note_missed(&self, verb: &str, query: &Query, views: &Views) {
-        let finders = views.answers.iter().filter(|(_, answer)| *answer == Answer::Records);
+    /// Remembers a name that only the peers have found, for [`Self::fault`].
+    fn note_missed(&self, verb: &str, query: &Query, from_peers: &PeerAnswers) {
+        let finders = from_peers.answers.iter().filter(|(_, answer)| *answer == Answer::Records);
         let finders: BTreeSet<NodeId> = finders.map(|(node, _)| *node).collect();
         if finders.is_empty() {
             return;
@@ -317,44 +341,50 @@ impl Resolver {
         query: &Query,
         care: Care,
         question: Question,
-    ) -> Views {
+    ) -> PeerAnswers {
         let begun = SystemClock.instant();
         let is_confirmation = question.is_believed();
-        let is_late = |node: &NodeId| {
-            let late = self.comparisons.late.locked();
-            is_confirmation && late.get(node).is_some_and(|at| begun < *at + LATE_FOR)
-        };
         let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
         let mut waiting = peers.nodes();
-        waiting.sort_by_key(|node| (is_late(node), *node != quickest));
+        waiting.sort_by_key(|node| {
+            let is_late = is_confirmation && self.comparisons.is_late(*node, begun);
+            (is_late, *node != quickest)
+        });
+
         let mut unasked = waiting.clone().into_iter();
-        let mut views = Views::default();
+        let mut from_peers = PeerAnswers::default();
         let mut under_way = FuturesUnordered::new();
         let ask_all = async {
-            while !waiting.is_empty() && !question.is_settled(&views.answers) {
-                let is_disputed = views.answers.iter().any(|(_, it)| question.contradicts(*it));
-                if !is_disputed && waiting.iter().all(is_late) {
+            while !waiting.is_empty() && !question.is_settled(&from_peers.answers) {
+                let is_disputed =
+                    from_peers.answers.iter().any(|(_, answer)| question.contradicts(*answer));
+                let may_skip_late_peers = is_confirmation && !is_disputed;
+                if may_skip_late_peers
+                    && waiting.iter().all(|node| self.comparisons.is_late(*node, begun))
+                {
                     return;
                 }
+
                 under_way.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
                 let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
                 let Ok(Some((node, response))) = timeout(pause, under_way.next()).await else {
                     continue;
                 };
-                waiting.retain(|it| *it != node);
-                if views.answers.is_empty() && response.is_ok() {
+                waiting.retain(|other| *other != node);
+                if from_peers.answers.is_empty() && response.is_ok() {
                     self.comparisons.quickest.store(node, Ordering::Relaxed);
                 }
-                views.add(node, response);
+                from_peers.add(node, response);
             }
         };
+
         let limit = if is_confirmation { CONFIRMATION_TIMEOUT } else { PEER_TIMEOUT };
         // A name that has failed here is slow everywhere, which says nothing about a peer.
         if timeout(limit, ask_all).await.is_err() && question.own != Answer::Failure {
             let now = SystemClock.instant();
             self.comparisons.late.locked().extend(waiting.into_iter().map(|node| (node, now)));
         }
-        views
+        from_peers
     }
 
     /// Answers the question of another node, if this one has a reliable answer.
@@ -366,16 +396,18 @@ impl Resolver {
         if is_lying || invents || request.checked && !servers.is_local() {
             return None;
         }
+
         let kind = u16::try_from(request.record_type).ok()?;
         let query = Query::query(name::parse(&request.name)?, kind.into());
-        let _place = self.comparisons.serving.try_acquire().ok()?;
+        let _permit = self.comparisons.serving.try_acquire().ok()?;
         let response = timeout(PEER_TIMEOUT, servers.ask(&query, request.checked)).await.ok()?;
         // Our servers may have begun to invent addresses since the last check.
         if addresses_in(&response).next().is_some()
-            && timeout(PATIENCE, self.invented()).await.is_ok_and(|it| !it.is_empty())
+            && timeout(PATIENCE, self.invented()).await.is_ok_and(|invented| !invented.is_empty())
         {
             return None;
         }
+
         match response {
             Ok(response) => Some(response.into_buffer().into()),
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
@@ -389,8 +421,10 @@ impl Resolver {
     /// Describes a name that only the peers have found lately.
     pub fn fault(&self) -> Option<NodeFault> {
         let (at, text) = self.comparisons.missed.locked().clone()?;
-        (SystemClock.instant() < at + REPORTED_FOR)
-            .then(|| NodeFault { kind: FaultKind::Names.into(), text })
+        if SystemClock.instant() >= at + REPORTED_FOR {
+            return None;
+        }
+        Some(NodeFault { kind: FaultKind::Names.into(), text })
     }
 }
 
@@ -403,12 +437,16 @@ fn question(query: &Query, care: Care, own: Answer, health: Health) -> Question 
 }
 
 fn mail_hosts(response: &Response) -> BTreeSet<&Name> {
-    let records = response.iter().flat_map(|it| &it.answers);
-    records
-        .filter_map(|it| if let RData::MX(mx) = &it.data { Some(&mx.exchange) } else { None })
-        .collect()
+    let mut hosts = BTreeSet::new();
+    for record in response.iter().flat_map(|response| &response.answers) {
+        if let RData::MX(mx) = &record.data {
+            hosts.insert(&mx.exchange);
+        }
+    }
+    hosts
 }
 
+/// Returns SERVFAIL, in place of an answer that cannot be believed.
 fn unreliable() -> Response {
     Err(DnsError::ResponseCode(ResponseCode::ServFail).into())
 }
