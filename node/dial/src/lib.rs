@@ -83,14 +83,18 @@ pub async fn dial(
     if server.starts_with('/') {
         return timeout_at(deadline, dialler.connect_to_socket(server)).await?;
     }
+
     let addresses = timeout_at(deadline, dialler.look_up(server)).await??;
     let attempts = interleave(addresses).into_iter().map(|to| dialler.connect(None, to, limit));
     let raced = timeout_at(deadline, race(attempts)).await?;
-    raced.map_err(|errors| {
-        let is_about_server = |error: &io::Error| error.kind() != io::ErrorKind::NetworkUnreachable;
-        let error = errors.into_iter().max_by_key(is_about_server);
-        error.unwrap_or_else(|| io::Error::other(format!("{server} has no address")))
-    })
+    raced.map_err(|errors| most_informative(errors, server))
+}
+
+/// Chooses the error to report. One about the server says more than our own lack of a route.
+fn most_informative(errors: Vec<io::Error>, server: &str) -> io::Error {
+    let error =
+        errors.into_iter().max_by_key(|error| error.kind() != io::ErrorKind::NetworkUnreachable);
+    error.unwrap_or_else(|| io::Error::other(format!("{server} has no address")))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 /// The time that an attempt has before the next one begins as well (RFC 8305 §5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Strangers choose how many addresses their servers have.
+/// Limits the addresses that are tried, because strangers choose how many their servers have.
 const ATTEMPTS_MAX: usize = 16;
 
 /// Lets the families take turns, beginning with that of the first address (RFC 8305 §4).
@@ -17,8 +17,13 @@ pub fn interleave(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_family = addresses.first().map(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) =
         addresses.into_iter().partition(|address| Some(address.is_ipv6()) == first_family);
-    let turns = 0..first.len().max(second.len());
-    turns.flat_map(|turn| [first.get(turn), second.get(turn)]).flatten().copied().collect()
+
+    let mut interleaved = Vec::with_capacity(first.len() + second.len());
+    for turn in 0..first.len().max(second.len()) {
+        interleaved.extend(first.get(turn));
+        interleaved.extend(second.get(turn));
+    }
+    interleaved
 }
 
 /// Returns the result of the first attempt that succeeds, and drops the others. An attempt begins

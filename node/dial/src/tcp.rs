@@ -1,4 +1,5 @@
-//! Real connections.
+//! The [`Dialler`] that opens real sockets. It first checks that this machine has a route, so that
+//! a server is not blamed for a missing one.
 
 use std::{
     io,
@@ -48,7 +49,7 @@ impl TcpConnector {
     /// Like [`Dialler::connect`], for a caller that needs the socket itself.
     ///
     /// # Errors
-    /// See there.
+    /// The same as those of [`Dialler::connect`].
     #[allow(clippy::disallowed_methods, reason = "this module owns the sockets of this crate")]
     pub async fn open(
         from: Option<IpAddr>,
@@ -67,17 +68,17 @@ impl TcpConnector {
             socket.bind(SocketAddr::new(from, 0))?;
             socket.connect(to).await
         };
-        let stream = tokio::time::timeout(limit, connect)
-            .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))?
-            .map_err(|error| match error.kind() {
-                // This machine has a route, so the error comes from a router on the way.
-                io::ErrorKind::NetworkUnreachable => {
-                    io::Error::new(io::ErrorKind::HostUnreachable, error)
-                }
-                _ => error,
-            })?;
-        // Commands are small and wait for their replies.
+        let stream = match tokio::time::timeout(limit, connect).await {
+            Ok(Ok(stream)) => stream,
+            // This machine has a route, so the error comes from a router on the way.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::NetworkUnreachable => {
+                return Err(io::Error::new(io::ErrorKind::HostUnreachable, error));
+            }
+            Ok(Err(error)) => return Err(error),
+            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
+        };
+
+        // Commands are small and wait for their replies, so Nagle's algorithm would delay them.
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -90,11 +91,11 @@ fn find_route(from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let own = UdpSocket::bind(SocketAddr::new(from.unwrap_or(any), 0)).and_then(|socket| {
+    let source = UdpSocket::bind(SocketAddr::new(from.unwrap_or(any), 0)).and_then(|socket| {
         socket.connect(to)?;
         socket.local_addr()
     });
-    if is_way(&own, to.ip(), from.is_some()) {
+    if is_routable(&source, to.ip(), from.is_some()) {
         return Ok(());
     }
     let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
@@ -102,18 +103,18 @@ fn find_route(from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::NetworkUnreachable, text))
 }
 
-/// Whether a connection is worth trying, by the source address that it would have. `given`: the
-/// kernel did not choose this address.
-fn is_way(own: &io::Result<SocketAddr>, to: IpAddr, given: bool) -> bool {
-    match own {
+/// Whether a connection is worth trying, judging by the source address that it would have.
+/// `is_explicit` is set if the caller has chosen that address instead of the kernel.
+fn is_routable(source: &io::Result<SocketAddr>, to: IpAddr, is_explicit: bool) -> bool {
+    match source {
         // With only a link-local address, this machine gets no answer from beyond the link.
-        Ok(SocketAddr::V6(own)) => !own.ip().is_unicast_link_local() || is_link_local(to),
+        Ok(SocketAddr::V6(source)) => !source.ip().is_unicast_link_local() || is_link_local(to),
         Ok(SocketAddr::V4(_)) => true,
         Err(error) => match error.raw_os_error().map(Errno::from_raw_os_error) {
             Some(Errno::NETUNREACH | Errno::HOSTUNREACH | Errno::AFNOSUPPORT) => false,
             // IPv6 is switched off. But if the address was given, it may be wrong, and the
             // connection will say so.
-            Some(Errno::ADDRNOTAVAIL) => given,
+            Some(Errno::ADDRNOTAVAIL) => is_explicit,
             _ => true,
         },
     }
@@ -130,23 +131,23 @@ mod tests {
     #[test]
     fn family_without_route_or_address_is_unreachable() {
         let address = |text: &str| text.parse::<IpAddr>().unwrap();
-        let own = |text: &str| Ok(SocketAddr::new(address(text), 0));
+        let source = |text: &str| Ok(SocketAddr::new(address(text), 0));
         let error = |errno: Errno| Err(errno.into());
         let world = address("2001:db8::1");
-        for (found, to, given, expected) in [
-            (own("2001:db8::2"), world, false, true),
-            (own("fd00::2"), world, false, true),
-            (own("fe80::2"), world, false, false),
-            (own("fe80::2"), address("fe80::1"), false, true),
-            (own("::1"), address("::1"), false, true),
-            (own("127.0.0.1"), address("127.0.0.5"), false, true),
+        for (found, to, is_explicit, expected) in [
+            (source("2001:db8::2"), world, false, true),
+            (source("fd00::2"), world, false, true),
+            (source("fe80::2"), world, false, false),
+            (source("fe80::2"), address("fe80::1"), false, true),
+            (source("::1"), address("::1"), false, true),
+            (source("127.0.0.1"), address("127.0.0.5"), false, true),
             (error(Errno::NETUNREACH), world, false, false),
             (error(Errno::AFNOSUPPORT), world, false, false),
             (error(Errno::ADDRNOTAVAIL), world, false, false),
             (error(Errno::ADDRNOTAVAIL), world, true, true),
             (error(Errno::MFILE), world, false, true),
         ] {
-            assert_eq!(is_way(&found, to, given), expected, "{found:?} {to}");
+            assert_eq!(is_routable(&found, to, is_explicit), expected, "{found:?} {to}");
         }
         assert!(find_route(None, "127.0.0.1:9".parse().unwrap()).is_ok());
     }
