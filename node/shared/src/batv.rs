@@ -1,4 +1,7 @@
-//! Remembers which senders use tagged return paths (BATV), and when each last sent without a tag. Later bounces to an untagged address are backscatter.
+//! Remembers which senders use tagged return paths (BATV), and when each last sent without a tag.
+//!
+//! Once that is long enough ago, a bounce to the untagged address cannot be about the sender's own
+//! mail, and may be refused as backscatter.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -24,7 +27,7 @@ const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
 const PRECISION: Duration = Duration::from_secs(86_400);
 
 /// Interval between broadcasts. A bounce can arrive within a second.
-const TELL_PERIOD: Duration = Duration::from_millis(250);
+const BROADCAST_PERIOD: Duration = Duration::from_millis(250);
 
 /// Senders that are remembered. Others get all their bounces.
 const SENDERS_MAX: usize = 200_000;
@@ -39,7 +42,8 @@ struct State {
     senders: HashMap<String, Sender>,
     /// Senders about whom other nodes do not know the latest.
     update: BTreeSet<String>,
-    /// After this time, and without it, another node may know of untagged mail that this one has missed.
+    /// Until when this node is known to be up to date. At any other time, another node may know of
+    /// untagged mail that this one has missed.
     current_until: Option<UnixMs>,
 }
 
@@ -52,31 +56,24 @@ struct Sender {
 }
 
 impl BatvSenders {
-    /// Records that a message is sent. `user`: key of the sender in `users/settings`, if the sender
-    /// wants tags there. `tagged`: whether this message has one.
+    /// Records that a message is sent, and whether it is `tagged`. `user` is the sender's key in
+    /// `users/settings`, if the sender has asked for tags there.
     pub fn note(&self, sender: &str, user: Option<&str>, tagged: bool, now: UnixMs) {
         let mut state = self.0.locked();
         if user.is_none() && state.senders.is_empty() {
             return;
         }
+
         let address = AddrSpec::new(sender).without_needless_quotes().to_lowercase();
         let is_full = state.senders.len() >= SENDERS_MAX;
-        let is_new = match (state.senders.get_mut(&address), user) {
-            (Some(known), _) => {
-                let is_new = !tagged && known.untagged.plus(PRECISION) <= now;
-                if is_new {
-                    known.untagged = now;
-                }
-                is_new
+        if let Some(known) = state.senders.get_mut(&address) {
+            if !tagged && known.untagged.plus(PRECISION) <= now {
+                known.untagged = now;
+                state.update.insert(address);
             }
-            (None, Some(user)) if !is_full => {
-                let sender = Sender { user: user.to_owned(), untagged: now };
-                state.senders.insert(address.clone(), sender);
-                true
-            }
-            _ => false,
-        };
-        if is_new {
+        } else if !is_full && let Some(user) = user {
+            let sender = Sender { user: user.to_owned(), untagged: now };
+            state.senders.insert(address.clone(), sender);
             state.update.insert(address);
         }
     }
@@ -87,19 +84,26 @@ impl BatvSenders {
         let address = AddrSpec::new(recipient).without_needless_quotes().to_lowercase();
         let state = self.0.locked();
         let sender = state.senders.get(&address)?;
-        (now < state.current_until? && sender.untagged.plus(BOUNCES_FOR) < now)
-            .then(|| sender.user.clone())
+        let is_up_to_date = now < state.current_until?;
+        let may_still_bounce = now <= sender.untagged.plus(BOUNCES_FOR);
+        if !is_up_to_date || may_still_bounce {
+            return None;
+        }
+        Some(sender.user.clone())
     }
 }
 
 impl State {
     /// Merges what another node knows, or what was known before a restart. Returns whether it is new.
-    fn merge(&mut self, heard: pb::TaggedSender) -> bool {
-        let pb::TaggedSender { address, user, untagged_ms } = heard;
-        let (untagged, has_room) = (UnixMs(untagged_ms), self.senders.len() < SENDERS_MAX);
+    fn merge(&mut self, received: pb::TaggedSender) -> bool {
+        let pb::TaggedSender { address, user, untagged_ms } = received;
+        let untagged = UnixMs(untagged_ms);
+        let has_room = self.senders.len() < SENDERS_MAX;
         match self.senders.get_mut(&address) {
             Some(known) if known.untagged < untagged => known.untagged = untagged,
-            None if has_room => _ = self.senders.insert(address, Sender { user, untagged }),
+            None if has_room => {
+                self.senders.insert(address, Sender { user, untagged });
+            }
             _ => return false,
         }
         true
@@ -121,7 +125,7 @@ impl Topic for BatvSenders {
     }
 
     fn period(&self) -> Duration {
-        TELL_PERIOD
+        BROADCAST_PERIOD
     }
 
     fn take_update(&self) -> pb::ClientNews {
@@ -146,7 +150,7 @@ impl Topic for BatvSenders {
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let senders = self.0.locked().all();
         let pages = senders.chunks(PAGE_RECORDS);
-        pages.map(|page| pb::ClientNews { tagged: page.to_vec(), ..<_>::default() }).collect()
+        pages.map(|page| pb::ClientNews { tagged: page.to_vec(), ..Default::default() }).collect()
     }
 
     fn merge(&self, mut page: pb::ClientNews, now: UnixMs) {
@@ -172,9 +176,12 @@ impl Persistent for BatvSenders {
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        let senders = records.iter().filter_map(|(_, s)| pb::TaggedSender::decode(&**s).ok());
         let mut state = self.0.locked();
-        senders.for_each(|sender| _ = state.merge(sender));
+        for (_, value) in &records {
+            if let Ok(sender) = pb::TaggedSender::decode(value.as_slice()) {
+                state.merge(sender);
+            }
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Keeps the results behind the verdict on the flow of mail over a restart.
+//! Saves the recent successes and failures by which the cluster judges whether mail flows, so that
+//! a restart does not lose them.
 
 use ppsw_base::{Clock, UnixMs};
 use ppsw_control::flow::FlowRecords;

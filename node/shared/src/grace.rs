@@ -1,4 +1,5 @@
-//! The grace period after a push, as sessions and deliveries see it.
+//! The grace period after a push of a new configuration. While it lasts, failures that the push has
+//! caused are temporary, so that a mistake can be rolled back without losing mail.
 
 use std::{
     collections::BTreeSet,
@@ -13,13 +14,14 @@ use ppsw_control::Suspension;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::Configuration;
 
+/// Refusals for this many different people suggest a mistake. One person may simply have left.
 const ALARMING_ADDRESSES: usize = 2;
 
 /// A time in which the failures that a push has caused are temporary.
 #[derive(Debug)]
 pub struct Grace {
     pub suspension: Suspension,
-    /// The configuration before the push. `None`: this node does not have it.
+    /// The configuration before the push, if this node has it.
     pub baseline: Option<Arc<Configuration>>,
     /// The first few people whose mail the new version refuses.
     refused: Mutex<BTreeSet<String>>,

@@ -1,4 +1,5 @@
-//! Remembers when each application password was last used. A login must not write to the replicated log.
+//! Remembers when each application password was last used. This is soft state, because a login
+//! must not write to the replicated log.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,11 +16,11 @@ use super::{
     cache::{Persistent, Record},
 };
 
-/// The pages show minutes, so further logins within this time are no news.
+/// The web pages show only minutes, so further logins within this time are not recorded.
 const PRECISION: Duration = Duration::from_secs(60);
 
 /// Uses are forgotten after this time, and so are the passwords that were revoked.
-const KEPT: Duration = Duration::from_secs(400 * 86_400);
+const RETENTION: Duration = Duration::from_secs(400 * 86_400);
 
 /// Passwords whose use is remembered.
 const PASSWORDS_MAX: usize = 400_000;
@@ -47,6 +48,7 @@ impl PasswordUses {
         self.0.locked().last.get(id).copied()
     }
 
+    /// Merges uses, keeping the latest of each password.
     fn add(&self, uses: impl IntoIterator<Item = pb::PasswordUse>) {
         let known = &mut self.0.locked().last;
         for pb::PasswordUse { id, at_ms } in uses {
@@ -84,11 +86,11 @@ impl Topic for PasswordUses {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let page = |page: &[pb::PasswordUse]| pb::ClientNews {
-            password_uses: page.to_vec(),
-            ..<_>::default()
-        };
-        self.all().chunks(PAGE_RECORDS).map(page).collect()
+        let mut pages = Vec::new();
+        for uses in self.all().chunks(PAGE_RECORDS) {
+            pages.push(pb::ClientNews { password_uses: uses.to_vec(), ..Default::default() });
+        }
+        pages
     }
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
@@ -107,8 +109,11 @@ impl Persistent for PasswordUses {
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
         let now = clock.now();
-        self.0.locked().last.retain(|_, last| now < last.plus(KEPT));
-        self.all().iter().map(|one| (one.id.clone().into_bytes(), one.encode_to_vec())).collect()
+        self.0.locked().last.retain(|_, last| now < last.plus(RETENTION));
+        self.all()
+            .iter()
+            .map(|entry| (entry.id.clone().into_bytes(), entry.encode_to_vec()))
+            .collect()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {

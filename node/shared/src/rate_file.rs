@@ -47,7 +47,7 @@ struct Writer {
     path: PathBuf,
     rates: Arc<Rates>,
     clock: Arc<dyn Clock>,
-    /// Bytes that may still be appended. `None`: the file must be replaced first.
+    /// How many bytes may still be appended, or `None` if the file must be replaced first.
     room: Option<usize>,
 }
 
@@ -77,11 +77,13 @@ impl RateFile {
         let writer = Arc::clone(&self.writer);
         let (answer, answered) = oneshot::channel();
         self.worker.spawn(move || drop(answer.send(writer.locked().save())));
-        let stopped = |_| Err(io::Error::other("its thread is not running"));
-        let result = answered.await.unwrap_or_else(stopped);
-        result
-            .inspect_err(|error| tracing::warn!(%error, "cannot save the counters of rates"))
-            .is_ok()
+
+        let result =
+            answered.await.unwrap_or_else(|_| Err(io::Error::other("its thread is not running")));
+        if let Err(error) = &result {
+            tracing::warn!(%error, "cannot save the counters of rates");
+        }
+        result.is_ok()
     }
 }
 
@@ -101,7 +103,8 @@ impl Writer {
     }
 
     fn save(&mut self) -> io::Result<()> {
-        // After a failure, changes are missing or a record is cut, so the file is replaced.
+        // A failure leaves `room` empty, so that the next save replaces the file: changes may be
+        // missing from it, or a record may be cut.
         if let Some(room) = self.room.take() {
             let changes = self.encode(&self.rates.save(true));
             if let Some(rest) = room.checked_sub(changes.len()) {
@@ -112,6 +115,7 @@ impl Writer {
                 return Ok(());
             }
         }
+
         let all = self.encode(&self.rates.save(false));
         files::replace(&self.path, &[HEADER, &all].concat())?;
         self.room = Some(all.len() + SLACK_BYTES);

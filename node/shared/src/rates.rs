@@ -1,4 +1,5 @@
-//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]).
+//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]). Each node has a
+//! share of every limit, and borrows from the others when its clients need more.
 
 use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 
@@ -11,29 +12,32 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Shortest pause between two requests to a node. A client that begins a burst has to wait for
-/// several replies meanwhile, and a request can be about a thousand clients.
-const GATHER: Duration = Duration::from_millis(5);
+/// The shortest pause between two requests to a node, so that one request can cover a thousand
+/// clients. A client that begins a burst spends this time waiting for SMTP replies anyway.
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
 
 /// How often borrowed shares are given back, if nothing is wanted.
-const GIVE_BACK: Duration = Duration::from_millis(500);
+const GIVE_BACK_PERIOD: Duration = Duration::from_millis(500);
 
-/// Requests that wait for an answer of one node. Beyond this it hangs, and gets no more.
+/// A node with this many unanswered requests is taken to hang, and gets no more.
 const PENDING_MAX: usize = 64;
 
 /// Asks other nodes for what the sessions of this one need. Never returns.
 pub async fn share(rates: Arc<Rates>, plane: Plane) {
     let mut pending: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
     loop {
-        let (state, mut nodes) = (plane.state(), plane.sharing());
+        let state = plane.state();
+        let mut nodes = plane.sharing();
         // A witness has no sessions that could use a share.
         nodes.retain(|node| !state.is_witness(*node));
         rates.share_among(&nodes, plane.node());
+
         for (node, request) in rates.requests() {
             let permits =
                 pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));
             let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { continue };
-            let (rates, plane) = (Arc::clone(&rates), plane.clone());
+            let rates = Arc::clone(&rates);
+            let plane = plane.clone();
             tokio::spawn(async move {
                 let shares = request.shares.iter().map(to_proto).collect();
                 if let Some(reply) = plane.borrow_shares(node, shares).await {
@@ -42,16 +46,19 @@ pub async fn share(rates: Arc<Rates>, plane: Plane) {
                 drop(permit);
             });
         }
-        sleep(GATHER).await;
-        let _ = timeout(GIVE_BACK, rates.wanted()).await;
+
+        sleep(BATCH_PAUSE).await;
+        let _ = timeout(GIVE_BACK_PERIOD, rates.wanted()).await;
     }
 }
 
 /// Answers the request of another node.
 pub fn lend(rates: &Rates, shares: &[pb::RateShare]) -> pb::BorrowReply {
-    let known: Option<Vec<Share>> = shares.iter().map(from_proto).collect();
-    // Only a newer version can send something else.
-    let answers = known.map(|known| rates.lend(&known)).unwrap_or_default();
+    // A request that cannot be read comes from a newer version, and gets an empty reply.
+    let Some(shares) = shares.iter().map(from_proto).collect::<Option<Vec<Share>>>() else {
+        return pb::BorrowReply::default();
+    };
+    let answers = rates.lend(&shares);
     let (lent, recent) = answers.iter().map(|answer| (answer.lent, answer.recent)).unzip();
     pb::BorrowReply { lent, recent }
 }

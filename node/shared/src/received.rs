@@ -17,7 +17,7 @@ use super::{
     cache::{Persistent, Record},
 };
 
-const KEPT: Duration = Duration::from_secs(30 * 86_400);
+const RETENTION: Duration = Duration::from_secs(30 * 86_400);
 
 /// Sources in all reports together, about 200 bytes each.
 const SOURCES_MAX: usize = 100_000;
@@ -45,6 +45,8 @@ const PAGE_REPORTS: usize = 100;
 #[derive(Clone, Debug, Default)]
 pub struct ReceivedReports(Arc<Mutex<State>>);
 
+/// The domain, the sender, whether the sender is verified, and the id of a report. Its `Debug` form
+/// is the key in the state cache.
 type Key = (String, String, bool, String);
 
 #[derive(Debug, Default)]
@@ -53,20 +55,25 @@ struct State {
     reports: BTreeMap<Key, pb::ReceivedReport>,
     /// The sum of [`weight`].
     sources: usize,
+    /// The reports that have not been broadcast yet.
     update: Vec<pb::ReceivedReport>,
 }
 
-/// Adds the counts and names of `one` to `sum`.
-pub fn add_up(sum: &mut pb::ReportedSource, one: &pb::ReportedSource) {
-    sum.kind.clone_from(&one.kind);
-    sum.source.clone_from(&one.source);
-    sum.passed = sum.passed.saturating_add(one.passed);
-    sum.failed = sum.failed.saturating_add(one.failed);
-    for (all, new) in [(&mut sum.problems, &one.problems), (&mut sum.reporters, &one.reporters)] {
-        for name in new {
-            if all.len() < NAMED_MAX && !name.is_empty() && !all.contains(name) {
-                all.push(name.clone());
-            }
+/// Adds the counts and names of `row` to `sum`.
+pub fn add_up(sum: &mut pb::ReportedSource, row: &pb::ReportedSource) {
+    sum.kind.clone_from(&row.kind);
+    sum.source.clone_from(&row.source);
+    sum.passed = sum.passed.saturating_add(row.passed);
+    sum.failed = sum.failed.saturating_add(row.failed);
+    add_names(&mut sum.problems, &row.problems);
+    add_names(&mut sum.reporters, &row.reporters);
+}
+
+/// Adds those of the `new` names that are missing, as far as there is room.
+fn add_names(names: &mut Vec<String>, new: &[String]) {
+    for name in new {
+        if names.len() < NAMED_MAX && !name.is_empty() && !names.contains(name) {
+            names.push(name.clone());
         }
     }
 }
@@ -77,30 +84,35 @@ pub fn add_up(sum: &mut pb::ReportedSource, one: &pb::ReportedSource) {
 pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedSource> {
     let mut rows = Vec::new();
     let mut by_kind: BTreeMap<String, Vec<pb::ReportedSource>> = BTreeMap::new();
-    for one in all {
-        if one.source == MISSING {
-            rows.push(one);
+    for row in all {
+        if row.source == MISSING {
+            rows.push(row);
         } else {
-            by_kind.entry(one.kind.clone()).or_default().push(one);
+            by_kind.entry(row.kind.clone()).or_default().push(row);
         }
     }
+
     for of_kind in by_kind.into_values() {
         let (mut rest, mut named): (Vec<_>, Vec<_>) =
-            of_kind.into_iter().partition(|it| it.source == OTHERS);
+            of_kind.into_iter().partition(|row| row.source == OTHERS);
         if named.len() > count {
-            named.sort_by_key(|it| Reverse((it.failed, it.passed)));
-            named[count / 2..].sort_by_key(|it| Reverse((it.passed, it.failed)));
+            named.sort_by_key(|row| Reverse((row.failed, row.passed)));
+            named[count / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
             rest.extend(named.drain(count..));
         }
         rows.append(&mut named);
         if !rest.is_empty() {
             let mut sum = pb::ReportedSource::default();
-            rest.iter().for_each(|one| add_up(&mut sum, one));
+            for row in &rest {
+                add_up(&mut sum, row);
+            }
             rows.push(pb::ReportedSource { source: OTHERS.to_owned(), ..sum });
         }
     }
-    rows.sort_by_key(|it| {
-        (it.source != MISSING, it.source == OTHERS, Reverse((it.failed, it.passed)))
+
+    // Notes on missing reports come first, and the sums of other sources last.
+    rows.sort_by_key(|row| {
+        (row.source != MISSING, row.source == OTHERS, Reverse((row.failed, row.passed)))
     });
     rows.shrink_to_fit();
     rows
@@ -112,10 +124,11 @@ pub fn missing(kind: &str, why: &str) -> pb::ReportedSource {
         kind: kind.to_owned(),
         source: MISSING.to_owned(),
         problems: vec![why.to_owned()],
-        ..<_>::default()
+        ..Default::default()
     }
 }
 
+/// Estimates the memory of a report, counted in sources. The report itself counts as two.
 const fn weight(report: &pb::ReceivedReport) -> usize {
     report.sources.len() + 2
 }
@@ -125,7 +138,9 @@ impl State {
         let key =
             (report.domain.clone(), report.sender.clone(), report.is_verified, report.id.clone());
         self.sources += weight(&report);
-        self.sources -= self.reports.insert(key, report).as_ref().map_or(0, weight);
+        if let Some(replaced) = self.reports.insert(key, report) {
+            self.sources -= weight(&replaced);
+        }
         if self.sources > SOURCES_MAX {
             self.make_room();
         }
@@ -136,11 +151,16 @@ impl State {
     /// resort.
     fn make_room(&mut self) {
         const TARGET: usize = SOURCES_MAX / 10 * 9;
-        let verified: usize = self.reports.values().filter(|it| it.is_verified).map(weight).sum();
+        let verified: usize =
+            self.reports.values().filter(|report| report.is_verified).map(weight).sum();
         let is_verified = verified > self.sources / 2;
-        let mut oldest =
-            Vec::from_iter(self.reports.iter_mut().filter(|(_, it)| it.is_verified == is_verified));
+        let mut oldest: Vec<_> = self
+            .reports
+            .iter_mut()
+            .filter(|(_, report)| report.is_verified == is_verified)
+            .collect();
         oldest.sort_by_key(|(_, report)| report.arrived_ms);
+
         for (_, report) in &mut oldest {
             if self.sources > TARGET && report.sources.len() > 1 {
                 self.sources -= weight(report);
@@ -148,6 +168,7 @@ impl State {
                 self.sources += weight(report);
             }
         }
+
         let mut dropped = Vec::new();
         for (key, report) in oldest {
             if self.sources > TARGET {
@@ -158,12 +179,12 @@ impl State {
         let dropped = dropped.iter().filter_map(|key| self.reports.remove(key));
         if let Some(arrived_ms) = dropped.map(|report| report.arrived_ms).max() {
             let id = OVERFLOW.to_owned();
-            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..<_>::default() });
+            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..Default::default() });
         }
     }
 
     fn expire(&mut self, now: UnixMs) {
-        self.reports.retain(|_, report| now.since(UnixMs(report.arrived_ms)) < KEPT);
+        self.reports.retain(|_, report| now.since(UnixMs(report.arrived_ms)) < RETENTION);
         self.sources = self.reports.values().map(weight).sum();
     }
 }
@@ -182,21 +203,20 @@ impl ReceivedReports {
     pub fn summary(&self, domain: &str, now: UnixMs) -> Vec<pb::ReportedSource> {
         let mut state = self.0.locked();
         state.expire(now);
+
         let mut sums: BTreeMap<(&str, &str), pb::ReportedSource> = BTreeMap::new();
         for report in state.reports.values().filter(|report| report.domain == domain) {
-            let reporter = format!(
-                "{}{}",
-                report.sender,
-                if report.is_verified { "" } else { " (unverified)" }
-            );
-            for one in &report.sources {
-                let sum = sums.entry((&one.kind, &one.source)).or_default();
+            let suffix = if report.is_verified { "" } else { " (unverified)" };
+            let reporter = format!("{}{suffix}", report.sender);
+            for row in &report.sources {
+                let sum = sums.entry((&row.kind, &row.source)).or_default();
                 add_up(
                     sum,
-                    &pb::ReportedSource { reporters: vec![reporter.clone()], ..one.clone() },
+                    &pb::ReportedSource { reporters: vec![reporter.clone()], ..row.clone() },
                 );
             }
         }
+
         for overflow in state.reports.values().filter(|report| report.id == OVERFLOW) {
             let which = if overflow.is_verified { "verified" } else { "unverified" };
             let why = format!("the cluster had no room for its oldest {which} reports");
@@ -220,18 +240,20 @@ impl Topic for ReceivedReports {
     fn take_update(&self) -> pb::ClientNews {
         let update = &mut self.0.locked().update;
         let reports = update.split_off(update.len().saturating_sub(PAGE_REPORTS));
-        pb::ClientNews { reports, ..<_>::default() }
+        pb::ClientNews { reports, ..Default::default() }
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
         let mut state = self.0.locked();
-        update.reports.drain(..).for_each(|report| state.insert(report));
+        for report in update.reports.drain(..) {
+            state.insert(report);
+        }
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let all = Vec::from_iter(self.0.locked().reports.values().cloned());
         all.chunks(PAGE_REPORTS)
-            .map(|page| pb::ClientNews { reports: page.to_vec(), ..<_>::default() })
+            .map(|page| pb::ClientNews { reports: page.to_vec(), ..Default::default() })
             .collect()
     }
 
@@ -256,9 +278,11 @@ impl Persistent for ReceivedReports {
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
         let mut state = self.0.locked();
-        let reports =
-            records.iter().filter_map(|(_, value)| pb::ReceivedReport::decode(&**value).ok());
-        reports.for_each(|report| state.insert(report));
+        for (_, value) in &records {
+            if let Ok(report) = pb::ReceivedReport::decode(value.as_slice()) {
+                state.insert(report);
+            }
+        }
     }
 }
 
@@ -273,7 +297,7 @@ mod tests {
         let reports = ReceivedReports::default();
         let arrived_ms = SystemClock.now().0;
         for id in ["monday", "tuesday"] {
-            reports.add(pb::ReceivedReport { id: id.to_owned(), arrived_ms, ..<_>::default() });
+            reports.add(pb::ReceivedReport { id: id.to_owned(), arrived_ms, ..Default::default() });
         }
         assert_eq!(BTreeMap::from_iter(reports.dump(&SystemClock)).len(), 2);
     }
@@ -291,7 +315,7 @@ mod tests {
                 pb::ReportedSource {
                     source: is_verified.to_string(),
                     passed: 1,
-                    ..<_>::default()
+                    ..Default::default()
                 };
                 sources
             ],
@@ -302,15 +326,15 @@ mod tests {
         (1..2_000).for_each(|id| received.add(report(id, false, 100)));
         let summary = received.summary("a.example", UnixMs(2_000));
         assert!(received.0.locked().sources <= SOURCES_MAX);
-        assert_eq!(summary.iter().map(|it| it.passed).sum::<u64>(), 199_901);
+        assert_eq!(summary.iter().map(|row| row.passed).sum::<u64>(), 199_901);
         assert_eq!((summary[1].passed, &*summary[1].reporters[0]), (1, "b.example"));
 
         (2_000..40_000).for_each(|id| received.add(report(id, false, 1)));
         let summary = received.summary("a.example", UnixMs(40_000));
         assert!(received.0.locked().sources <= SOURCES_MAX);
         assert_eq!(summary[0].source, MISSING);
-        assert!(summary.iter().any(|it| it.source == "true"), "{summary:?}");
-        assert_eq!(received.summary("a.example", UnixMs(40_000).plus(KEPT)), []);
+        assert!(summary.iter().any(|row| row.source == "true"), "{summary:?}");
+        assert_eq!(received.summary("a.example", UnixMs(40_000).plus(RETENTION)), []);
     }
 
     #[test]
@@ -320,7 +344,7 @@ mod tests {
             source: source.to_owned(),
             passed,
             failed,
-            ..<_>::default()
+            ..Default::default()
         };
         let mut all = vec![row("dmarc", "own", 3, 0), row("tls", "provider", 2, 0)];
         all.extend((1..=100).map(|failed: u64| row("dmarc", &failed.to_string(), 0, failed)));

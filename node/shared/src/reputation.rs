@@ -1,4 +1,5 @@
-//! Carries what nodes learn about clients ([`ppsw_policy::clients`]), and shows it to operators.
+//! Shares the reputations and greylisting records of clients ([`ppsw_policy::clients`]) between
+//! nodes, saves them over a restart, and lists them for operators.
 
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use crate::{
     cache::{Persistent, Record},
 };
 
-/// Interval between broadcasts. A client that has to wait comes back after minutes.
-const TELL_PERIOD: Duration = Duration::from_secs(5);
+/// Interval between broadcasts. It is short enough, because a greylisted client retries only after
+/// minutes.
+const BROADCAST_PERIOD: Duration = Duration::from_secs(5);
 
 /// Records in one answer, some hundred kilobytes.
 const LISTED_MAX: usize = 5_000;
@@ -30,7 +32,7 @@ impl Topic for Clients {
     }
 
     fn period(&self) -> Duration {
-        TELL_PERIOD
+        BROADCAST_PERIOD
     }
 
     fn take_update(&self) -> pb::ClientNews {
@@ -44,33 +46,23 @@ impl Topic for Clients {
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let Records { histories, tries, resets } = Self::snapshot(self);
         let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
-        let history = |(subject, history): &(ReputationKey, History)| pb::ClientHistory {
-            network: subject.network.to_string(),
-            domain: subject.domain.clone(),
-            numbers: history.to_numbers(),
-        };
+
         // The first page carries the resets even if there are no histories.
-        let histories = [&[][..]].into_iter().chain(histories.chunks(PAGE_RECORDS));
-        let histories = histories.map(|page| pb::ClientNews {
-            histories: page.iter().map(history).collect(),
-            resets: resets.clone(),
-            ..pb::ClientNews::default()
-        });
-        let tries = tries.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
-            tries: page.iter().map(try_to_proto).collect(),
-            ..pb::ClientNews::default()
-        });
-        histories.chain(tries).collect()
+        let mut pages = vec![pb::ClientNews { resets: resets.clone(), ..Default::default() }];
+        for page in histories.chunks(PAGE_RECORDS) {
+            let histories = page.iter().map(history_to_proto).collect();
+            pages.push(pb::ClientNews { histories, resets: resets.clone(), ..Default::default() });
+        }
+        for page in tries.chunks(PAGE_RECORDS) {
+            let tries = page.iter().map(try_to_proto).collect();
+            pages.push(pb::ClientNews { tries, ..Default::default() });
+        }
+        pages
     }
 
     fn merge(&self, page: pb::ClientNews, now: UnixMs) {
-        let history = |heard: pb::ClientHistory| {
-            let subject =
-                ReputationKey { network: heard.network.parse().ok()?, domain: heard.domain };
-            Some((subject, History::from_numbers(&heard.numbers)?))
-        };
         let records = Records {
-            histories: page.histories.into_iter().filter_map(history).collect(),
+            histories: page.histories.into_iter().filter_map(history_from_proto).collect(),
             tries: page.tries.iter().filter_map(try_from_proto).collect(),
             resets: page.resets.iter().filter_map(reset_from_proto).collect(),
         };
@@ -83,6 +75,8 @@ impl Topic for Clients {
     }
 }
 
+/// Lists the clients that match an operator's request.
+///
 /// # Errors
 /// A condition is invalid. The text says what was expected.
 pub fn list(
@@ -92,8 +86,8 @@ pub fn list(
 ) -> Result<pb::ListClientsReply, String> {
     let pb::ListClientsRequest { network: client, domain, limit, .. } = request;
     let wanted = Wanted {
-        network: (!client.is_empty()).then(|| network("--client", client)).transpose()?,
-        domain: (!domain.is_empty()).then(|| domain.clone()),
+        network: if client.is_empty() { None } else { Some(network("--client", client)?) },
+        domain: if domain.is_empty() { None } else { Some(domain.clone()) },
     };
     let period = match request.period() {
         pb::ClientPeriod::Hour => Period::Hour,
@@ -104,14 +98,17 @@ pub fn list(
         0 => LISTED_MAX,
         limit => limit.min(LISTED_MAX),
     };
+
     let (found, number) = clients.list(&wanted, period, limit, now);
     let clients = found.into_iter().map(|ClientRecord { subject, counts, reputation }| {
-        let (acts, reputation) = (acts(subject, counts), reputation.word().to_owned());
-        pb::ClientRecord { acts: Some(acts), reputation }
+        let reputation = reputation.word().to_owned();
+        pb::ClientRecord { acts: Some(acts(subject, counts)), reputation }
     });
     Ok(pb::ListClientsReply { clients: clients.collect(), found: number as u64 })
 }
 
+/// Resets the reputation of the clients in a network.
+///
 /// # Errors
 /// The text is not a network.
 pub fn forget(
@@ -134,6 +131,24 @@ fn to_proto(update: StateUpdate) -> pb::ClientNews {
     }
 }
 
+fn history_to_proto((subject, history): &(ReputationKey, History)) -> pb::ClientHistory {
+    pb::ClientHistory {
+        network: subject.network.to_string(),
+        domain: subject.domain.clone(),
+        numbers: history.to_numbers(),
+    }
+}
+
+fn history_from_proto(message: pb::ClientHistory) -> Option<(ReputationKey, History)> {
+    let subject = ReputationKey { network: message.network.parse().ok()?, domain: message.domain };
+    Some((subject, History::from_numbers(&message.numbers)?))
+}
+
+/// Reads a time for which 0 means "never".
+fn optional_time(ms: u64) -> Option<UnixMs> {
+    if ms == 0 { None } else { Some(UnixMs(ms)) }
+}
+
 fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
     pb::GreylistTry {
         id: id.to_vec().into(),
@@ -142,17 +157,17 @@ fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
     }
 }
 
-fn try_from_proto(heard: &pb::GreylistTry) -> Option<(TryId, Try)> {
-    let passed = (heard.passed_ms != 0).then_some(UnixMs(heard.passed_ms));
-    Some((TryId::try_from(&*heard.id).ok()?, Try { first: UnixMs(heard.first_ms), passed }))
+fn try_from_proto(message: &pb::GreylistTry) -> Option<(TryId, Try)> {
+    let passed = optional_time(message.passed_ms);
+    Some((TryId::try_from(&*message.id).ok()?, Try { first: UnixMs(message.first_ms), passed }))
 }
 
 fn reset_to_proto(reset: &Reset) -> pb::ReputationReset {
     pb::ReputationReset { network: reset.network.to_string(), at_ms: reset.at.0 }
 }
 
-fn reset_from_proto(heard: &pb::ReputationReset) -> Option<Reset> {
-    Some(Reset { at: UnixMs(heard.at_ms), network: heard.network.parse().ok()? })
+fn reset_from_proto(message: &pb::ReputationReset) -> Option<Reset> {
+    Some(Reset { at: UnixMs(message.at_ms), network: message.network.parse().ok()? })
 }
 
 fn acts(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
@@ -162,24 +177,29 @@ fn acts(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
     pb::ClientActs { network: network.to_string(), domain, counts: Some(counts) }
 }
 
-/// Leaves out what only a newer version can have sent.
+fn acts_from_proto(acts: pb::ClientActs) -> Option<(ReputationKey, Counts)> {
+    let pb::ClientCounts { accepted, refused, spam, infected, unknown_users } = acts.counts?;
+    let subject = ReputationKey { network: acts.network.parse().ok()?, domain: acts.domain };
+    Some((subject, Counts([accepted, refused, spam, infected, unknown_users])))
+}
+
+/// Takes this topic's fields out of an update. Entries that cannot be read come from a newer
+/// version, and are skipped.
 fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
-    let acts = std::mem::take(&mut update.acts).into_iter().filter_map(|acts| {
-        let pb::ClientCounts { accepted, refused, spam, infected, unknown_users } = acts.counts?;
-        let subject = ReputationKey { network: acts.network.parse().ok()?, domain: acts.domain };
-        Some((subject, Counts([accepted, refused, spam, infected, unknown_users])))
-    });
+    let acts = std::mem::take(&mut update.acts).into_iter().filter_map(acts_from_proto).collect();
     let tries = std::mem::take(&mut update.tries).iter().filter_map(try_from_proto).collect();
-    let (resets, networks) =
-        (std::mem::take(&mut update.resets), std::mem::take(&mut update.forgotten));
-    // Older nodes send no time. All others should record the same one, so they take the day.
-    let at = UnixMs(now.0 - now.0 % DAY_MS);
-    let undated = |network: &String| Some(Reset { at, network: network.parse().ok()? });
-    let forgotten = match resets.is_empty() {
-        true => networks.iter().filter_map(undated).collect(),
-        false => resets.iter().filter_map(reset_from_proto).collect(),
+    let resets = std::mem::take(&mut update.resets);
+    let networks = std::mem::take(&mut update.forgotten);
+
+    let forgotten = if resets.is_empty() {
+        // Older nodes send no time. All others should record the same one, so they take the day.
+        let at = UnixMs(now.0 - now.0 % DAY_MS);
+        let networks = networks.iter().filter_map(|network| network.parse().ok());
+        networks.map(|network| Reset { at, network }).collect()
+    } else {
+        resets.iter().filter_map(reset_from_proto).collect()
     };
-    StateUpdate { acts: acts.collect(), tries, forgotten }
+    StateUpdate { acts, tries, forgotten }
 }
 
 /// First bytes of the keys in the store.
@@ -194,21 +214,10 @@ impl Persistent for Clients {
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let Records { histories, tries, resets } = self.records();
-        let history = |(subject, history): (ReputationKey, History)| {
-            // A blank separates the domain, if there is one.
-            let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
-            let key = format!("{}{}{domain}", char::from(HISTORY), subject.network).into_bytes();
-            let numbers = history.to_numbers().into_iter().flat_map(u32::to_be_bytes);
-            (key, numbers.collect())
-        };
-        let delivery = |(id, known): (TryId, Try)| {
-            let times = [known.first, known.passed.unwrap_or_default()];
-            let key = [&[TRY], id.as_slice()].concat();
-            (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
-        };
-        let reset = |reset| ([vec![RESET], reset_to_proto(reset).encode_to_vec()].concat(), vec![]);
-        let records = histories.into_iter().map(history).chain(tries.into_iter().map(delivery));
-        records.chain(resets.iter().map(reset)).collect()
+        let histories = histories.into_iter().map(history_record);
+        let tries = tries.into_iter().map(try_record);
+        let resets = resets.iter().map(reset_record);
+        histories.chain(tries).chain(resets).collect()
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
@@ -228,6 +237,25 @@ impl Persistent for Clients {
     }
 }
 
+fn history_record((subject, history): (ReputationKey, History)) -> Record {
+    // A blank separates the domain, if there is one.
+    let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
+    let key = format!("{}{}{domain}", char::from(HISTORY), subject.network).into_bytes();
+    let numbers = history.to_numbers().into_iter().flat_map(u32::to_be_bytes);
+    (key, numbers.collect())
+}
+
+fn try_record((id, attempt): (TryId, Try)) -> Record {
+    let times = [attempt.first, attempt.passed.unwrap_or_default()];
+    let key = [&[TRY], id.as_slice()].concat();
+    (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
+}
+
+fn reset_record(reset: &Reset) -> Record {
+    let key = [vec![RESET], reset_to_proto(reset).encode_to_vec()].concat();
+    (key, Vec::new())
+}
+
 fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)> {
     let subject = std::str::from_utf8(subject).ok()?;
     let (network, domain) = match subject.split_once(' ') {
@@ -244,8 +272,8 @@ fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)
 
 fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
     let ([first, passed], []) = value.as_chunks::<8>() else { return None };
-    let [first, passed] = [first, passed].map(|bytes| UnixMs(u64::from_be_bytes(*bytes)));
-    let passed = (passed != UnixMs::default()).then_some(passed);
+    let first = UnixMs(u64::from_be_bytes(*first));
+    let passed = optional_time(u64::from_be_bytes(*passed));
     Some((id.try_into().ok()?, Try { first, passed }))
 }
 
@@ -264,7 +292,7 @@ mod tests {
         for domain in ["a.example", "", "bad domain"] {
             (0..9).for_each(|_| clients.count(client, domain, ClientEvent::Spam, now));
         }
-        clients.wait((client, None), "", "b@y.example", TELL_PERIOD, now);
+        clients.wait((client, None), "", "b@y.example", BROADCAST_PERIOD, now);
         (clients, client, now)
     }
 
@@ -283,7 +311,7 @@ mod tests {
         let other = Clients::default();
         Topic::learn(&other, &mut to_proto(update), now);
         assert_eq!(other.reputation(client, "", now).0, Reputation::Bad);
-        let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..<_>::default() };
+        let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..Default::default() };
         Topic::learn(&other, &mut damaged, now);
     }
 

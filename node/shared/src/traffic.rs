@@ -1,5 +1,5 @@
-//! The mail of the last day, by node and minute, for the charts of the status page. Each node has the samples
-//! of all, so the charts outlast a restart and the loss of a node.
+//! Counts the mail of the last day by node and minute, for the charts of the status page. Each node
+//! has the samples of all, so the charts outlast a restart and the loss of a node.
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +35,7 @@ pub struct Traffic {
     clock: Arc<dyn Clock>,
     /// Returns this node's totals since its start, and the length of its queue.
     measure: Box<dyn Fn() -> pb::TrafficSample + Send + Sync>,
+    /// The last result of `measure`.
     measured: Mutex<pb::TrafficSample>,
     samples: Mutex<Samples>,
     pub hours: Arc<TrafficHours>,
@@ -47,7 +48,8 @@ impl Traffic {
         counters: TrafficCounters,
         measure: impl Fn() -> pb::TrafficSample + Send + Sync + 'static,
     ) -> Self {
-        let (measured, samples) = Default::default();
+        let measured = Mutex::default();
+        let samples = Mutex::default();
         let hours = Arc::new(TrafficHours::new(node, counters, clock.now()));
         Self { node, clock, measure: Box::new(measure), measured, samples, hours }
     }
@@ -56,17 +58,18 @@ impl Traffic {
         self.samples.locked().values().copied().collect()
     }
 
-    /// Takes the mail since the last update into the counts, before they are saved for the next process.
+    /// Counts the mail since the last update. Call this before the samples are saved at shutdown.
     pub fn count_last_mail(&self) {
         self.take_update();
     }
 
-    /// Within a minute, each number only grows, so the highest is the latest.
-    fn add(&self, heard: impl IntoIterator<Item = pb::TrafficSample>, now: UnixMs) {
+    /// Merges samples. Within a minute, each number only grows, so the highest is the latest.
+    fn add(&self, received: impl IntoIterator<Item = pb::TrafficSample>, now: UnixMs) {
         let mut samples = self.samples.locked();
-        for new in
-            heard.into_iter().filter(|it| it.minute.abs_diff(now.0 / MINUTE_MS) <= KEPT_MINUTES)
-        {
+        for new in received {
+            if new.minute.abs_diff(now.0 / MINUTE_MS) > KEPT_MINUTES {
+                continue;
+            }
             let known = samples.entry((new.minute, new.node)).or_insert(new);
             known.accepted = known.accepted.max(new.accepted);
             known.delivered = known.delivered.max(new.delivered);
@@ -87,22 +90,25 @@ impl Topic for Traffic {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let (now, minute) = ((self.measure)(), self.clock.now().0 / MINUTE_MS);
-        let before = std::mem::replace(&mut *self.measured.locked(), now);
+        let totals = (self.measure)();
+        let minute = self.clock.now().0 / MINUTE_MS;
+        let before = std::mem::replace(&mut *self.measured.locked(), totals);
+
         let mut samples = self.samples.locked();
-        samples.retain(|(kept, _), _| kept.abs_diff(minute) <= KEPT_MINUTES);
+        samples.retain(|(sample_minute, _), _| sample_minute.abs_diff(minute) <= KEPT_MINUTES);
         let empty = pb::TrafficSample { node: self.node, minute, ..pb::TrafficSample::default() };
         let old = samples.get(&(minute, self.node)).copied().unwrap_or(empty);
         let new = pb::TrafficSample {
-            accepted: old.accepted + now.accepted.saturating_sub(before.accepted),
-            delivered: old.delivered + now.delivered.saturating_sub(before.delivered),
-            deferred: old.deferred + now.deferred.saturating_sub(before.deferred),
-            rejected: old.rejected + now.rejected.saturating_sub(before.rejected),
-            queued: old.queued.max(now.queued),
+            accepted: old.accepted + totals.accepted.saturating_sub(before.accepted),
+            delivered: old.delivered + totals.delivered.saturating_sub(before.delivered),
+            deferred: old.deferred + totals.deferred.saturating_sub(before.deferred),
+            rejected: old.rejected + totals.rejected.saturating_sub(before.rejected),
+            queued: old.queued.max(totals.queued),
             ..old
         };
+
         let traffic_hours = Vec::from_iter(self.hours.take_update(self.clock.now()));
-        let mut update = pb::ClientNews { traffic_hours, ..<_>::default() };
+        let mut update = pb::ClientNews { traffic_hours, ..Default::default() };
         if new != old {
             samples.insert((minute, self.node), new);
             update.traffic.push(new);
@@ -120,12 +126,12 @@ impl Topic for Traffic {
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let mut pages = Vec::new();
         for samples in self.samples().chunks(PAGE_RECORDS) {
-            pages.push(pb::ClientNews { traffic: samples.to_vec(), ..<_>::default() });
+            pages.push(pb::ClientNews { traffic: samples.to_vec(), ..Default::default() });
         }
         let mut hours = self.hours.since(0).peekable();
         while hours.peek().is_some() {
             let traffic_hours = hours.by_ref().take(PAGE_HOURS).collect();
-            pages.push(pb::ClientNews { traffic_hours, ..<_>::default() });
+            pages.push(pb::ClientNews { traffic_hours, ..Default::default() });
         }
         pages
     }
@@ -145,10 +151,12 @@ impl Persistent for Traffic {
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let key = |sample: &pb::TrafficSample| {
-            [sample.minute, sample.node].map(u64::to_be_bytes).concat()
-        };
-        self.samples().iter().map(|sample| (key(sample), sample.encode_to_vec())).collect()
+        let mut records = Vec::new();
+        for sample in self.samples() {
+            let key = [sample.minute, sample.node].map(u64::to_be_bytes).concat();
+            records.push((key, sample.encode_to_vec()));
+        }
+        records
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
@@ -170,8 +178,10 @@ mod tests {
     fn each_message_counts_once_on_every_node() {
         let accepted = Arc::new(AtomicU64::new(3));
         let total = Arc::clone(&accepted);
-        let measure =
-            move || pb::TrafficSample { accepted: total.load(Ordering::Relaxed), ..<_>::default() };
+        let measure = move || pb::TrafficSample {
+            accepted: total.load(Ordering::Relaxed),
+            ..Default::default()
+        };
         let one = Traffic::new(1, Arc::new(SystemClock), TrafficCounters::default(), measure);
         let other = Traffic::new(
             2,

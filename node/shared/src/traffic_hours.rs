@@ -1,5 +1,5 @@
-//! The mail of the last month, by node and hour, for the console and `ppswctl traffic`. It travels with the samples of
-//! [`super::traffic`], so each node has the hours of all.
+//! Counts the mail of the last month by node and hour, for the console and `ppswctl traffic`. The
+//! records are broadcast with the samples of [`super::traffic`], so each node has those of all.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -28,6 +28,7 @@ type Key = (u64, NodeId, u64);
 
 pub struct TrafficHours {
     node: NodeId,
+    /// A random id of this process, so that a restart does not overwrite the hour's earlier record.
     run: u64,
     counters: TrafficCounters,
     /// The hour to which the counters belong.
@@ -66,31 +67,33 @@ impl TrafficHours {
         if has_ended {
             self.records.locked().retain(|(hour, ..), _| is_kept(*hour, now));
         }
-        self.add(&record, now).then_some(record)
+        if self.add(&record, now) { Some(record) } else { None }
     }
 
-    /// Returns whether the record was news.
+    /// Stores a record, unless it is outdated or too far from now. Returns whether it was stored.
     pub(super) fn add(&self, record: &pb::TrafficHour, now: UnixMs) -> bool {
         let key = (record.hour, record.node, record.run);
         let mut records = self.records.locked();
-        let known = records.get(&key).map_or(0, |stored| stored.revision);
-        let is_news = record.revision > known && is_kept(record.hour, now);
-        if is_news {
-            let outcomes = record.outcomes.unwrap_or_default();
-            let encoded = record.encode_to_vec().into();
-            records.insert(key, Stored { revision: record.revision, outcomes, encoded });
+        let stored_revision = records.get(&key).map_or(0, |stored| stored.revision);
+        if record.revision <= stored_revision || !is_kept(record.hour, now) {
+            return false;
         }
-        is_news
+
+        let outcomes = record.outcomes.unwrap_or_default();
+        let encoded = record.encode_to_vec().into();
+        records.insert(key, Stored { revision: record.revision, outcomes, encoded });
+        true
     }
 
     /// Returns the records from an hour on.
     pub(super) fn since(&self, first: u64) -> impl Iterator<Item = pb::TrafficHour> + use<> {
         let records = self.records.locked();
         let encoded: Vec<Bytes> =
-            records.range((first, 0, 0)..).map(|(_, it)| it.encoded.clone()).collect();
-        encoded.into_iter().filter_map(|it| pb::TrafficHour::decode(it).ok())
+            records.range((first, 0, 0)..).map(|(_, stored)| stored.encoded.clone()).collect();
+        encoded.into_iter().filter_map(|bytes| pb::TrafficHour::decode(bytes).ok())
     }
 
+    /// Returns the outcomes of the whole cluster for each hour of the last week.
     pub fn last_week(&self, now: UnixMs) -> Hours {
         let first = (now.0 / HOUR_MS).saturating_sub(7 * 24);
         let mut hours = Hours::new();
@@ -104,11 +107,14 @@ impl TrafficHours {
     fn busiest_users(&self, now: UnixMs) -> Vec<pb::NamedCount> {
         let mut users = Tally::new(usize::MAX);
         for record in self.since((now.0 / HOUR_MS).saturating_sub(1)) {
-            record.users.iter().for_each(|it| users.add(&it.name, it.count));
+            for user in &record.users {
+                users.add(&user.name, user.count);
+            }
         }
         users.top_counts(SHOWN_MAX)
     }
 
+    /// Sums up the traffic of all nodes in equal intervals, of which the last includes this hour.
     pub fn summary(&self, period: Period, now: UnixMs) -> pb::TrafficReply {
         let (intervals, hours_each) = match period {
             Period::Day => (24, 1),
@@ -117,19 +123,20 @@ impl TrafficHours {
         };
         let last = now.0 / HOUR_MS;
         let first = (last + 1).saturating_sub(intervals as u64 * hours_each);
+
         let names = ["accepted", "delivered", "deferred", "failed", "refused"];
         let mut outcomes = names
             .map(|name| pb::TrafficSeries { name: name.to_owned(), counts: vec![0; intervals] });
         let mut refusals = Tally::<String, Vec<u64>>::new(usize::MAX);
         let mut senders = Tally::new(usize::MAX);
         let mut destinations = Tally::new(usize::MAX);
+
         for record in self.since(first).take_while(|record| record.hour <= last) {
             let interval = ((record.hour - first) / hours_each) as usize;
             let pb::Outcomes { accepted, delivered, deferred, failed, refused, .. } =
                 record.outcomes.unwrap_or_default();
-            for (series, count) in
-                outcomes.iter_mut().zip([accepted, delivered, deferred, failed, refused])
-            {
+            let counts = [accepted, delivered, deferred, failed, refused];
+            for (series, count) in outcomes.iter_mut().zip(counts) {
                 series.counts[interval] += count;
             }
             for refusal in &record.refusals {
@@ -138,9 +145,14 @@ impl TrafficHours {
                     counts[interval] += refusal.count;
                 });
             }
-            record.senders.iter().for_each(|it| senders.add(&it.name, it.count));
-            record.destinations.iter().for_each(|it| destinations.add(&it.name, it.count));
+            for sender in &record.senders {
+                senders.add(&sender.name, sender.count);
+            }
+            for destination in &record.destinations {
+                destinations.add(&destination.name, destination.count);
+            }
         }
+
         let refusals = refusals.top(SHOWN_MAX).into_iter();
         pb::TrafficReply {
             start_ms: first * HOUR_MS,

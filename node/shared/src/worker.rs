@@ -1,7 +1,7 @@
 //! A thread for work that needs much memory for a moment.
 //!
-//! The allocator keeps what a thread has freed for that thread. In time, each thread of a pool
-//! would keep room for the largest job.
+//! The allocator reserves freed memory for the thread that has freed it. On a pool, each thread
+//! would therefore end up holding enough memory for the largest job.
 
 use std::{sync::mpsc, thread};
 
@@ -16,14 +16,8 @@ pub(super) struct Worker(mpsc::Sender<Job>);
 impl Worker {
     pub(super) fn new(name: &str) -> Self {
         let (jobs, waiting) = mpsc::channel::<Job>();
-        let work = move || {
-            for job in waiting {
-                job();
-                // The allocator returns memory only during its calls, and this thread now sleeps.
-                mimalloc::collect(true);
-            }
-        };
-        if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
+        let builder = thread::Builder::new().name(name.to_owned());
+        if let Err(error) = builder.spawn(move || run_jobs(waiting)) {
             tracing::warn!(name, %error, "cannot start a thread");
         }
         Self(jobs)
@@ -44,5 +38,13 @@ impl Worker {
         self.spawn(move || drop(answer.send(job())));
         // This way the runtime knows of the work, and waits for it when it shuts down.
         spawn_blocking(move || answered.recv().ok()).await.ok()?
+    }
+}
+
+fn run_jobs(jobs: mpsc::Receiver<Job>) {
+    for job in jobs {
+        job();
+        // The allocator returns memory only during its calls, and this thread now sleeps.
+        mimalloc::collect(true);
     }
 }

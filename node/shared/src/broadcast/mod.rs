@@ -1,8 +1,11 @@
 //! Shares soft state between nodes: state that each node has in memory, outside the replicated logs.
 //!
-//! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there are
-//! none. A node that starts, or that finds a gap in the numbers, fetches a snapshot from the sender
-//! and merges it. Older versions ignore the numbers and have no snapshots, but send and read the same updates.
+//! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there
+//! are none. Both carry a *stamp*: the node, the topic, the number, and a random *run* id that
+//! changes with each restart. A node that starts, or that finds a gap in the numbers, fetches a
+//! snapshot from the sender and merges it.
+//!
+//! Older versions ignore the numbers and have no snapshots, but send and read the same updates.
 
 mod peers;
 
@@ -63,7 +66,7 @@ pub trait Topic: Send + Sync {
     fn snapshots_needed(&self) -> usize {
         usize::MAX
     }
-    /// Tells the topic until when it may assume that it has missed nothing. `None`: not now.
+    /// Tells the topic until when, if at all, it may assume that it has missed nothing.
     fn set_current_until(&self, _until: Option<UnixMs>) {}
 }
 
@@ -77,6 +80,7 @@ pub struct Broadcast {
     worker: Worker,
 }
 
+/// A topic with the state of its exchange.
 struct Channel {
     topic: Arc<dyn Topic>,
     /// The number of the last update of this node.
@@ -88,14 +92,9 @@ struct Channel {
 
 impl Broadcast {
     pub fn new(node: NodeId, clock: Arc<dyn Clock>, topics: Vec<Arc<dyn Topic>>) -> Self {
-        let channel = |topic| Channel {
-            topic,
-            number: AtomicU64::default(),
-            peers: Mutex::default(),
-            served: Mutex::default(),
-        };
-        let channels = topics.into_iter().map(channel).collect();
-        let (is_running, worker) = (AtomicBool::new(false), Worker::new("snapshots"));
+        let channels = topics.into_iter().map(Channel::new).collect();
+        let is_running = AtomicBool::new(false);
+        let worker = Worker::new("snapshots");
         Self { channels, node, run: rand::random(), clock, is_running, worker }
     }
 
@@ -103,17 +102,21 @@ impl Broadcast {
     /// because other nodes rely on snapshots from now on. Never returns.
     pub async fn run(&self, plane: &Plane) {
         self.is_running.store(true, Ordering::Release);
-        let share = |channel| async move {
-            tokio::join!(self.send_updates(channel, plane), self.catch_up(channel, plane));
-        };
-        join_all(self.channels.iter().map(share)).await;
+        join_all(self.channels.iter().map(|channel| self.share(channel, plane))).await;
+    }
+
+    async fn share(&self, channel: &Channel, plane: &Plane) {
+        tokio::join!(self.send_updates(channel, plane), self.catch_up(channel, plane));
     }
 
     /// Applies an update from another node.
     pub fn receive(&self, mut update: pb::ClientNews) {
+        // A heartbeat is empty except for its stamp.
         let stamp = update.stamp.take();
-        let (has_update, now) = (update != pb::ClientNews::default(), self.clock.now());
+        let has_update = update != pb::ClientNews::default();
         update.stamp.clone_from(&stamp);
+
+        let now = self.clock.now();
         for channel in &self.channels {
             channel.topic.learn(&mut update, now);
         }
@@ -127,14 +130,11 @@ impl Broadcast {
     /// Returns a snapshot for another node. `None` if the topic is unknown, or the node has to ask
     /// again later.
     pub async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
-        let channel = self.channel(topic).filter(|_| self.is_running.load(Ordering::Acquire))?;
-        {
-            let (mut served, now) = (channel.served.locked(), self.clock.instant());
-            if served.is_some_and(|served| now < served + SNAPSHOT_PAUSE) {
-                return None;
-            }
-            *served = Some(now);
+        let channel = self.channel(topic)?;
+        if !self.is_running.load(Ordering::Acquire) || !channel.claim_snapshot(&*self.clock) {
+            return None;
         }
+
         // The stamp is taken first, so that the pages contain all updates up to its number.
         let first = self.stamped(channel, pb::ClientNews::default());
         let topic = Arc::clone(&channel.topic);
@@ -145,11 +145,13 @@ impl Broadcast {
     async fn send_updates(&self, channel: &Channel, plane: &Plane) {
         let mut heartbeat = self.clock.instant();
         loop {
-            let (update, state) = (channel.topic.take_update(), plane.state());
+            let update = channel.topic.take_update();
+            let state = plane.state();
             let has_update = update != pb::ClientNews::default();
             channel.number.fetch_add(has_update.into(), Ordering::AcqRel);
             let update = self.stamped(channel, update);
             channel.topic.stamped(&update);
+
             if state.known() && (has_update || self.clock.instant() >= heartbeat) {
                 heartbeat = self.clock.instant() + HEARTBEAT_PERIOD;
                 let answered = plane.broadcast(update).await;
@@ -163,12 +165,15 @@ impl Broadcast {
         }
     }
 
+    /// Keeps fetching snapshots from the nodes whose updates this one has missed.
     async fn catch_up(&self, channel: &Channel, plane: &Plane) {
         loop {
             let mut ahead = channel.peers.locked().ahead(self.clock.now());
             // Nodes that all ask in the same order would wait for each other.
             ahead.shuffle(&mut rand::rng());
-            let (topic, mut needed) = (channel.topic.name(), channel.topic.snapshots_needed());
+
+            let topic = channel.topic.name();
+            let mut needed = channel.topic.snapshots_needed();
             for node in ahead {
                 if needed == 0 {
                     channel.update(self.clock.now(), |peers| peers.waive(node));
@@ -197,6 +202,7 @@ impl Broadcast {
         let stamp = stamp.ok_or_else(|| PlaneError::Peer("the snapshot has no stamp".into()))?;
         let now = self.clock.now();
         channel.update(now, |peers| peers.heard(&stamp, false, now));
+
         for _ in 0..PAGES_MAX {
             let Some(page) = pages.try_next().await? else {
                 channel.update(self.clock.now(), |peers| peers.merged(&stamp));
@@ -223,6 +229,26 @@ impl Broadcast {
 }
 
 impl Channel {
+    fn new(topic: Arc<dyn Topic>) -> Self {
+        Self {
+            topic,
+            number: AtomicU64::default(),
+            peers: Mutex::default(),
+            served: Mutex::default(),
+        }
+    }
+
+    /// Notes that a snapshot is served now. Returns false if the previous one was too recent.
+    fn claim_snapshot(&self, clock: &dyn Clock) -> bool {
+        let mut served = self.served.locked();
+        let now = clock.instant();
+        if served.is_some_and(|served| now < served + SNAPSHOT_PAUSE) {
+            return false;
+        }
+        *served = Some(now);
+        true
+    }
+
     /// Changes what is known about the other nodes, and tells the topic whether it is up to date.
     fn update(&self, now: UnixMs, change: impl FnOnce(&mut Peers)) {
         let mut peers = self.peers.locked();

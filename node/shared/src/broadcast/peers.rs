@@ -1,4 +1,5 @@
-//! Tracks which updates of the other nodes this node has, for one topic. Pure: the caller passes the time.
+//! Tracks which updates of the other nodes this node has received, for one topic. This module does
+//! no I/O, and the caller passes the time.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,7 +27,9 @@ struct Peer {
 /// The updates of one process.
 #[derive(Clone, Copy, Debug)]
 struct Stream {
+    /// The random id of the process.
     run: u64,
+    /// The highest number that it has announced.
     last: u64,
     /// The highest number that is missing here. 0 stands for what the process knew at its start.
     missing: Option<u64>,
@@ -34,13 +37,15 @@ struct Stream {
 }
 
 impl Peer {
-    fn is_behind(&self, now: UnixMs) -> bool {
+    /// Whether the peer is reachable, and may have updates that this node lacks.
+    fn is_ahead(&self, now: UnixMs) -> bool {
         let contact = self.answered.max(self.stream.map(|stream| stream.heard));
-        contact.is_some_and(|contact| now < contact.plus(SILENCE_MAX)) && self.in_step().is_none()
+        contact.is_some_and(|contact| now < contact.plus(SILENCE_MAX))
+            && self.last_in_sync().is_none()
     }
 
     /// Returns the last time at which this node had all updates of the peer, unless it has missed some.
-    fn in_step(&self) -> Option<UnixMs> {
+    fn last_in_sync(&self) -> Option<UnixMs> {
         self.stream.filter(|stream| stream.missing.is_none()).map(|stream| stream.heard)
     }
 }
@@ -84,18 +89,21 @@ impl Peers {
 
     /// Returns the reachable nodes that may know something that this one does not.
     pub(super) fn ahead(&self, now: UnixMs) -> Vec<NodeId> {
-        self.by_node.iter().filter(|(_, peer)| peer.is_behind(now)).map(|(node, _)| *node).collect()
+        self.by_node.iter().filter(|(_, peer)| peer.is_ahead(now)).map(|(node, _)| *node).collect()
     }
 
     /// Returns until when this node counts as up to date: it has all updates of every reachable node,
     /// and these form a quorum with it. Mail only moves while a quorum is up, and two quorums overlap.
     pub(super) fn current_until(&self, now: UnixMs) -> Option<UnixMs> {
         let needed = self.others?.div_ceil(2);
-        if self.by_node.values().any(|peer| peer.is_behind(now)) {
+        if self.by_node.values().any(|peer| peer.is_ahead(now)) {
             return None;
         }
-        let in_step = self.by_node.values().filter_map(Peer::in_step);
-        let mut times: Vec<UnixMs> = in_step.map(|heard| heard.min(now)).chain([now]).collect();
+
+        // This node is the first of the quorum, which lasts until its stalest member falls silent.
+        let last_in_sync = self.by_node.values().filter_map(Peer::last_in_sync);
+        let mut times: Vec<UnixMs> =
+            last_in_sync.map(|heard| heard.min(now)).chain([now]).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(needed).map(|heard| heard.plus(SILENCE_MAX))
     }

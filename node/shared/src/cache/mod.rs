@@ -71,6 +71,7 @@ impl StateCache {
         self.run("save", Store::save).await;
     }
 
+    /// Runs a job on the worker thread, and logs its result. `verb` names it in the log.
     async fn run(&self, verb: &str, job: fn(&mut Store) -> io::Result<()>) {
         let work = async {
             // Locking first keeps jobs from piling up behind one that hangs.
@@ -79,6 +80,7 @@ impl StateCache {
             self.worker.spawn(move || drop(answer.send(job(&mut store))));
             answered.await.map_err(|_| io::Error::other("its thread is not running"))?
         };
+
         let path = self.dir.display();
         match timeout(JOB_TIMEOUT, work).await {
             Ok(Ok(())) => tracing::debug!("{verb} the state cache"),

@@ -1,6 +1,7 @@
-//! Reads the copy of release 0.3.0, which had a file for each part.
+//! Reads the state cache of release 0.3.0, which had a file for each part.
 //!
-//! A file has [`MAGIC`], each key and value behind its length, and the SHA-256 of all that.
+//! A file consists of [`MAGIC`], the keys and values, each after its length, and the SHA-256 of all
+//! that.
 
 use std::{io, path::Path};
 
@@ -35,12 +36,20 @@ fn decode(file: &[u8]) -> Option<Vec<Record>> {
     if digest(&SHA256, content).as_ref() != checksum {
         return None;
     }
+
     let mut rest = content.strip_prefix(MAGIC)?;
-    let mut field = || {
-        let (length, after) = rest.split_first_chunk()?;
-        let (field, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        rest = after;
-        Some(field.to_vec())
-    };
-    Some(std::iter::from_fn(|| field().zip(field())).collect())
+    let mut records = Vec::new();
+    while let Some((key, after_key)) = split_field(rest)
+        && let Some((value, after_value)) = split_field(after_key)
+    {
+        records.push((key.to_vec(), value.to_vec()));
+        rest = after_value;
+    }
+    Some(records)
+}
+
+/// Returns the field at the start of `bytes`, without its length, and the bytes after it.
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }

@@ -61,6 +61,8 @@ impl Store {
                 Ok(())
             });
         }
+
+        // Without a usable database, the files of an older release may have the records.
         for part in &self.parts {
             match released::read(&self.dir, part.name()) {
                 Ok(records) => part.load(records, &*self.clock),
@@ -157,27 +159,31 @@ fn read(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
 fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
     records.sort_unstable();
     debug_assert!(records.is_sorted_by(|a, b| a.0 < b.0), "the keys of a part must be unique");
-    // Each value is looked up, although the scan passes it. sled evicts pages only after many
-    // accesses, and a scan makes just one per page, so most of the tree would stay in memory.
-    let store = |(key, value): Record| -> sled::Result<()> {
-        if tree.get(&key)?.is_none_or(|old| old != value) {
-            tree.insert(key, value)?;
-        }
-        Ok(())
-    };
+
+    // Both are sorted, so one pass finds the keys of the tree that have no record any more.
     let mut records = records.into_iter().peekable();
     for key in tree.iter().keys() {
         let key = key?;
         let mut is_kept = false;
         while let Some(record) = records.next_if(|(other, _)| **other <= *key) {
             is_kept = *record.0 == *key;
-            store(record)?;
+            store_if_changed(tree, record)?;
         }
         if !is_kept {
             tree.remove(key)?;
         }
     }
-    records.try_for_each(store)
+    records.try_for_each(|record| store_if_changed(tree, record))
+}
+
+fn store_if_changed(tree: &sled::Tree, (key, value): Record) -> sled::Result<()> {
+    // The old value is looked up, although the caller's scan passes it. sled evicts pages only
+    // after many accesses, and a scan makes just one per page, so most of the tree would stay in
+    // memory.
+    if tree.get(&key)?.is_none_or(|old| old != value) {
+        tree.insert(key, value)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

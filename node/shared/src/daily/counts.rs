@@ -1,8 +1,8 @@
-//! The counts of the whole cluster. Pure.
+//! Adds up the daily counts of the whole cluster.
 //!
-//! News holds increments, because older versions add whatever they receive. Snapshots hold totals. So
-//! that no event counts twice, the totals are kept for each process that counted them, together with
-//! the number of its last news that they may include.
+//! Updates hold increments, because older versions add whatever they receive. Snapshots hold
+//! totals. So that no event counts twice, the totals are kept for each *run* (a process of a node),
+//! together with the number of the last update that they may include.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,7 +20,7 @@ pub(super) const UNKNOWN_RUN: u64 = 0;
 pub(super) struct Counts {
     /// The totals of each subject, by process.
     totals: HashMap<Subject, BTreeMap<u64, u32>>,
-    /// The number of the last news of each process.
+    /// The number of the last update of each process.
     numbers: HashMap<u64, u64>,
     /// The reports about this day and those before it have been sent.
     pub(super) reported: u64,
@@ -54,9 +54,13 @@ impl Counts {
     /// Records the number of a stamp. Returns whether it is new.
     fn advance(&mut self, stamp: &pb::NewsStamp) -> bool {
         let last = self.numbers.entry(stamp.run).or_default();
-        std::mem::replace(last, stamp.number.max(*last)) < stamp.number
+        let is_new = stamp.number > *last;
+        *last = stamp.number.max(*last);
+        is_new
     }
 
+    /// Calls `change` with the totals and the new count of each subject, unless its day has been
+    /// reported or there is no room for it.
     fn update(&mut self, all: Vec<pb::TlsSessions>, change: impl Fn(&mut BTreeMap<u64, u32>, u32)) {
         for pb::TlsSessions { day, domain, host, dane, result, count } in all {
             let subject = Subject { day, domain, host, dane, result };
@@ -72,21 +76,23 @@ impl Counts {
         if day > self.reported {
             self.reported = day;
             self.totals.retain(|subject, _| subject.day > day);
-            self.numbers.retain(|run, _| self.totals.values().any(|by| by.contains_key(run)));
+            self.numbers
+                .retain(|run, _| self.totals.values().any(|by_run| by_run.contains_key(run)));
         }
     }
 
     /// Returns the sums of the days before this one, in the order of days and domains.
     pub(super) fn finished(&self, today: u64) -> Vec<(Subject, u32)> {
-        let sum =
-            |totals: &BTreeMap<u64, u32>| totals.values().copied().fold(0, u32::saturating_add);
-        let finished = self.totals.iter().filter(|(subject, _)| subject.day < today);
-        let mut sums: Vec<_> = finished.map(|(subject, by)| (subject.clone(), sum(by))).collect();
+        let mut sums = Vec::new();
+        for (subject, by_run) in self.totals.iter().filter(|(subject, _)| subject.day < today) {
+            let sum = by_run.values().copied().fold(0, u32::saturating_add);
+            sums.push((subject.clone(), sum));
+        }
         sums.sort();
         sums
     }
 
-    /// Returns the totals of each process, with the stamp of its last news.
+    /// Returns the totals of each process, with the stamp of its last update.
     pub(super) fn by_run(&self) -> Vec<(pb::NewsStamp, Vec<pb::TlsSessions>)> {
         let mut runs = BTreeMap::<u64, Vec<_>>::new();
         for (subject, totals) in &self.totals {
@@ -94,11 +100,12 @@ impl Counts {
                 runs.entry(*run).or_default().push(to_proto((subject.clone(), *total)));
             }
         }
-        let stamp = |run| {
-            let number = self.numbers.get(&run).copied().unwrap_or_default();
-            pb::NewsStamp { run, number, ..<_>::default() }
-        };
-        runs.into_iter().map(|(run, sessions)| (stamp(run), sessions)).collect()
+        runs.into_iter().map(|(run, sessions)| (self.last_stamp(run), sessions)).collect()
+    }
+
+    fn last_stamp(&self, run: u64) -> pb::NewsStamp {
+        let number = self.numbers.get(&run).copied().unwrap_or_default();
+        pb::NewsStamp { run, number, ..Default::default() }
     }
 }
 

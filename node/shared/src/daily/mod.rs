@@ -29,10 +29,10 @@ const STAMPED: &[u8] = b"\0";
 
 pub const DAY_MS: u64 = 86_400_000;
 
-/// By this time after midnight, all nodes have told their last counts of the day.
+/// By this time after midnight, all nodes have broadcast their last counts of the day.
 pub const SETTLED: Duration = Duration::from_secs(60);
 
-/// Events that are alike.
+/// What an event is about. Events with the same subject are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
     /// Since 1970.
@@ -82,7 +82,8 @@ impl Kind {
     fn news(self, day: u64, counted: Vec<pb::TlsSessions>) -> pb::ClientNews {
         let mut news = pb::ClientNews::default();
         let (reported, counts) = self.fields(&mut news);
-        (*reported, *counts) = (day, counted);
+        *reported = day;
+        *counts = counted;
         news
     }
 
@@ -158,7 +159,8 @@ impl Topic for DailyCounts {
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
-        let ((reported, counted), counts) = (self.kind.take(update), &mut self.lock().counts);
+        let (reported, counted) = self.kind.take(update);
+        let counts = &mut self.lock().counts;
         counts.forget(reported);
         counts.add(update.stamp.as_ref(), counted);
     }
@@ -166,7 +168,9 @@ impl Topic for DailyCounts {
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let counts = &self.lock().counts;
         let mut pages = vec![self.kind.news(counts.reported, Vec::new())];
-        for (stamp, sessions) in counts.by_run().iter().filter(|(it, _)| it.run != UNKNOWN_RUN) {
+        for (stamp, sessions) in
+            counts.by_run().iter().filter(|(stamp, _)| stamp.run != UNKNOWN_RUN)
+        {
             pages.extend(sessions.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
                 stamp: Some(stamp.clone()),
                 ..self.kind.news(0, page.to_vec())
@@ -176,7 +180,8 @@ impl Topic for DailyCounts {
     }
 
     fn merge(&self, mut page: pb::ClientNews, _: UnixMs) {
-        let ((reported, counted), counts) = (self.kind.take(&mut page), &mut self.lock().counts);
+        let (reported, counted) = self.kind.take(&mut page);
+        let counts = &mut self.lock().counts;
         counts.forget(reported);
         if let Some(stamp) = page.stamp {
             counts.merge(&stamp, counted);
@@ -192,23 +197,22 @@ impl Persistent for DailyCounts {
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let state = self.lock();
         // A record without a domain has the last day that was reported.
-        let reported = pb::TlsSessions { day: state.counts.reported, ..<_>::default() };
+        let reported = pb::TlsSessions { day: state.counts.reported, ..Default::default() };
         let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
-        let mut save = |prefix: &[u8], sessions: pb::TlsSessions| {
-            // Without its count, a subject is a key.
-            let subject = pb::TlsSessions { count: 0, ..sessions.clone() }.encode_to_vec();
-            records.push(([prefix, &subject].concat(), sessions.encode_to_vec()));
-        };
-        state.update.clone().into_iter().for_each(|unsent| save(&[], to_proto(unsent)));
+
+        for unsent in state.update.clone() {
+            records.push(to_record(&[], &to_proto(unsent)));
+        }
         for (stamp, totals) in state.counts.by_run() {
             let prefix = [STAMPED, &stamp.encode_length_delimited_to_vec()].concat();
-            totals.into_iter().for_each(|total| save(&prefix, total));
+            records.extend(totals.iter().map(|total| to_record(&prefix, total)));
         }
         records
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        let (counts, mut unstamped) = (&mut self.lock().counts, Vec::new());
+        let counts = &mut self.lock().counts;
+        let mut unstamped = Vec::new();
         for (key, value) in records {
             let Ok(sessions) = pb::TlsSessions::decode(&*value) else { continue };
             let stamp = key.strip_prefix(STAMPED).map(pb::NewsStamp::decode_length_delimited);
@@ -220,4 +224,10 @@ impl Persistent for DailyCounts {
         }
         counts.add(None, unstamped);
     }
+}
+
+/// Encodes a count for the state cache. Its key is `prefix` and the subject without the count.
+fn to_record(prefix: &[u8], sessions: &pb::TlsSessions) -> Record {
+    let subject = pb::TlsSessions { count: 0, ..sessions.clone() }.encode_to_vec();
+    ([prefix, &subject].concat(), sessions.encode_to_vec())
 }
