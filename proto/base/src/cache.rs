@@ -5,8 +5,8 @@ use std::hash::Hash;
 use moka::policy::EvictionPolicy;
 pub use moka::sync::Cache;
 
-/// Returns a cache that forgets the least recently used entries beyond `capacity`. By default, moka would
-/// turn new entries away instead.
+/// Returns a cache that forgets the least recently used entries beyond `capacity`. By default, moka
+/// would turn new entries away instead.
 #[must_use]
 pub fn lru_cache<K, V>(capacity: u64) -> Cache<K, V>
 where

@@ -1,4 +1,4 @@
-//! Time as a capability.
+//! Timestamps, and the [`Clock`] trait, which lets tests and simulations control the time.
 
 use std::time::{Duration, Instant};
 

@@ -107,10 +107,12 @@ impl Ret {
     /// Reads the two flags by which stored envelopes express this.
     #[must_use]
     pub const fn from_flags(headers_only: bool, full: bool) -> Option<Self> {
-        match (headers_only, full) {
-            (true, _) => Some(Self::Headers),
-            (false, true) => Some(Self::Full),
-            (false, false) => None,
+        if headers_only {
+            Some(Self::Headers)
+        } else if full {
+            Some(Self::Full)
+        } else {
+            None
         }
     }
 
@@ -127,12 +129,12 @@ impl Ret {
 /// Demand of the sender for TLS on the way to the recipients (RFC 8689).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsDemand {
-    /// Follow the recipients' domains.
+    /// Use TLS as the recipients' domains demand it.
     #[default]
     Published,
     /// Verified TLS everywhere (`REQUIRETLS` of MAIL).
     Required,
-    /// Delivery, even if TLS fails (the field `TLS-Required: No`).
+    /// Deliver even if TLS fails (the field `TLS-Required: No`).
     Optional,
 }
 
@@ -185,13 +187,13 @@ pub struct Expansion {
     /// Addresses between the recipient and the expanded address, recipient first. Empty if the
     /// recipient itself was expanded.
     pub parents: Vec<String>,
-    /// Sender for the new recipients. `None`: the sender of the message.
+    /// The envelope sender for the new recipients, if it is not that of the message.
     pub errors_to: Option<String>,
 }
 
 impl Expansion {
-    /// Text in [`Attempt::done`] for a recorded expansion. It is never an address, because these
-    /// contain no spaces outside quotes.
+    /// Returns the text by which the spool records that an address has been expanded. It cannot be
+    /// mistaken for an address, because those contain no spaces outside quotes.
     #[must_use]
     pub fn key(address: &str) -> String {
         format!("{address} expanded")

@@ -38,16 +38,19 @@ impl Glob {
     #[must_use]
     pub fn captures(&self, text: &str) -> Option<Vec<Range<usize>>> {
         let has_upper_case = text.bytes().any(|byte| byte.is_ascii_uppercase());
-        let folded = has_upper_case.then(|| text.to_ascii_lowercase());
-        let mut found = Vec::new();
-        self.scan(folded.as_deref().unwrap_or(text), |range| found.push(range))?;
-        Some(found)
+        let text = if has_upper_case { &text.to_ascii_lowercase() } else { text };
+        let mut ranges = Vec::new();
+        self.scan(text, |range| ranges.push(range))?;
+        Some(ranges)
     }
 
+    /// Calls `capture` with the range of each star. Returns `None` if the text does not match.
     fn scan(&self, text: &str, mut capture: impl FnMut(Range<usize>)) -> Option<()> {
         let [first, middle @ .., last] = &*self.parts else {
-            return (*self.parts[0] == *text).then_some(());
+            // The pattern has no star.
+            return if *self.parts[0] == *text { Some(()) } else { None };
         };
+
         let inner = text.strip_prefix(&**first)?.strip_suffix(&**last)?;
         let mut start = first.len();
         let end = start + inner.len();

@@ -17,6 +17,9 @@ const PART_BITS: u32 = 36;
 /// Bits of a packed id for the number of the node, which is below 62^2.
 const NODE_BITS: u32 = 12;
 
+/// How much of an invalid id an error quotes.
+const QUOTED_CHARS_MAX: usize = 40;
+
 /// Id of a message: `tttttt-nnnnnn-pp` for second, counter and node, in base 62. Unique in the
 /// cluster and never reused.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,7 +46,8 @@ impl MessageId {
             && u64::from(self.node) <= NODE_IN_ID_MAX
     }
 
-    /// Returns a number that sorts like the id, which must be [writable](Self::is_writable). Checkpoints contain these numbers.
+    /// Returns a number that sorts like the id, which must be [writable](Self::is_writable).
+    /// Checkpoints contain these numbers.
     #[must_use]
     pub fn pack(self) -> u128 {
         let time = u128::from(self.second) << PART_BITS | u128::from(self.counter);
@@ -93,19 +97,24 @@ impl FromStr for MessageId {
     type Err = BadMessageId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = || BadMessageId(text.chars().take(40).collect());
-        let mut parts = text.split('-');
-        let mut part = |digits: usize| {
-            parts.next().filter(|p| p.len() == digits).and_then(from_base62).ok_or_else(bad)
-        };
-        let second = part(6)?;
-        let counter = part(6)?;
-        let node = part(2)?;
-        if parts.next().is_some() {
-            return Err(bad());
-        }
-        Ok(Self { second, counter, node: u16::try_from(node).map_err(|_| bad())? })
+        parse_id(text).ok_or_else(|| BadMessageId(text.chars().take(QUOTED_CHARS_MAX).collect()))
     }
+}
+
+fn parse_id(text: &str) -> Option<MessageId> {
+    let mut parts = text.split('-');
+    let second = parse_part(parts.next()?, 6)?;
+    let counter = parse_part(parts.next()?, 6)?;
+    let node = parse_part(parts.next()?, 2)?;
+    if parts.next().is_some() {
+        return None;
+    }
+    Some(MessageId { second, counter, node: u16::try_from(node).ok()? })
+}
+
+/// Parses a number that must have exactly this many digits.
+fn parse_part(text: &str, digits: usize) -> Option<u64> {
+    if text.len() == digits { from_base62(text) } else { None }
 }
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";

@@ -83,8 +83,9 @@ pub const TOKEN_ADDRESS_LEVEL: u32 = 8;
 
 /// The labels of messages, and the policies and tables that name one.
 pub const LABEL_LEVEL: u32 = 9;
-/// Checkpoints as answers to a request for an entry. The request itself names the level of its sender, because the
-/// cluster's level is stored in the control group, which may be the one that is damaged.
+/// Checkpoints as answers to a request for an entry. The request itself names the level of its
+/// sender, because the cluster's level is stored in the control group, which may be the one that is
+/// damaged.
 pub const REPAIR_LEVEL: u32 = 9;
 /// The condition `<>` for the user in a filter of the queue.
 pub const NO_USER_LEVEL: u32 = 9;

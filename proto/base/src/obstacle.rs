@@ -2,15 +2,17 @@
 
 use crate::{Status, UnixMs};
 
-/// Why an address was not delivered, as the verdict on the flow of mail needs it.
+/// Why an address was not delivered, in the terms by which the cluster judges whether mail flows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Obstacle {
     pub hop: NextHop,
     pub blame: Blame,
     pub status: Status,
-    /// A checksum of the final address without its suffix, by which different mailboxes are counted. 0 if the hop is to blame.
+    /// A checksum of the final address without its suffix, by which different mailboxes are
+    /// counted. It is 0 if the hop is to blame.
     pub mailbox: u32,
-    /// The failure shows the state of the hop at this time. A repeated failure of an old message is no news.
+    /// The time at which the failure shows the state of the hop. A repeated failure of an old
+    /// message says nothing new about it.
     pub at: UnixMs,
 }
 

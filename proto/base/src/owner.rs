@@ -22,7 +22,10 @@ impl AccountId {
         // A domain has no slash, so a number after the last one is no part of the address.
         let timed = text.rsplit_once('/').and_then(|(start, end)| Some((start, end.parse().ok()?)));
         let (address, since_ms) = timed.unwrap_or((text, 0));
-        address.contains('@').then(|| Self { address: address.to_owned(), since_ms })
+        if !address.contains('@') {
+            return None;
+        }
+        Some(Self { address: address.to_owned(), since_ms })
     }
 }
 

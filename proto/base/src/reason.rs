@@ -33,8 +33,8 @@ impl Reason {
         }
     }
 
-    /// Reads a text that version 0.4.0 or an older one has stored or sent without a reason. The words here are those of
-    /// these versions, so they do not follow later changes of our texts.
+    /// Reads a text that version 0.4.0 or an older one has stored or sent without a reason. The
+    /// words here are those of these versions, so they do not follow later changes of our texts.
     #[must_use]
     pub fn of_old_text(text: &str) -> Self {
         if let Some(rest) = text.strip_prefix("suspended by rule ") {
@@ -44,15 +44,19 @@ impl Reason {
         if text.starts_with("user ") && text.contains(" is locked by ") {
             return Self::Locked;
         }
+
+        // A server's reply begins at the start of the text, or after a colon.
         let after_colons = text.match_indices(": ").map(|(at, colon)| at + colon.len());
-        let mut starts = std::iter::once(0).chain(after_colons);
-        match starts.find_map(|at| Some((at, reply_code(&text[at..])?))) {
-            Some((at, code)) => {
-                let about_recipient = text[..at].contains(" RCPT ");
-                Self::Reply { code, status: Status::of_reply(code, &text[at..], about_recipient) }
+        for start in std::iter::once(0).chain(after_colons) {
+            let (context, reply) = text.split_at(start);
+            if let Some(code) = reply_code(reply) {
+                let status = Status::of_reply(code, reply, context.contains(" RCPT "));
+                return Self::Reply { code, status };
             }
-            None => Status::split(text).0.map_or(Self::Other, |status| Self::Local { status }),
         }
+
+        let (status, _) = Status::split(text);
+        status.map_or(Self::Other, |status| Self::Local { status })
     }
 }
 

@@ -88,13 +88,14 @@ impl Status {
     /// Parses a code without any text around it.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
-        let mut parts = word.split('.').map(|part| {
-            let digits = (1..=3).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
-            digits.then(|| part.parse::<u16>().ok()).flatten()
-        });
-        let (class, subject, detail) = (parts.next()??, parts.next()??, parts.next()??);
-        let class = u8::try_from(class).ok().filter(|class| matches!(class, 2 | 4 | 5))?;
-        parts.next().is_none().then_some(Self { class, subject, detail })
+        let mut parts = word.split('.');
+        let class = parse_number(parts.next()?)?;
+        let subject = parse_number(parts.next()?)?;
+        let detail = parse_number(parts.next()?)?;
+        if parts.next().is_some() {
+            return None;
+        }
+        Some(Self { class: valid_class(class.into())?, subject, detail })
     }
 
     /// Splits off the code at the start of a text.
@@ -131,12 +132,12 @@ impl Status {
     /// Reverses [`Self::to_number`].
     #[must_use]
     pub fn from_number(number: u32) -> Option<Self> {
-        let class = u8::try_from(number / 1_000_000).ok().filter(|it| matches!(it, 2 | 4 | 5))?;
+        let class = valid_class(number / 1_000_000)?;
         Some(Self::new(class, (number / 1_000 % 1_000) as u16, (number % 1_000) as u16))
     }
 
-    /// Returns the code in the text of a server's reply. If there is none, derives one from the three-digit code (RFC 5321
-    /// §4.2.3).
+    /// Returns the code in the text of a server's reply. If there is none, derives one from the
+    /// three-digit code (RFC 5321 §4.2.3).
     #[must_use]
     pub fn of_reply(code: u16, text: &str, about_recipient: bool) -> Self {
         let class = (code / 100 % 10) as u8;
@@ -145,17 +146,30 @@ impl Status {
         if let Some(status) = Self::all(text).find(|status| status.class == class) {
             return status;
         }
-        let (subject, detail) = match (code % 100, about_recipient) {
-            (50, true) if class == 5 => (2, 0),
-            (51, true) => (1, 6),
+
+        let (subject, detail) = match code % 100 {
+            50 if about_recipient && class == 5 => (2, 0),
+            51 if about_recipient => (1, 6),
             // For a recipient: mailbox full. For a message: too big for the server (RFC 1870 §6.2).
-            (52, true) if class == 5 => (2, 2),
-            (52, false) if class == 5 => (3, 4),
-            (53, true) => (1, 3),
+            52 if about_recipient && class == 5 => (2, 2),
+            52 if class == 5 => (3, 4),
+            53 if about_recipient => (1, 3),
             _ => (0, 0),
         };
         Self { class, subject, detail }
     }
+}
+
+/// Parses one of the three numbers of a code, which has one to three digits.
+fn parse_number(text: &str) -> Option<u16> {
+    if text.len() > 3 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
+}
+
+fn valid_class(number: u32) -> Option<u8> {
+    u8::try_from(number).ok().filter(|class| matches!(class, 2 | 4 | 5))
 }
 
 impl fmt::Display for Status {
