@@ -36,6 +36,8 @@ pub mod control {
         }
     }
 
+    // These messages contain secrets, which their `Debug` output leaves out.
+
     impl std::fmt::Debug for SetHttpsRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("SetHttpsRequest")
@@ -48,10 +50,9 @@ pub mod control {
 
     impl std::fmt::Debug for AddDkimRequest {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            let (domain, selector) = (&self.domain, &self.selector);
             f.debug_struct("AddDkimRequest")
-                .field("domain", domain)
-                .field("selector", selector)
+                .field("domain", &self.domain)
+                .field("selector", &self.selector)
                 .finish_non_exhaustive()
         }
     }
@@ -98,10 +99,9 @@ pub mod control {
 
     impl std::fmt::Debug for OpenDkimKey {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            let (domain, selector) = (&self.domain, &self.selector);
             f.debug_struct("OpenDkimKey")
-                .field("domain", domain)
-                .field("selector", selector)
+                .field("domain", &self.domain)
+                .field("selector", &self.selector)
                 .finish_non_exhaustive()
         }
     }
