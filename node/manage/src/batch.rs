@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::cluster::WriteError;
 
-/// Requests in one batch. More would not fit into one edit of the journal.
+/// The most requests in one batch. More would not fit into one edit of the journal.
 const BATCH_MAX: usize = 100;
 
 /// An address that joins or leaves a list.
@@ -21,11 +21,13 @@ pub(crate) struct Subscription {
     pub(crate) is_member: bool,
 }
 
-type Waiting = (Subscription, oneshot::Sender<Result<(), WriteError>>);
+/// A subscription, and the channel on which its request waits for the result.
+type PendingRequest = (Subscription, oneshot::Sender<Result<(), WriteError>>);
 
+/// The unsaved subscriptions of one list.
 #[derive(Default)]
 struct Queue {
-    waiting: Mutex<Vec<Waiting>>,
+    waiting: Mutex<Vec<PendingRequest>>,
     /// Held while a batch is being saved.
     saving: tokio::sync::Mutex<()>,
 }
@@ -63,13 +65,16 @@ impl Batches {
                     let _ = request.send(saved.clone());
                 }
             };
-            // Otherwise, the request that was saving the batch was cancelled.
+
+            // The channel closes without a result if the request that was saving the batch was
+            // cancelled. The subscription is then queued again.
             if let Ok(result) = result {
                 return result;
             }
         }
     }
 
+    /// Returns the queue of a list, and forgets the queues that no request uses any more.
     fn queue(&self, list: &str) -> Arc<Queue> {
         let mut queues = self.0.locked();
         queues.retain(|_, queue| Arc::strong_count(queue) > 1);

@@ -1,4 +1,6 @@
-//! Limits on the bodies of requests. No handler reads one before it knows who sends it, except within [`SMALL`].
+//! Limits the size of request bodies, and the time that they may take to arrive.
+//!
+//! A handler reads a body larger than [`SMALL`] only after it has authenticated the sender.
 
 use std::{
     io,
@@ -29,14 +31,15 @@ pub(crate) struct BodyLimits {
     time: Duration,
 }
 
-/// For anybody: a password, or the button of a link.
+/// The limits for anonymous visitors, who only send a password or confirm a link.
 pub(crate) const SMALL: BodyLimits = BodyLimits { bytes: 16 << 10, time: Duration::from_secs(20) };
 
-/// For every user: their lists of senders.
+/// The limits for signed-in users, whose largest form holds their lists of senders.
 pub(crate) const MEDIUM: BodyLimits =
     BodyLimits { bytes: 128 << 10, time: Duration::from_secs(30) };
 
-/// For managers and their programs: the addresses of a large domain, with every special character encoded, over a slow line.
+/// The limits for managers and their programs. They allow for all addresses of a large domain, with
+/// every special character encoded, sent over a slow line.
 pub(crate) const LARGE: BodyLimits = BodyLimits { bytes: 32 << 20, time: Duration::from_secs(120) };
 
 impl BodyLimits {
@@ -59,7 +62,9 @@ async fn with_deadline(State(limits): State<BodyLimits>, request: Request, next:
             format!("The request has {announced} bytes, but at most {bytes} are accepted here.\n");
         return (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
     }
-    let (deadline, is_late) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
+
+    let deadline = Instant::now() + time;
+    let is_late = Arc::new(AtomicBool::new(false));
     let request = request.map(|body| {
         let start = (body.into_data_stream(), Arc::clone(&is_late));
         Body::from_stream(stream::try_unfold(start, move |(mut chunks, is_late)| async move {
@@ -70,6 +75,7 @@ async fn with_deadline(State(limits): State<BodyLimits>, request: Request, next:
             Ok(chunk.transpose()?.map(|chunk| (chunk, (chunks, is_late))))
         }))
     });
+
     let response = next.run(request).await;
     if !is_late.load(Ordering::Relaxed) {
         return response;

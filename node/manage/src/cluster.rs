@@ -24,7 +24,7 @@ pub trait Cluster: Services + 'static {
     fn configuration(&self) -> Arc<Configuration>;
     /// Returns the domains in which a user `anna` has the address `anna@…`. Managers are known by these addresses.
     fn user_domains(&self) -> Vec<String>;
-    /// Returns the content of an active file. `None`: there is none.
+    /// Returns the content of a file in the active configuration, if it exists.
     ///
     /// # Errors
     /// Why it is not known, for the user.
@@ -69,7 +69,7 @@ pub trait Cluster: Services + 'static {
     fn reports(&self, domain: &str) -> Vec<ReportedSource>;
     /// Whether administrators have locked a user.
     fn is_locked(&self, user: &str) -> bool;
-    /// Returns why mail to an address would fail. `None`: no problem is known.
+    /// Returns why mail to an address would fail, if a problem is known.
     async fn fault(&self, address: &str) -> Option<String>;
     /// Returns the URL from which the aliases of a domain are fetched, if they are.
     fn fetched_from(&self, domain: &str) -> Option<String>;
@@ -77,7 +77,7 @@ pub trait Cluster: Services + 'static {
     async fn held(&self, list: &List<'_>) -> Waiting;
     /// Counts the messages that wait for the moderators of the lists in a domain, by list. Some may be missed.
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize>;
-    /// Returns the beginning of a message that [`Self::held`] has listed. `None`: no node that answers has it.
+    /// Returns the beginning of a message that [`Self::held`] has listed, if a reachable node has it.
     async fn held_content(&self, id: &str, bytes_max: usize) -> Option<Vec<u8>>;
     /// Decides about a held message of a list. The author of a rejected one gets `reason`. Returns false if it was already
     /// moderated.

@@ -32,12 +32,13 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 const TABLE: &str = "accounts/digests/records";
 const KEY: &str = "progress";
 
-/// Digests after which the progress is saved. A crash repeats at most so many.
+/// The progress is saved after this many digests, so a crash repeats no more than that.
 const BATCH: usize = 100;
 
-/// Messages that a digest names.
+/// The most messages that one digest lists.
 const NAMED_MAX: usize = 20;
 
+/// How far the latest round of digests has come.
 struct Progress {
     /// The times of arrival that the latest digests cover.
     period: Range<u64>,
@@ -59,12 +60,14 @@ pub async fn send_digests(site: &Site) {
     }
 }
 
+/// Continues an unfinished round of digests, or begins the next one if it is due.
 async fn send_all(site: &Site) -> Result<(), PageError> {
     let configuration = site.cluster.configuration();
     if !configuration.offers_quarantine() || !site.cluster.supports(QUARANTINE_LEVEL) {
         return Ok(());
     }
     let Some(due) = last_due(&configuration, site.cluster.now_ms()) else { return Ok(()) };
+
     let saved = table(site).await?.get(KEY).and_then(|it| Progress::read(line::split(it).1));
     let Progress { period, next } = match saved {
         Some(saved) if saved.next.is_some() => saved,
@@ -72,11 +75,13 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
         Some(saved) => Progress { period: saved.period.end..due, next: None },
         None => Progress { period: due.saturating_sub(DAY_MS)..due, next: None },
     };
+
     let mut readers = readers(site, &configuration).await?;
     if readers.is_empty() && next.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
     readers.retain(|key, _| Some(key) >= next.as_ref());
+
     // Nothing is sent unless the progress can be saved, or each call would send it again.
     let mut unsaved = BATCH;
     for (key, Reader { account, addresses }) in readers {
@@ -109,7 +114,8 @@ async fn readers(
         }
         return Ok(readers);
     }
-    // No table need list the users, so the quarantine itself says who has any spam.
+
+    // There may be no table of all users, so they are found through the addresses of held spam.
     let (addresses, is_complete) = all_held_addresses(site).await;
     if !is_complete {
         return Err(no_leader());
@@ -142,7 +148,7 @@ fn last_due(configuration: &Configuration, now_ms: u64) -> Option<u64> {
     due.as_millisecond().try_into().ok()
 }
 
-/// Returns whether there was anything to tell.
+/// Sends one digest about the spam that arrived in `period`. Returns whether a digest was sent.
 async fn send(
     quarantine: &Quarantine<'_>,
     addresses: Option<BTreeSet<String>>,
@@ -153,6 +159,7 @@ async fn send(
     if site.cluster.is_locked(account.name()) {
         return Ok(false);
     }
+
     let mut listing = match addresses {
         Some(addresses) => quarantine.list_at(addresses).await,
         None => quarantine.list().await,
@@ -162,6 +169,7 @@ async fn send(
     }
     listing.messages.retain(|message| period.contains(&message.received_ms));
     let Some(named) = listing.messages.chunks(NAMED_MAX).next() else { return Ok(false) };
+
     let mut text = format!(
         "{} has held back mail for you that looks like spam, or that you refuse.\n\
          You can read, release or delete it, and turn off this digest, at\n\n{}{PATH}\n\n\
@@ -176,6 +184,7 @@ async fn send(
     if count > NAMED_MAX {
         text += &format!("\nThe page lists {}.\n", counted(count - NAMED_MAX, "more message"));
     }
+
     let subject = format!("{} in your quarantine", counted(count, "new message"));
     let to = account.address().to_owned();
     site.cluster.notify(&Notice { to, subject, text, is_for_mailbox: false }).await?;

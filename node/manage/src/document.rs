@@ -14,17 +14,17 @@ use ppsw_policy::{
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     kind: Kind,
-    /// `None`: a removed line.
+    /// A removed line becomes `None`, so that the other lines keep their indices.
     lines: Vec<Option<String>>,
-    /// All lines with the same key. Only the first one should exist.
-    places: HashMap<String, Vec<usize>>,
+    /// The indices of the lines with each key. A well-formed table has one line for a key.
+    indices: HashMap<String, Vec<usize>>,
 }
 
 /// An entry that differs between two versions of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Difference {
     pub(crate) key: String,
-    /// The whole line. `None`: there was none.
+    /// The whole line before the change, or `None` if the entry is new.
     pub(crate) before: Option<String>,
     pub(crate) after: Option<String>,
 }
@@ -32,27 +32,27 @@ pub(crate) struct Difference {
 impl Document {
     /// Reads a file. Lines without an entry are kept, too.
     pub(crate) fn parse(kind: Kind, text: &str) -> Self {
-        let mut document = Self { kind, lines: Vec::new(), places: HashMap::new() };
+        let mut document = Self { kind, lines: Vec::new(), indices: HashMap::new() };
         text.lines().for_each(|line| document.push(line.to_owned()));
         document
     }
 
     fn push(&mut self, line: String) {
         if let Some(key) = key(self.kind, &line) {
-            self.places.entry(key).or_default().push(self.lines.len());
+            self.indices.entry(key).or_default().push(self.lines.len());
         }
         self.lines.push(Some(line));
     }
 
     /// Returns the line of an entry.
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
-        let places = self.places.get(key)?;
-        places.iter().find_map(|place| self.lines.get(*place)?.as_deref())
+        let indices = self.indices.get(key)?;
+        indices.iter().find_map(|index| self.lines.get(*index)?.as_deref())
     }
 
     /// Returns the keys and lines of all entries, sorted by key.
     pub(crate) fn entries(&self) -> Vec<(&str, &str)> {
-        let keys = self.places.keys().map(String::as_str);
+        let keys = self.indices.keys().map(String::as_str);
         let mut entries: Vec<_> = keys.filter_map(|key| Some((key, self.get(key)?))).collect();
         entries.sort_unstable();
         entries
@@ -60,23 +60,23 @@ impl Document {
 
     /// Replaces the line of an entry, adds it at the end, or removes it.
     pub(crate) fn set(&mut self, key: &str, line: Option<&str>) {
-        let mut open = line;
-        if let Some(places) = self.places.get_mut(key) {
+        let mut unplaced = line;
+        if let Some(indices) = self.indices.get_mut(key) {
             // Forgets removed lines, so that no later call has to skip them.
-            places.retain(|place| {
-                let Some(old) = self.lines.get_mut(*place) else { return false };
-                *old = open.take().map(str::to_owned);
+            indices.retain(|index| {
+                let Some(old) = self.lines.get_mut(*index) else { return false };
+                *old = unplaced.take().map(str::to_owned);
                 old.is_some()
             });
         }
-        if let Some(line) = open {
+        if let Some(line) = unplaced {
             self.push(line.to_owned());
         }
     }
 
     /// Replaces each line by the result of a function, or removes it.
     pub(crate) fn rewrite(&mut self, mut replacement: impl FnMut(&str) -> Option<String>) {
-        self.places.clear();
+        self.indices.clear();
         for line in std::mem::take(&mut self.lines) {
             match line.and_then(|line| replacement(&line)) {
                 Some(line) => self.push(line),
@@ -92,41 +92,58 @@ impl Document {
 
     /// Returns the edit that turns this document into `new`, a changed copy of it.
     pub(crate) fn edit(&self, new: &Self, path: String) -> TableEdit {
-        let line = |document: &Self, place: usize| document.lines.get(place).cloned().flatten();
-        let places = 0..self.lines.len().max(new.lines.len());
-        let differs = |place: &usize| self.lines.get(*place) != new.lines.get(*place);
-        let edit = |place| LineEdit { before: line(self, place), after: line(new, place) };
-        let lines = places.filter(differs).map(edit).filter(|edit| edit.before != edit.after);
-        let lines: Vec<LineEdit> = lines.collect();
-        // Two spellings of one key must conflict, because a table cannot have both.
-        let key_of = |line: &String| {
-            key(self.kind, line).map_or_else(|| line.clone(), |it| canonical_user(&it))
-        };
+        let mut lines = Vec::new();
+        for index in 0..self.lines.len().max(new.lines.len()) {
+            let before = self.line_at(index);
+            let after = new.line_at(index);
+            if before != after {
+                lines.push(LineEdit { before: before.cloned(), after: after.cloned() });
+            }
+        }
+
         let changed = lines.iter().flat_map(|edit| edit.before.iter().chain(&edit.after));
-        let keys: BTreeSet<String> = changed.map(key_of).collect();
+        let keys: BTreeSet<String> = changed.map(|line| self.conflict_key(line)).collect();
         TableEdit { path, keys: keys.into_iter().collect(), lines, ..TableEdit::default() }
+    }
+
+    fn line_at(&self, index: usize) -> Option<&String> {
+        self.lines.get(index)?.as_ref()
+    }
+
+    /// Returns the key by which concurrent edits of a line are detected. Two spellings of one key
+    /// must conflict, because a table cannot have both.
+    fn conflict_key(&self, line: &str) -> String {
+        match key(self.kind, line) {
+            Some(key) => canonical_user(&key),
+            None => line.to_owned(),
+        }
     }
 
     /// Lists the entries that differ in `new`, by key.
     pub(crate) fn differences(&self, new: &Self) -> Vec<Difference> {
-        let keys: BTreeSet<&String> = self.places.keys().chain(new.places.keys()).collect();
-        let difference = |key: &String| {
-            let (before, after) = (self.get(key), new.get(key));
-            (before != after).then(|| Difference {
-                key: key.clone(),
-                before: before.map(str::to_owned),
-                after: after.map(str::to_owned),
-            })
-        };
-        keys.into_iter().filter_map(difference).collect()
+        let keys: BTreeSet<&String> = self.indices.keys().chain(new.indices.keys()).collect();
+        let mut differences = Vec::new();
+        for key in keys {
+            let before = self.get(key);
+            let after = new.get(key);
+            if before != after {
+                differences.push(Difference {
+                    key: key.clone(),
+                    before: before.map(str::to_owned),
+                    after: after.map(str::to_owned),
+                });
+            }
+        }
+        differences
     }
 }
 
-/// Returns the key of the entry in a line. `None`: it has none.
+/// Returns the key of the entry in a line, or `None` for a blank line or a comment.
 pub(crate) fn key(kind: Kind, line: &str) -> Option<String> {
     let content = line::content(line, kind).unwrap_or_else(|_| line.trim());
     if content.is_empty() {
-        // The line of a suspended member is a comment, but it goes when the member resumes or leaves.
+        // The line of a suspended member is a comment. It still needs a key, so that it can be
+        // replaced when the member resumes or leaves.
         return Suspended::read(line).filter(|_| kind == Kind::List).map(|member| member.address);
     }
     if kind != Kind::List {

@@ -1,4 +1,4 @@
-//! The addresses of a managed domain.
+//! Lets the managers of a domain list and edit its addresses, and check its DNS records.
 
 use axum::{
     extract::{Path, State},
@@ -14,37 +14,39 @@ use crate::{
     error::PageError,
     form::{Form, Posted, UrlQuery},
     history::Record,
+    objects::managed,
     pages::{
         self, Visitor,
-        domain::{Domain, Typed},
+        domain::{AliasForm, Domain},
         paging::Paging,
     },
     review::{Findings, review, saved, stamp},
     rights::{Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
-    subjects::managed,
     typed::bare,
     warnings::faults,
 };
 
 const TABLE: &str = "aliases";
 
+/// Lists the addresses of a domain. The query may name one to open in the form.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, Kind::Domain, &name)?;
-    let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
+    let object = managed(&site, &user, Kind::Domain, &name)?;
+    let mut draft = Draft::open(&site, &object, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
+
     let line = document.get(query.get("edit"));
-    let (edited, opened) =
-        (line.map(Entry::read).unwrap_or_default(), line.map(stamp).unwrap_or_default());
+    let edited = line.map(Entry::read).unwrap_or_default();
+    let opened = line.map(stamp).unwrap_or_default();
     let targets = split(&edited.targets).join("\n");
     let until = edited.until.map(|until| until.to_string()).unwrap_or_default();
-    let typed = Typed {
+    let typed = AliasForm {
         was: &edited.alias,
         opened: &opened,
         alias: &edited.alias,
@@ -53,24 +55,26 @@ pub(crate) async fn page(
         until: &until,
         problems: &[],
     };
-    let saved = saved(&site, &subject, query.get("saved")).await;
-    Ok(show(&site, &user, &subject, document, (&query, saved.as_ref()), typed))
+    let saved = saved(&site, &object, query.get("saved")).await;
+    Ok(show(&site, &user, &object, document, &query, saved.as_ref(), typed))
 }
 
+/// Previews or saves the change of one address.
 pub(crate) async fn change(
     State(site): State<Site>,
     Path(name): Path<String>,
     posted: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &posted.user, Kind::Domain, &name)?;
-    let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
+    let object = managed(&site, &posted.user, Kind::Domain, &name)?;
+    let mut draft = Draft::open(&site, &object, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
+
     let form = &posted.form;
     let notices = Vec::from_iter(conflict(form, document));
     let applied =
-        if form.is_going_back() { Err(Vec::new()) } else { apply(form, &subject, document) };
+        if form.is_going_back() { Err(Vec::new()) } else { apply(form, &object, document) };
     if let Err(problems) = applied {
-        let typed = Typed {
+        let typed = AliasForm {
             was: form.get("was"),
             opened: form.get("opened"),
             alias: form.get("alias"),
@@ -79,10 +83,11 @@ pub(crate) async fn change(
             until: form.get("until"),
             problems: &problems,
         };
-        return Ok(show(&site, &posted.user, &subject, document, (&Form::default(), None), typed));
+        return Ok(show(&site, &posted.user, &object, document, &Form::default(), None, typed));
     }
+
     let findings = Findings { notices, ..Findings::default() };
-    review(&site, &posted, &subject, (draft, findings), (&subject.page(), &subject.page())).await
+    review(&site, &posted, &object, draft, findings, &object.page(), &object.page()).await
 }
 
 /// Shows whether the DNS records of the domain are right.
@@ -91,27 +96,29 @@ pub(crate) async fn dns(
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, Kind::Domain, &name)?;
-    let findings = site.cluster.check_dns(&subject.name).await;
+    let object = managed(&site, &user, Kind::Domain, &name)?;
+    let findings = site.cluster.check_dns(&object.name).await;
     Ok(pages::dns::dns(
         &Visitor::new(&site, &user),
-        &subject,
+        &object,
         findings.as_deref(),
-        &site.cluster.reports(&subject.name),
+        &site.cluster.reports(&object.name),
     ))
 }
 
-/// Says if the address has changed since its form was opened.
+/// Returns a warning if the address has changed since its form was opened.
 fn conflict(form: &Form, document: &Document) -> Option<String> {
-    let (was, opened) = (form.get("was").to_lowercase(), form.get("opened"));
-    match document.get(&was) {
-        _ if opened.is_empty() => None,
-        None => Some(format!("Somebody else has removed {was} since you opened it.")),
-        Some(line) => (stamp(line) != opened).then(|| {
-            format!(
-                "Somebody else has changed {was} since you opened it. Saving replaces their change."
-            )
-        }),
+    let alias = form.get("was").to_lowercase();
+    let opened = form.get("opened");
+    if opened.is_empty() {
+        return None;
+    }
+    match document.get(&alias) {
+        None => Some(format!("Somebody else has removed {alias} since you opened it.")),
+        Some(line) if stamp(line) == opened => None,
+        Some(_) => Some(format!(
+            "Somebody else has changed {alias} since you opened it. Saving replaces their change."
+        )),
     }
 }
 
@@ -125,36 +132,36 @@ pub(crate) async fn check(
     Path(name): Path<String>,
     posted: Posted,
 ) -> Result<String, PageError> {
-    let subject = managed(&site, &posted.user, Kind::Domain, &name)?;
+    let object = managed(&site, &posted.user, Kind::Domain, &name)?;
     let form = &posted.form;
     // The user is still typing.
     if form.get("alias").is_empty() || form.get("targets").is_empty() {
         return Ok(String::new());
     }
-    let entry = typed(form, &subject);
-    Ok(match entry {
+    Ok(match read_entry(form, &object) {
         Ok(entry) => faults(&site, &split(&entry.targets)).await.join("\n"),
         Err(problems) => problems.iter().map(Problem::sentence).collect::<Vec<_>>().join("\n"),
     })
 }
 
-fn typed(form: &Form, subject: &ManagedObject) -> Result<Entry, Vec<Problem>> {
-    let (targets, note, until) = (form.get("targets"), form.get("note"), form.get("until"));
-    Entry::check(&subject.name, form.get("alias"), targets, note, until)
+fn read_entry(form: &Form, object: &ManagedObject) -> Result<Entry, Vec<Problem>> {
+    Entry::check(
+        &object.name,
+        form.get("alias"),
+        form.get("targets"),
+        form.get("note"),
+        form.get("until"),
+    )
 }
 
 /// Adds, changes or removes one address.
-fn apply(
-    form: &Form,
-    subject: &ManagedObject,
-    document: &mut Document,
-) -> Result<(), Vec<Problem>> {
+fn apply(form: &Form, object: &ManagedObject, document: &mut Document) -> Result<(), Vec<Problem>> {
     let was = form.get("was").to_lowercase();
     if form.has("delete") {
         document.set(&was, None);
         return Ok(());
     }
-    let entry = typed(form, subject)?;
+    let entry = read_entry(form, object)?;
     if !was.is_empty() && was != entry.alias {
         if document.get(&entry.alias).is_some() {
             let text = format!("the address {} already exists", entry.alias);
@@ -166,30 +173,34 @@ fn apply(
     Ok(())
 }
 
+/// Renders the form, and one page of the addresses that match the search.
 fn show(
     site: &Site,
     user: &User,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     document: &Document,
-    (query, saved): (&Form, Option<&Record>),
-    form: Typed<'_>,
+    query: &Form,
+    saved: Option<&Record>,
+    form: AliasForm<'_>,
 ) -> Response {
     let search = query.get("q");
     let wanted = bare(search).to_lowercase();
     // The lines do not have the domain of the alias, but people search for the whole address.
     let whole = AddrSpec::new(&wanted)
         .parts()
-        .filter(|(_, domain)| subject.name.starts_with(&*canonical(domain)));
+        .filter(|(_, domain)| object.name.starts_with(&*canonical(domain)));
     let mut found = document.entries();
     found.retain(|(key, line)| {
         whole.is_some_and(|(alias, _)| key.ends_with(alias))
             || line.to_lowercase().contains(&wanted)
     });
-    let paging = Paging::of_table(query.get("page"), found.len());
-    let entries: Vec<Entry> = paging.of(&found).iter().map(|(_, line)| Entry::read(line)).collect();
-    let fetched_from = site.cluster.fetched_from(&subject.name);
+
+    let paging = Paging::for_table(query.get("page"), found.len());
+    let entries: Vec<Entry> =
+        paging.slice(&found).iter().map(|(_, line)| Entry::read(line)).collect();
+    let fetched_from = site.cluster.fetched_from(&object.name);
     let domain = Domain {
-        subject,
+        object,
         entries: &entries,
         paging,
         search,

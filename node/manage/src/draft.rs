@@ -13,7 +13,7 @@ use crate::{
     cluster::WriteError,
     document::Document,
     error::PageError,
-    history::{self, Changed, Record},
+    history::{self, EntryChange, Record},
     rights::ManagedObject,
     session::User,
     site::Site,
@@ -22,8 +22,8 @@ use crate::{
 
 /// New contents of some tables, which are not saved yet.
 pub(crate) struct Draft {
-    subject: ManagedObject,
-    /// Taken before the tables were read.
+    object: ManagedObject,
+    /// The cluster's state just before the tables were read, against which conflicts are detected.
     seen: Stamp,
     tables: Vec<Table>,
 }
@@ -38,18 +38,19 @@ impl Draft {
     /// Reads tables as they are now.
     pub(crate) async fn open(
         site: &Site,
-        subject: &ManagedObject,
+        object: &ManagedObject,
         names: &[&str],
     ) -> Result<Self, PageError> {
-        let (seen, mut tables) = (site.cluster.stamp(), Vec::new());
+        let seen = site.cluster.stamp();
+        let mut tables = Vec::new();
         for name in names {
-            let before = site.cluster.read(&subject.path(name)).await;
+            let before = site.cluster.read(&object.path(name)).await;
             let before = before.map_err(PageError::Unavailable)?;
             let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
             let old = Document::parse(kind(name), &text);
             tables.push(Table { name: (*name).to_owned(), new: old.clone(), old });
         }
-        Ok(Self { subject: subject.clone(), seen, tables })
+        Ok(Self { object: object.clone(), seen, tables })
     }
 
     /// Returns the new content of a table that was opened.
@@ -58,12 +59,14 @@ impl Draft {
     }
 
     /// Lists the entries that change.
-    pub(crate) fn changes(&self) -> Vec<Changed> {
-        let of = |table: &Table| {
-            let differences = table.old.differences(&table.new).into_iter();
-            differences.map(|d| Changed::of(&table.name, d)).collect::<Vec<_>>()
-        };
-        self.tables.iter().flat_map(of).collect()
+    pub(crate) fn changes(&self) -> Vec<EntryChange> {
+        let mut changes = Vec::new();
+        for table in &self.tables {
+            for difference in table.old.differences(&table.new) {
+                changes.push(EntryChange::new(&table.name, difference));
+            }
+        }
+        changes
     }
 
     /// Checks if so many entries would be removed that the user must confirm it.
@@ -83,7 +86,8 @@ impl Draft {
         undid: Option<u64>,
     ) -> Result<u64, WriteError> {
         let record = Record { undid, ..record(site, &user.name, self.changes()) };
-        let (number, reason) = (record.number, record.what.clone());
+        let number = record.number;
+        let reason = record.what.clone();
         self.write(site, &[record], &user.name, reason).await?;
         Ok(number)
     }
@@ -97,15 +101,22 @@ impl Draft {
         by: &str,
         reason: String,
     ) -> Result<(), WriteError> {
-        let edit = |table: &Table| table.old.edit(&table.new, self.subject.path(&table.name));
-        let mut tables: Vec<TableEdit> = self.tables.iter().map(edit).collect();
-        tables.retain(|table| !table.lines.is_empty());
+        let mut tables = Vec::new();
+        for table in &self.tables {
+            let edit = table.old.edit(&table.new, self.object.path(&table.name));
+            if !edit.lines.is_empty() {
+                tables.push(edit);
+            }
+        }
         if tables.is_empty() {
             return Ok(());
         }
+
         if !records.is_empty() {
-            let line = |record: &Record| LineEdit { before: None, after: Some(record.to_line()) };
-            let (path, lines) = (self.subject.path(history::TABLE), records.iter().map(line));
+            let path = self.object.path(history::TABLE);
+            let lines = records
+                .iter()
+                .map(|record| LineEdit { before: None, after: Some(record.to_line()) });
             tables.push(TableEdit { path, lines: lines.collect(), ..TableEdit::default() });
         }
         site.cluster.write(NewLines { tables, seen: self.seen, by: by.to_owned(), reason }).await
@@ -113,9 +124,10 @@ impl Draft {
 }
 
 /// Describes a change that is made now, for the history.
-pub(crate) fn record(site: &Site, by: &str, entries: Vec<Changed>) -> Record {
+pub(crate) fn record(site: &Site, by: &str, entries: Vec<EntryChange>) -> Record {
     let at_ms = site.cluster.now_ms();
-    let (number, what) = (site.numbers().next(at_ms), summary(&entries));
+    let number = site.numbers().next(at_ms);
+    let what = summary(&entries);
     Record { number, at_ms, by: by.to_owned(), what, entries, ..Record::default() }
 }
 
@@ -150,23 +162,24 @@ fn kind(table: &str) -> Kind {
 }
 
 /// Identifies changes. A form is saved only if it still does what its preview has shown.
-pub(crate) fn fingerprint(changes: &[Changed]) -> String {
+pub(crate) fn fingerprint(changes: &[EntryChange]) -> String {
     // A list of texts always has a JSON form.
     let text = serde_json::to_vec(changes).unwrap_or_default();
     HEXLOWER.encode(&Sha256::digest(text)[..16])
 }
 
 /// Describes changes in a few words.
-fn summary(changes: &[Changed]) -> String {
-    // The score that goes when a member is resumed is not worth a mention.
+fn summary(changes: &[EntryChange]) -> String {
+    // Resuming a member also removes their bounce score, which is not worth a mention.
     let has_others = changes.iter().any(|changed| changed.table != BOUNCES);
-    let changes: Vec<&Changed> =
+    let changes: Vec<&EntryChange> =
         changes.iter().filter(|changed| !has_others || changed.table != BOUNCES).collect();
     match changes.as_slice() {
         [] => "nothing changed".to_owned(),
         // The key of a token is its hash.
-        [Changed { table, before, after, .. }] if table == "tokens" => {
-            let token = Token::of_line(after.as_deref().or(before.as_deref()).unwrap_or_default());
+        [EntryChange { table, before, after, .. }] if table == "tokens" => {
+            let token =
+                Token::from_line(after.as_deref().or(before.as_deref()).unwrap_or_default());
             let verb = match (before, after) {
                 (None, _) => "created",
                 (_, None) => "revoked",
@@ -183,27 +196,34 @@ fn summary(changes: &[Changed]) -> String {
 }
 
 /// Returns the words that come before the key of a changed entry.
-fn verb(changed: &Changed) -> &'static str {
-    let is_suspended = |line: &String| Suspended::read(line).is_some();
-    let (before, after) = (changed.before.as_ref(), changed.after.as_ref());
-    match (changed.table.as_str(), before.map(is_suspended), after.map(is_suspended)) {
-        (BANS, None, _) => "banned",
-        (BANS, _, None) => "lifted the ban on",
-        ("moderators", None, _) => "added the moderator",
-        ("moderators", _, None) => "removed the moderator",
-        ("managers", None, _) => "added the manager",
-        ("managers", _, None) => "removed the manager",
-        (_, None, _) => "added",
-        (_, _, None) => "removed",
-        (_, Some(true), Some(false)) => "resumed",
-        (_, Some(false), Some(true)) => "suspended",
+fn verb(changed: &EntryChange) -> &'static str {
+    let Some(before) = &changed.before else {
+        return match changed.table.as_str() {
+            BANS => "banned",
+            "moderators" => "added the moderator",
+            "managers" => "added the manager",
+            _ => "added",
+        };
+    };
+    let Some(after) = &changed.after else {
+        return match changed.table.as_str() {
+            BANS => "lifted the ban on",
+            "moderators" => "removed the moderator",
+            "managers" => "removed the manager",
+            _ => "removed",
+        };
+    };
+    match (Suspended::read(before), Suspended::read(after)) {
+        (Some(_), None) => "resumed",
+        (None, Some(_)) => "suspended",
         _ => "changed",
     }
 }
 
 /// Shortens a key, so that the text fits into the cluster's audit trail.
 fn short(key: &str) -> String {
-    key.chars().take(80).collect()
+    const CHARS_MAX: usize = 80;
+    key.chars().take(CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -212,7 +232,7 @@ mod tests {
 
     #[test]
     fn summary_says_what_became_of_a_person() {
-        let changed = |table: &str, before: Option<&str>, after: Option<&str>| Changed {
+        let changed = |table: &str, before: Option<&str>, after: Option<&str>| EntryChange {
             table: table.to_owned(),
             key: "a".to_owned(),
             before: before.map(str::to_owned),
@@ -228,7 +248,7 @@ mod tests {
 
     #[test]
     fn summary_names_the_first_entry() {
-        let changed = |key: &str, before: bool, after: bool| Changed {
+        let changed = |key: &str, before: bool, after: bool| EntryChange {
             table: "aliases".to_owned(),
             key: key.to_owned(),
             before: before.then(String::new),

@@ -1,4 +1,7 @@
-//! An address of a managed domain, with what its managers note about it: `alias: address, address  # until=DATE note`.
+//! Reads and validates the addresses that people enter in forms.
+//!
+//! An [`Entry`] is one address of a managed domain. It is stored as the line
+//! `alias: address, address  # until=DATE note`.
 
 use std::collections::HashSet;
 
@@ -14,10 +17,10 @@ use ppsw_policy::{
 
 use crate::typed;
 
-/// Mistakes in one field that are listed.
+/// The most mistakes that are reported for one field.
 const MISTAKES_MAX: usize = 20;
 
-/// Longest note: a line in the table of a page.
+/// The longest note, which fills one line in the table of addresses.
 const NOTE_CHARS_MAX: usize = 200;
 
 /// Longest address (RFC 5321 §4.5.3.1.3).
@@ -34,6 +37,27 @@ pub(crate) struct Entry {
     pub(crate) until: Option<Date>,
 }
 
+/// Why a field does not hold exactly one address.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("enter only one address")]
+    Several,
+    /// The parser's description of the first mistake.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Why a field does not hold a list of senders.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SendersError {
+    #[error(transparent)]
+    Ambiguous(#[from] typed::AmbiguousList),
+    #[error("enter an address like anna@example.org or a domain like example.org, not {}", aliases::shown(.0))]
+    Invalid(String),
+    #[error("enter at most {0} senders; use a domain in place of its addresses")]
+    TooMany(usize),
+}
+
 /// A fault in a field of a form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
@@ -42,8 +66,8 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    pub(crate) fn new(field: &'static str, text: impl Into<String>) -> Self {
-        Self { field, text: text.into() }
+    pub(crate) fn new(field: &'static str, text: impl ToString) -> Self {
+        Self { field, text: text.to_string() }
     }
 
     /// Returns the text as a sentence for a form. The parsers also serve the command line, whose
@@ -102,18 +126,21 @@ impl Entry {
             problems.push(Problem::new("alias", why));
             String::new()
         });
-        let good = addresses(targets).unwrap_or_else(|faults| {
+
+        let targets = addresses(targets).unwrap_or_else(|faults| {
             problems.extend(faults.into_iter().map(|why| Problem::new("targets", why)));
             Vec::new()
         });
+
         let note = note.trim();
-        if let Some(odd) = control(note) {
-            problems.push(Problem::new("note", format!("the note must not contain {odd:?}")));
+        if let Some(character) = control(note) {
+            problems.push(Problem::new("note", format!("the note must not contain {character:?}")));
         }
         if note.chars().count() > NOTE_CHARS_MAX {
             let text = format!("expected at most {NOTE_CHARS_MAX} characters");
             problems.push(Problem::new("note", text));
         }
+
         let until = match until.trim() {
             "" => None,
             text => text.parse().map(Some).unwrap_or_else(|_| {
@@ -128,8 +155,8 @@ impl Entry {
             );
             problems.push(Problem::new("note", text));
         }
-        let (targets, note) = (good.join(", "), note.to_owned());
-        let entry = Self { alias, targets, note, until };
+
+        let entry = Self { alias, targets: targets.join(", "), note: note.to_owned(), until };
         if problems.is_empty()
             && let Err(errors) = aliases::Aliases::parse(entry.to_line().as_bytes())
         {
@@ -149,29 +176,33 @@ impl Entry {
 /// # Errors
 /// The first mistakes.
 pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
-    let (found, mut faults) = ppsw_import::targets(text)
-        .map_or_else(|faults| (Vec::new(), faults), |found| (found, Vec::new()));
-    let (mut good, mut seen) = (Vec::new(), HashSet::new());
+    let (found, mut faults) = match ppsw_import::targets(text) {
+        Ok(found) => (found, Vec::new()),
+        Err(faults) => (Vec::new(), faults),
+    };
+
+    let mut valid = Vec::new();
+    let mut seen = HashSet::new();
     for address in found {
         match aliases::address(&address) {
             Ok(address) if !seen.insert(address.clone()) => {}
-            Ok(address) => good.push(address),
+            Ok(address) => valid.push(address),
             Err(why) => faults.push(why),
         }
     }
     faults.truncate(MISTAKES_MAX);
-    if faults.is_empty() { Ok(good) } else { Err(faults) }
+    if faults.is_empty() { Ok(valid) } else { Err(faults) }
 }
 
 /// Reads a field with a single address.
 ///
 /// # Errors
 /// The first mistake.
-pub(crate) fn one_address(text: &str) -> Result<String, String> {
-    match addresses(text).map(<[String; 1]>::try_from) {
-        Ok(Ok([address])) => Ok(address),
-        Ok(Err(_)) => Err("enter only one address".to_owned()),
-        Err(faults) => Err(faults.into_iter().next().unwrap_or_default()),
+pub(crate) fn one_address(text: &str) -> Result<String, AddressError> {
+    match addresses(text) {
+        Ok(mut found) if found.len() == 1 => Ok(found.remove(0)),
+        Ok(_) => Err(AddressError::Several),
+        Err(faults) => Err(AddressError::Invalid(faults.into_iter().next().unwrap_or_default())),
     }
 }
 
@@ -179,22 +210,17 @@ pub(crate) fn one_address(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// The first mistake.
-pub(crate) fn senders(text: &str, most: usize) -> Result<Vec<String>, String> {
+pub(crate) fn senders(text: &str, limit: usize) -> Result<Vec<String>, SendersError> {
     let mut found = Vec::new();
     for word in typed::entries(text)? {
-        let entry = ban(&word).filter(|entry| is_sender(entry)).ok_or_else(|| {
-            format!(
-                "enter an address like anna@example.org or a domain like example.org, not {}",
-                aliases::shown(&word)
-            )
-        })?;
+        let Some(entry) = ban(&word).filter(|entry| is_sender(entry)) else {
+            return Err(SendersError::Invalid(word));
+        };
         if !found.contains(&entry) {
             found.push(entry);
         }
-        if found.len() > most {
-            return Err(format!(
-                "enter at most {most} senders; use a domain in place of its addresses"
-            ));
+        if found.len() > limit {
+            return Err(SendersError::TooMany(limit));
         }
     }
     Ok(found)

@@ -9,7 +9,7 @@ use ppsw_control::HookError;
 
 use crate::{cluster::WriteError, pages, services::Unavailable};
 
-/// Why there is no page.
+/// Why a request has failed. It is shown to the user as an error page.
 #[derive(Debug)]
 pub(crate) enum PageError {
     /// There is no such domain or list, or the user does not manage it. The reply does not reveal which.

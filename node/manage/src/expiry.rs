@@ -17,39 +17,53 @@ const NAME: &str = "last day";
 pub async fn remove_expired(site: &Site) {
     remove_addresses(site).await;
     reminders::run(site).await;
+
     let configuration = site.cluster.configuration();
-    let list =
-        |table: &str| Some(table.strip_prefix("lists/")?.strip_suffix("/bounces")?.to_owned());
-    for list in configuration.tables().names().filter_map(list) {
+    for list in configuration.tables().names().filter_map(list_with_bounces) {
         if let Err(error) = members::forget_bounces(site, &list).await {
             tracing::warn!(list, %error, "cannot remove old bounce scores");
         }
     }
 }
 
+/// Returns `NAME` for the table `lists/NAME/bounces`.
+fn list_with_bounces(table: &str) -> Option<String> {
+    table.strip_prefix("lists/")?.strip_suffix("/bounces").map(str::to_owned)
+}
+
+/// Returns `NAME` for the table `domains/NAME/aliases`.
+fn domain_with_aliases(table: &str) -> Option<String> {
+    table.strip_prefix("domains/")?.strip_suffix("/aliases").map(str::to_owned)
+}
+
 /// Removes all addresses whose last day is over in the organisation's time zone.
 async fn remove_addresses(site: &Site) {
     let configuration = site.cluster.configuration();
     let today = configuration.options().organisation.date(site.cluster.now_ms());
-    let domain =
-        |table: &str| Some(table.strip_prefix("domains/")?.strip_suffix("/aliases")?.to_owned());
-    for name in configuration.tables().names().filter_map(domain) {
-        // These are replaced by the next fetch anyway.
+    for name in configuration.tables().names().filter_map(domain_with_aliases) {
+        // Aliases that come from a URL are replaced by the next fetch anyway.
         if site.cluster.fetched_from(&name).is_some() {
             continue;
         }
-        let subject = ManagedObject { kind: Kind::Domain, name };
-        let Ok(mut draft) = Draft::open(site, &subject, &["aliases"]).await else { continue };
+        let object = ManagedObject { kind: Kind::Domain, name };
+        let Ok(mut draft) = Draft::open(site, &object, &["aliases"]).await else { continue };
         let Some(document) = draft.table("aliases") else { continue };
-        let is_over = |line: &str| Entry::read(line).until.is_some_and(|until| until < today);
-        let entries = document.entries().into_iter().filter(|(_, line)| is_over(line));
-        let over: Vec<String> = entries.map(|(key, _)| key.to_owned()).collect();
-        if over.is_empty() {
+
+        let mut expired = Vec::new();
+        for (key, line) in document.entries() {
+            if Entry::read(line).until.is_some_and(|until| until < today) {
+                expired.push(key.to_owned());
+            }
+        }
+        if expired.is_empty() {
             continue;
         }
-        over.iter().for_each(|key| document.set(key, None));
+
+        for key in &expired {
+            document.set(key, None);
+        }
         if let Err(error) = draft.save(site, &User::program(NAME.to_owned()), None).await {
-            tracing::warn!(domain = subject.name, %error, "cannot remove expired addresses");
+            tracing::warn!(domain = object.name, %error, "cannot remove expired addresses");
         }
     }
 }

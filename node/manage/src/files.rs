@@ -1,4 +1,4 @@
-//! Tables as files, for people and for programs.
+//! Serves the tables of a domain or list as files, and lets programs with an API token replace them.
 
 use axum::{
     Extension,
@@ -14,6 +14,7 @@ use crate::{
     draft::Draft,
     error::PageError,
     form::UrlQuery,
+    objects::{kind, managed},
     people, person,
     rights::{Kind, ManagedObject},
     scripts,
@@ -21,7 +22,6 @@ use crate::{
     sheet::{self, Reader},
     sign_in::client_of,
     site::{Client, Site},
-    subjects::{kind, managed},
     upload::{Content, Upload},
 };
 
@@ -38,32 +38,32 @@ pub(crate) async fn get(
     let named = ManagedObject { kind, name: name.to_lowercase() };
     let client = client_of(&site, &headers, client);
     let by_token = scripts::owner(&site, &named, &file, &headers, client).is_some();
-    let subject = match signed_in {
+    let object = match signed_in {
         _ if by_token => named,
         Ok(SignedIn(user)) => {
-            let subject = managed(&site, &user, kind, &name)?;
+            let object = managed(&site, &user, kind, &name)?;
             if people::is_table(kind, &file) {
-                return people::page(&site, &user, &subject, &file, &query).await;
+                return people::page(&site, &user, &object, &file, &query).await;
             }
-            subject
+            object
         }
-        Err(_) if headers.contains_key(header::AUTHORIZATION) => return Ok(refused()),
+        Err(_) if headers.contains_key(header::AUTHORIZATION) => return Ok(unauthorized()),
         Err(to_sign_in) => return Ok(to_sign_in),
     };
-    let (table, form) = parts(kind, &file)?;
-    let mut draft = Draft::open(&site, &subject, &[table]).await?;
+
+    let (table, form) = split_file_name(kind, &file)?;
+    let mut draft = Draft::open(&site, &object, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
     let (media, text) = match form {
         "txt" => ("text/plain; charset=utf-8", document.to_text()),
         _ => {
             let reader = if by_token { Reader::Script } else { Reader::Spreadsheet };
-            (
-                "text/csv; charset=utf-8",
-                sheet::export(table, &person::with_suspended(document), reader),
-            )
+            let table_with_suspended = person::with_suspended(document);
+            ("text/csv; charset=utf-8", sheet::export(table, &table_with_suspended, reader))
         }
     };
-    let disposition = format!("attachment; filename=\"{}-{file}\"", subject.name);
+
+    let disposition = format!("attachment; filename=\"{}-{file}\"", object.name);
     let headers =
         [(header::CONTENT_TYPE, media.to_owned()), (header::CONTENT_DISPOSITION, disposition)];
     Ok((headers, [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response())
@@ -78,29 +78,30 @@ pub(crate) async fn put(
     request: Request,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
-    let subject = ManagedObject { kind, name: name.to_lowercase() };
+    let object = ManagedObject { kind, name: name.to_lowercase() };
     let client = client_of(&site, request.headers(), client);
-    let Some(by) = scripts::owner(&site, &subject, &file, request.headers(), client) else {
-        return Ok(refused());
+    let Some(by) = scripts::owner(&site, &object, &file, request.headers(), client) else {
+        return Ok(unauthorized());
     };
-    let (table, _) = parts(kind, &file)?;
+    let (table, _) = split_file_name(kind, &file)?;
     let body = match Bytes::from_request(request, &site).await {
         Ok(body) => body,
         Err(rejection) => return Ok(rejection.into_response()),
     };
-    let wrong = |lines: Vec<String>| (StatusCode::UNPROCESSABLE_ENTITY, lines.join("\n") + "\n");
-    let mut draft = Draft::open(&site, &subject, &[table]).await?;
+
+    let mut draft = Draft::open(&site, &object, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
-    let upload = match Upload::read(&body, Content::of(&subject.name, table), document) {
+    let upload = match Upload::read(&body, Content::for_table(&object.name, table), document) {
         Ok(upload) => upload,
-        Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
+        Err(error) => return Ok(unprocessable(vec![error.to_string()])),
     };
     let report = upload.replace(document);
     let remarks = report.remarks().into_iter().map(ToString::to_string);
     // No person sees a preview here, so a row with a mistake refuses the whole file.
     if report.count(Outcome::Invalid) > 0 {
-        return Ok(wrong(remarks.collect()).into_response());
+        return Ok(unprocessable(remarks.collect()));
     }
+
     let remarks: String = remarks.map(|remark| remark + "\n").collect();
     let count = draft.changes().len();
     if count == 0 {
@@ -108,11 +109,12 @@ pub(crate) async fn put(
     }
     if draft.removes_much() && !query.has("force") {
         let text = "this would remove more than a quarter of the entries: add ?force=1 to the URL if that is intended";
-        return Ok(wrong(vec![text.to_owned()]).into_response());
+        return Ok(unprocessable(vec![text.to_owned()]));
     }
+
     Ok(match draft.save(&site, &User::program(by), None).await {
         Ok(_) => format!("{count} changed\n{remarks}").into_response(),
-        Err(WriteError::Refused(lines)) => wrong(lines).into_response(),
+        Err(WriteError::Refused(lines)) => unprocessable(lines),
         Err(error @ WriteError::Changed) => {
             (StatusCode::CONFLICT, format!("{error}\n")).into_response()
         }
@@ -120,18 +122,24 @@ pub(crate) async fn put(
     })
 }
 
-fn refused() -> Response {
+fn unprocessable(reasons: Vec<String>) -> Response {
+    (StatusCode::UNPROCESSABLE_ENTITY, reasons.join("\n") + "\n").into_response()
+}
+
+fn unauthorized() -> Response {
     let text = "expected an Authorization header with a valid API token for this domain or list; a token \
                 reaches only the aliases or the members, only from its networks and until it expires, \
                 and only while its creator is a manager\n";
     (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text).into_response()
 }
 
-/// Splits the name of a file into its table and its form.
-fn parts(kind: Kind, file: &str) -> Result<(&str, &str), PageError> {
-    let parts = file.rsplit_once('.').filter(|(table, form)| {
-        let is_aliases = kind == Kind::Domain && *table == "aliases";
-        (is_aliases || people::is_table(kind, table)) && matches!(*form, "txt" | "csv")
-    });
-    parts.ok_or(PageError::NotFound)
+/// Splits a file name into its table and its extension. Fails unless such a file is served.
+fn split_file_name(kind: Kind, file: &str) -> Result<(&str, &str), PageError> {
+    let (table, extension) = file.rsplit_once('.').ok_or(PageError::NotFound)?;
+    let is_aliases = kind == Kind::Domain && table == "aliases";
+    let is_served = is_aliases || people::is_table(kind, table);
+    if !is_served || !matches!(extension, "txt" | "csv") {
+        return Err(PageError::NotFound);
+    }
+    Ok((table, extension))
 }

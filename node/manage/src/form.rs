@@ -1,10 +1,12 @@
-//! Forms that browsers send.
+//! Extracts forms and URL queries from requests, and checks the CSRF token of posted forms.
 
 use std::convert::Infallible;
 
 use axum::{
     body::Bytes,
-    extract::{FromRequest, FromRequestParts, Multipart, RawPathParams, Request},
+    extract::{
+        FromRequest, FromRequestParts, Multipart, RawPathParams, Request, multipart::MultipartError,
+    },
     http::{HeaderMap, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
@@ -12,16 +14,16 @@ use url::form_urlencoded;
 
 use crate::{
     error::PageError,
+    objects::{managed, moderated},
     rights::Kind,
     session::{SignedIn, User},
     site::Site,
-    subjects::{managed, moderated},
 };
 
-/// Fields of a form. A page has one for each entry that it shows, and a few more.
+/// The most fields in a form. A page has one for each entry that it shows, and a few more.
 const FIELDS_MAX: usize = 10_000;
 
-/// Files of a form. Each is unpacked within limits of its own.
+/// The most files in a form. Each is unpacked within limits of its own.
 const FILES_MAX: usize = 1;
 
 /// The fields of a form in their order, and its files.
@@ -80,20 +82,19 @@ impl Form {
         if !is_multipart(request.headers()) {
             let body = Bytes::from_request(request, site).await;
             let body = body.map_err(|error| PageError::Form(error.body_text()))?;
-            return Self::parse(&body).complete();
+            return Self::parse(&body).check_field_count();
         }
+
         let mut parts = Multipart::from_request(request, site)
             .await
             .map_err(|error| PageError::Form(error.body_text()))?;
         let mut form = Self::default();
-        let wrong =
-            |error: axum::extract::multipart::MultipartError| PageError::Form(error.body_text());
         while form.fields.len() <= FIELDS_MAX
-            && let Some(part) = parts.next_field().await.map_err(wrong)?
+            && let Some(part) = parts.next_field().await.map_err(bad_multipart)?
         {
             let name = part.name().unwrap_or_default().to_owned();
             let is_file = part.file_name().is_some();
-            let content = part.bytes().await.map_err(wrong)?;
+            let content = part.bytes().await.map_err(bad_multipart)?;
             if !is_file || content.is_empty() {
                 form.fields.push((name, String::from_utf8_lossy(&content).into_owned()));
             } else if form.files.len() < FILES_MAX {
@@ -104,10 +105,10 @@ impl Form {
                 ));
             }
         }
-        form.complete()
+        form.check_field_count()
     }
 
-    fn complete(self) -> Result<Self, PageError> {
+    fn check_field_count(self) -> Result<Self, PageError> {
         if self.fields.len() > FIELDS_MAX {
             let text = format!(
                 "The form has more than {FIELDS_MAX} fields. Make fewer changes at a time."
@@ -129,6 +130,10 @@ impl FromRequestParts<Site> for UrlQuery {
     }
 }
 
+fn bad_multipart(error: MultipartError) -> PageError {
+    PageError::Form(error.body_text())
+}
+
 fn is_multipart(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/form-data"))
@@ -140,11 +145,12 @@ async fn admit(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageEr
     let parameters = RawPathParams::from_request_parts(parts, site).await;
     let parameters = parameters.map_err(|_| PageError::NotFound)?;
     let Some((_, name)) = parameters.iter().find(|(key, _)| *key == "name") else { return Ok(()) };
-    let subject = match parts.uri.path().starts_with("/manage/domains/") {
-        true => managed(site, user, Kind::Domain, name),
-        false => managed(site, user, Kind::List, name).or_else(|_| moderated(site, user, name)),
+    let object = if parts.uri.path().starts_with("/manage/domains/") {
+        managed(site, user, Kind::Domain, name)
+    } else {
+        managed(site, user, Kind::List, name).or_else(|_| moderated(site, user, name))
     };
-    subject.map(drop)
+    object.map(drop)
 }
 
 /// A form from a signed-in user, with a valid CSRF token.

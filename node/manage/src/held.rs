@@ -1,4 +1,4 @@
-//! Messages that wait for a moderator.
+//! Shows the posts that wait for the moderators of a list, and carries out their decisions.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +19,7 @@ use crate::{
     draft::Draft,
     error::PageError,
     form::{Form, Posted, UrlQuery},
+    objects::{list_domain, moderated},
     pages::{
         self, Visitor,
         held::{HeldPage, Post},
@@ -28,31 +29,44 @@ use crate::{
     rights::{ManagedObject, manages},
     session::{SignedIn, User},
     site::Site,
-    subjects::{list_domain, moderated},
     typed::bare,
 };
 
 /// Messages on a page.
-const SHOWN: usize = 50;
+const PAGE_SIZE: usize = 50;
 
-/// Bytes of each in which attachments are looked for.
+/// How much of each message is searched for attachments.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of a header that are shown.
+/// A longer header is cut to this size on the page.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
-/// Messages that are read or decided at the same time.
+/// How many messages are read or moderated at the same time.
 const CONCURRENT_MAX: usize = 8;
 
-/// Messages about which one request decides.
+/// The most messages that one request may moderate.
 const DECIDED_MAX: usize = 500;
 
-/// The words for each choice: in the form, and after it is carried out.
-const CHOICES: [(&str, &str, Decision); 4] = [
-    ("approve", "approved", Decision::Approve),
-    ("reject", "rejected", Decision::Reject),
-    ("discard", "discarded", Decision::Discard),
-    (BAN, "discarded", Decision::Discard),
+/// One of the buttons with which a moderator decides.
+struct Choice {
+    /// The value of the button in the form.
+    name: &'static str,
+    /// The word that reports the decision afterwards.
+    past: &'static str,
+    decision: Decision,
+}
+
+impl Choice {
+    fn named(name: &str) -> Option<Self> {
+        CHOICES.into_iter().find(|choice| choice.name == name)
+    }
+}
+
+const CHOICES: [Choice; 4] = [
+    Choice { name: "approve", past: "approved", decision: Decision::Approve },
+    Choice { name: "reject", past: "rejected", decision: Decision::Reject },
+    Choice { name: "discard", past: "discarded", decision: Decision::Discard },
+    Choice { name: BAN, past: "discarded", decision: Decision::Discard },
 ];
 
 const BAN: &str = "ban";
@@ -63,18 +77,19 @@ pub(crate) async fn page(
     Path(name): Path<String>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let subject = moderated(&site, &user, &name)?;
-    Ok(show(&site, &user, &subject, &query, None).await)
+    let object = moderated(&site, &user, &name)?;
+    Ok(show(&site, &user, &object, &query, None).await)
 }
 
+/// Renders the held posts that match the query, the newest first.
 async fn show(
     site: &Site,
     user: &User,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     query: &Form,
     problem: Option<&str>,
 ) -> Response {
-    let list = List { name: &subject.name, domain: &list_domain(site) };
+    let list = List { name: &object.name, domain: &list_domain(site) };
     let mut waiting = site.cluster.held(&list).await;
     let wanted = bare(query.get("q")).to_lowercase();
     waiting.messages.retain(|held| {
@@ -83,11 +98,12 @@ async fn show(
     waiting
         .messages
         .sort_by(|one, other| (other.received_ms, &other.id).cmp(&(one.received_ms, &one.id)));
-    let paging = Paging::new(query.get("page"), waiting.messages.len(), SHOWN);
+
+    let paging = Paging::new(query.get("page"), waiting.messages.len(), PAGE_SIZE);
     let page = HeldPage {
-        subject,
-        is_manager: manages(&site.cluster.configuration(), &user.holder, subject),
-        posts: &read(site, &list, paging.of(&waiting.messages)).await,
+        object,
+        is_manager: manages(&site.cluster.configuration(), &user.holder, object),
+        posts: &read(site, &list, paging.slice(&waiting.messages)).await,
         paging,
         search: query.get("q"),
         is_complete: waiting.is_complete,
@@ -101,34 +117,36 @@ async fn show(
 
 /// Describes the decision after which the page is opened.
 fn done(query: &Form) -> Option<String> {
-    let (choice, done, _) = CHOICES.iter().find(|(choice, ..)| *choice == query.get("done"))?;
-    let number = |name| query.get(name).parse::<usize>().unwrap_or_default();
-    let mut text = format!("You have {done} {}", counted(number("count"), "message"));
-    if *choice == BAN {
-        text += &format!(" and banned {}", counted(number("banned"), "sender"));
+    let choice = Choice::named(query.get("done"))?;
+    let count: usize = query.get("count").parse().unwrap_or_default();
+    let banned: usize = query.get("banned").parse().unwrap_or_default();
+    let gone: usize = query.get("gone").parse().unwrap_or_default();
+
+    let mut text = format!("You have {} {}", choice.past, counted(count, "message"));
+    if choice.name == BAN {
+        text += &format!(" and banned {}", counted(banned, "sender"));
     }
-    if number("gone") > 0 {
-        text += &format!(
-            ". {} had already been moderated, or had expired",
-            counted(number("gone"), "message")
-        );
+    if gone > 0 {
+        text +=
+            &format!(". {} had already been moderated, or had expired", counted(gone, "message"));
     }
     Some(text + ".")
 }
 
+/// Fetches the contents of held messages from the nodes that have them.
 async fn read<'a>(site: &Site, list: &List<'_>, messages: &'a [Held]) -> Vec<Post<'a>> {
     let mut posts = Vec::new();
-    for some in messages.chunks(CONCURRENT_MAX) {
-        let contents =
-            join_all(some.iter().map(|held| site.cluster.held_content(&held.id, READ_BYTES_MAX)))
-                .await;
-        posts.extend(
-            some.iter().zip(contents).map(|(held, content)| post(list, held, content.as_deref())),
-        );
+    for batch in messages.chunks(CONCURRENT_MAX) {
+        let requests = batch.iter().map(|held| site.cluster.held_content(&held.id, READ_BYTES_MAX));
+        let contents = join_all(requests).await;
+        for (held, content) in batch.iter().zip(contents) {
+            posts.push(post(list, held, content.as_deref()));
+        }
     }
     posts
 }
 
+/// Prepares a message for the page. `content` is `None` if no node could supply it.
 fn post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
     let whole = content.unwrap_or_default();
     let (header, body) = header_and_body(whole);
@@ -151,34 +169,34 @@ fn post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a>
     }
 }
 
+/// Applies a moderator's decision to the selected messages.
 pub(crate) async fn decide(
     State(site): State<Site>,
     Path(name): Path<String>,
     posted: Posted,
 ) -> Result<Response, PageError> {
-    let subject = moderated(&site, &posted.user, &name)?;
+    let object = moderated(&site, &posted.user, &name)?;
     let form = &posted.form;
     let user = &posted.user;
-    let Some((choice, _, decision)) =
-        CHOICES.into_iter().find(|(choice, ..)| *choice == form.get("decision"))
-    else {
+    let Some(Choice { name: choice, decision, .. }) = Choice::named(form.get("decision")) else {
         return Err(PageError::Form("Choose what to do with the message.".to_owned()));
     };
-    // The box that selects a whole page has all its ids.
+    // The checkbox for a whole page has all of its ids in one value.
     let mut ids: BTreeSet<String> =
         form.all("id").flat_map(str::split_whitespace).map(str::to_owned).collect();
     if ids.is_empty() || ids.len() > DECIDED_MAX {
         let problem = format!("Select between 1 and {DECIDED_MAX} messages first.");
-        return Ok(show(&site, user, &subject, form, Some(&problem)).await);
+        return Ok(show(&site, user, &object, form, Some(&problem)).await);
     }
-    let list = List { name: &subject.name, domain: &list_domain(&site) };
-    let banned =
-        if choice == BAN { ban(&site, user, (&subject, &list), &mut ids).await? } else { 0 };
+
+    let list = List { name: &object.name, domain: &list_domain(&site) };
+    let banned = if choice == BAN { ban(&site, user, &object, &list, &mut ids).await? } else { 0 };
+
     let mut count = 0;
     let mut gone = 0;
     let mut failure = None;
-    for some in Vec::from_iter(&ids).chunks(CONCURRENT_MAX) {
-        let asked = some.iter().map(|id| {
+    for batch in Vec::from_iter(&ids).chunks(CONCURRENT_MAX) {
+        let asked = batch.iter().map(|id| {
             site.cluster.decide(&list, id, decision, &user.name, form.get("reason").trim())
         });
         for result in join_all(asked).await {
@@ -195,12 +213,13 @@ pub(crate) async fn decide(
     if let Some(why) = failure {
         let problem =
             format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message"));
-        return Ok(show(&site, user, &subject, form, Some(&problem)).await);
+        return Ok(show(&site, user, &object, form, Some(&problem)).await);
     }
+
     let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);
     let to = format!(
         "{}/held?done={choice}&count={count}&gone={gone}&banned={banned}&{place}",
-        subject.page()
+        object.page()
     );
     Ok(Redirect::to(to.trim_end_matches('&')).into_response())
 }
@@ -210,7 +229,8 @@ pub(crate) async fn decide(
 async fn ban(
     site: &Site,
     user: &User,
-    (subject, list): (&ManagedObject, &List<'_>),
+    object: &ManagedObject,
+    list: &List<'_>,
     ids: &mut BTreeSet<String>,
 ) -> Result<usize, PageError> {
     let waiting = site.cluster.held(list).await.messages;
@@ -228,7 +248,8 @@ async fn ban(
                 .filter(|ban| ban.contains('@') && !AddrSpec::new(ban).is_same(&list.address())),
         );
     }
-    let mut draft = Draft::open(site, subject, &[BANS]).await?;
+
+    let mut draft = Draft::open(site, object, &[BANS]).await?;
     let bans = draft.table(BANS).ok_or(PageError::NotFound)?;
     for sender in &senders {
         if bans.get(sender).is_none() {
@@ -238,9 +259,10 @@ async fn ban(
     if !draft.changes().is_empty() {
         save(site, user, draft).await?;
     }
-    let theirs =
+
+    let by_banned =
         others.into_iter().filter(|held| senders.contains(&AddrSpec::new(&held.sender).key()));
     let room = DECIDED_MAX.saturating_sub(ids.len());
-    ids.extend(theirs.take(room).map(|held| held.id));
+    ids.extend(by_banned.take(room).map(|held| held.id));
     Ok(senders.len())
 }

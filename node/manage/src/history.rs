@@ -22,13 +22,15 @@ const KEPT_MS: u64 = 366 * DAY_MS;
 /// How long a change of any size can be undone.
 pub(crate) const UNDO_MS: u64 = 31 * DAY_MS;
 
-/// Entries that a large change keeps after that.
+/// How many entries of a large change remain once it is older than [`UNDO_MS`].
 const ENTRIES_KEPT: usize = 20;
 
-/// Above this size, large changes are shortened early, the oldest first. That is a replacement of 20,000 members every day.
+/// Above this size, large changes are shortened early, the oldest first. It takes a daily
+/// replacement of 20,000 members to reach it.
 const HISTORY_BYTES_MAX: usize = 128 << 20;
 
-/// Subscriptions that are kept. Strangers can cause any number of them, and must not push out the changes of managers.
+/// The most changes by members that are kept. Strangers can cause any number of them, and must not
+/// push out the changes of managers.
 const BY_MEMBERS_MAX: usize = 50_000;
 
 /// Number of changes that a page shows.
@@ -43,7 +45,7 @@ pub(crate) struct Record {
     pub(crate) at_ms: u64,
     pub(crate) by: String,
     pub(crate) what: String,
-    pub(crate) entries: Vec<Changed>,
+    pub(crate) entries: Vec<EntryChange>,
     /// Number of the change that this one undid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undid: Option<u64>,
@@ -62,22 +64,25 @@ impl Record {
     }
 }
 
-/// Makes up the numbers of changes. They come from the time and from chance, because a counter in the history would make
-/// all changes of a list conflict with each other.
+/// Generates the numbers of changes from the time and some random bits. A counter in the history
+/// would make all changes of a list conflict with each other.
 #[derive(Default)]
-pub(crate) struct Numbers(Mutex<u64>);
+pub(crate) struct ChangeNumbers(Mutex<u64>);
 
-impl Numbers {
+impl ChangeNumbers {
     pub(crate) fn next(&self, now_ms: u64) -> u64 {
+        const RANDOM_BITS: u32 = 20;
+
         let mut last = self.0.locked();
-        *last = (*last + 1).max((now_ms << 20) + random::number() % (1 << 20));
+        let candidate = (now_ms << RANDOM_BITS) + random::number() % (1 << RANDOM_BITS);
+        *last = candidate.max(*last + 1);
         *last
     }
 }
 
 /// One entry of a table before and after a change.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Changed {
+pub(crate) struct EntryChange {
     pub(crate) table: String,
     pub(crate) key: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,8 +91,15 @@ pub(crate) struct Changed {
     pub(crate) after: Option<String>,
 }
 
-impl Changed {
-    pub(crate) fn of(table: &str, difference: Difference) -> Self {
+/// A later change of the same entry prevents an undo.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{key} has been changed again since")]
+pub(crate) struct UndoConflict {
+    key: String,
+}
+
+impl EntryChange {
+    pub(crate) fn new(table: &str, difference: Difference) -> Self {
         let Difference { key, before, after } = difference;
         Self { table: table.to_owned(), key, before, after }
     }
@@ -96,9 +108,9 @@ impl Changed {
     ///
     /// # Errors
     /// The entry has been changed again since.
-    pub(crate) fn undo(&self, document: &mut Document) -> Result<(), String> {
+    pub(crate) fn undo(&self, document: &mut Document) -> Result<(), UndoConflict> {
         if document.get(&self.key) != self.after.as_deref() {
-            return Err(format!("{} has been changed again since", self.key));
+            return Err(UndoConflict { key: self.key.clone() });
         }
         document.set(&self.key, self.before.as_deref());
         Ok(())
@@ -115,7 +127,9 @@ pub(crate) fn find(text: &str, number: u64) -> Option<Record> {
 pub(crate) fn page(text: &str, page: usize) -> (Vec<Record>, bool) {
     let mut lines = text.lines().rev().skip(page.saturating_mul(HISTORY_SHOWN));
     let shown = lines.by_ref().take(HISTORY_SHOWN);
-    (shown.filter_map(|line| serde_json::from_str(line).ok()).collect(), lines.next().is_some())
+    let records = shown.filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let has_older = lines.next().is_some();
+    (records, has_older)
 }
 
 /// Removes the changes that are older than a year, and shortens large ones that are older than a month.
@@ -128,7 +142,10 @@ pub fn trim(text: &str, now_ms: u64) -> String {
         by_member: bool,
         entries: Vec<serde::de::IgnoredAny>,
     }
-    let (mut kept, mut bytes, mut by_members) = (Vec::new(), 0, 0);
+
+    let mut retained = Vec::new();
+    let mut bytes = 0;
+    let mut by_members = 0;
     for line in text.lines().rev() {
         let Ok(head) = serde_json::from_str::<Head>(line) else { continue };
         let age = now_ms.saturating_sub(head.at_ms);
@@ -136,23 +153,26 @@ pub fn trim(text: &str, now_ms: u64) -> String {
         if age > KEPT_MS || (head.by_member && by_members > BY_MEMBERS_MAX) {
             continue;
         }
+
         let is_shortened =
             head.entries.len() > ENTRIES_KEPT && (age > UNDO_MS || bytes > HISTORY_BYTES_MAX);
-        let line = match is_shortened.then(|| serde_json::from_str::<Record>(line)) {
-            Some(Ok(mut record)) => {
-                record.entries.truncate(ENTRIES_KEPT);
-                Record { shortened: true, ..record }.to_line()
-            }
-            _ => line.to_owned(),
-        };
+        let line = if is_shortened { shorten(line) } else { line.to_owned() };
         bytes += line.len();
         // A program that changes a table every second for months must not make the file too large to store.
         if bytes > 3 * HISTORY_BYTES_MAX {
             break;
         }
-        kept.push(line);
+        retained.push(line);
     }
-    kept.iter().rev().flat_map(|line| [line, "\n"]).collect()
+    retained.iter().rev().flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Returns the line of a change with only its first entries.
+fn shorten(line: &str) -> String {
+    let Ok(mut record) = serde_json::from_str::<Record>(line) else { return line.to_owned() };
+    record.entries.truncate(ENTRIES_KEPT);
+    record.shortened = true;
+    record.to_line()
 }
 
 #[cfg(test)]
@@ -163,7 +183,7 @@ mod tests {
 
     fn line(number: u64, day: u64, entries: usize, by_member: bool) -> String {
         let (table, key) = ("members".to_owned(), "a".to_owned());
-        let entries = vec![Changed { table, key, before: None, after: None }; entries];
+        let entries = vec![EntryChange { table, key, before: None, after: None }; entries];
         let at_ms = day * DAY_MS;
         Record { number, at_ms, entries, by_member, ..Record::default() }.to_line() + "\n"
     }
@@ -193,12 +213,14 @@ mod tests {
         let old = Document::parse(Kind::Aliases, "a: b@x.example\nc: d@x.example\n");
         let mut new = old.clone();
         new.set("a", Some("a: e@x.example"));
-        let changed = old.differences(&new).into_iter().map(|d| Changed::of("aliases", d));
-        let changed: Vec<Changed> = changed.collect();
+        let changed = old.differences(&new).into_iter().map(|d| EntryChange::new("aliases", d));
+        let changed: Vec<EntryChange> = changed.collect();
         let mut undone = new.clone();
         changed[0].undo(&mut undone).unwrap();
         assert_eq!(undone.to_text(), old.to_text());
         new.set("a", None);
-        assert!(changed[0].undo(&mut new).unwrap_err().contains("a has been changed again"));
+        assert!(
+            changed[0].undo(&mut new).unwrap_err().to_string().contains("a has been changed again")
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Many addresses of a domain at once.
+//! Imports the addresses of a domain from pasted text or an uploaded file.
 
 use axum::{
     extract::{Path, State},
@@ -9,12 +9,12 @@ use crate::{
     draft::Draft,
     error::PageError,
     form::Posted,
+    objects::managed,
     pages::{self, Visitor, import::Pasted},
     review::{Findings, review},
     rights::Kind,
     session::SignedIn,
     site::Site,
-    subjects::managed,
     upload::{self, Content, Upload},
 };
 
@@ -23,39 +23,39 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, Kind::Domain, &name)?;
-    Ok(pages::import::import(&Visitor::new(&site, &user), &subject, &Pasted::default()))
+    let object = managed(&site, &user, Kind::Domain, &name)?;
+    Ok(pages::import::import(&Visitor::new(&site, &user), &object, &Pasted::default()))
 }
 
+/// Previews or saves an import, which either adds to the addresses or replaces them.
 pub(crate) async fn change(
     State(site): State<Site>,
     Path(name): Path<String>,
     mut posted: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &posted.user, Kind::Domain, &name)?;
-    let mut draft = Draft::open(&site, &subject, &["aliases"]).await?;
+    let object = managed(&site, &posted.user, Kind::Domain, &name)?;
+    let mut draft = Draft::open(&site, &object, &["aliases"]).await?;
     let document = draft.table("aliases").ok_or(PageError::NotFound)?;
-    let read = match posted.form.is_going_back() {
-        true => Err(Vec::new()),
-        false => Upload::of_form(&mut posted.form, Content::Aliases(&subject.name), document),
+
+    let read = if posted.form.is_going_back() {
+        Err(Vec::new())
+    } else {
+        Upload::from_form(&mut posted.form, Content::Aliases(&object.name), document)
     };
     let mode = posted.form.get("mode");
     let upload = match read {
         Ok(upload) => upload,
         Err(problems) => {
             let pasted = Pasted { text: &upload::typed(&posted.form), mode, problems: &problems };
-            return Ok(pages::import::import(
-                &Visitor::new(&site, &posted.user),
-                &subject,
-                &pasted,
-            ));
+            return Ok(pages::import::import(&Visitor::new(&site, &posted.user), &object, &pasted));
         }
     };
+
     match mode {
         "replace" => *document = upload.entries,
         _ => upload.add_to(document),
     }
     let findings = Findings { report: upload.report, ..Findings::default() };
-    let action = format!("{}/import", subject.page());
-    review(&site, &posted, &subject, (draft, findings), (&action, &subject.page())).await
+    let action = format!("{}/import", object.page());
+    review(&site, &posted, &object, draft, findings, &action, &object.page()).await
 }

@@ -1,9 +1,15 @@
 //! Web pages (`/manage`) on which managers look after their own mail domains and lists, and access to the same tables for
 //! their programs. `me` has the pages of every user, `help_desk` those of the help desk, and `console` those of operators.
 //!
-//! From the bottom up: `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write texts; `rights` says who manages what;
-//! [`Cluster`] and [`Services`] are what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
-//! saved yet; `pages` has the HTML; the other modules answer requests.
+//! The layers, from the bottom up:
+//!
+//! - `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write file formats.
+//! - `rights` decides who manages which *object*, that is, which domain or list.
+//! - [`Cluster`] and [`Services`] are what the pages need from their node.
+//! - `session` identifies the sender of a request, and `body` limits its size.
+//! - `draft` holds a change that is not saved yet.
+//! - `pages` renders the HTML.
+//! - The other modules answer requests.
 
 mod batch;
 mod body;
@@ -28,6 +34,7 @@ mod import;
 mod list;
 mod me;
 mod members;
+mod objects;
 mod oidc;
 mod oidc_claims;
 mod oidc_cookies;
@@ -50,7 +57,6 @@ mod session;
 mod sheet;
 mod sign_in;
 mod site;
-mod subjects;
 mod subscribe;
 mod tokens;
 mod typed;
@@ -78,20 +84,22 @@ pub use services::{Actor, Notice, Searched, Services, Unavailable};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 pub use users::{abridged, change_user, show_user};
 
-/// Returns the pages.
+/// Returns the routes of all pages, each with the limits for its request bodies.
 pub fn router(site: Site) -> Router {
     let signing_in = Router::new()
         .route("/manage/sign-in", get(sign_in::page).post(sign_in::by_password))
         .route("/manage/oidc", get(sign_in::to_provider))
         .route("/manage/oidc/return", get(sign_in::from_provider))
         .route("/manage/sign-out", post(sign_in::sign_out));
+
     // For members, who have no account here. Signed links say who they are.
     let public = Router::new()
         .route("/lists/{name}", get(subscribe::page).post(subscribe::request))
         .route("/lists/{name}/{action}", get(subscribe::ask).post(subscribe::confirm));
+
     let signed_in = Router::new()
-        .route("/manage", get(subjects::home))
-        .route("/manage/", get(subjects::home))
+        .route("/manage", get(objects::home))
+        .route("/manage/", get(objects::home))
         .route("/manage/domains/{name}", get(domains::page).post(domains::change))
         .route("/manage/domains/{name}/check", post(domains::check))
         .route("/manage/domains/{name}/dns", get(domains::dns))
@@ -105,6 +113,7 @@ pub fn router(site: Site) -> Router {
             "/manage/{kind}/{name}/{table}",
             get(files::get).post(people::change).put(files::put),
         );
+
     let personal = Router::new()
         .route("/manage/me", get(me::page))
         .route("/manage/me/forwarding", post(me::forwarding::change))
@@ -130,6 +139,7 @@ pub fn router(site: Site) -> Router {
             "/manage/helpdesk/create",
             get(help_desk::create::page).post(help_desk::create::create),
         );
+
     let console = Router::new()
         .route("/manage/console", get(console::overview::page))
         .route("/manage/console/unlock", post(console::overview::unlock))
@@ -140,6 +150,7 @@ pub fn router(site: Site) -> Router {
             get(console::destinations::page).post(console::destinations::change),
         )
         .route("/manage/console/traffic", get(console::overview::traffic));
+
     body::SMALL
         .limit(signing_in.merge(public))
         .merge(body::MEDIUM.limit(personal.merge(console)))

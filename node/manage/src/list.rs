@@ -1,4 +1,4 @@
-//! The settings of a list.
+//! Lets the managers of a mailing list view and change its settings.
 
 use axum::{
     extract::{Path, State},
@@ -12,14 +12,14 @@ use crate::{
     draft::{self, Draft},
     entry::Problem,
     error::PageError,
-    form::{Posted, UrlQuery},
+    form::{Form, Posted, UrlQuery},
     history::Record,
+    objects::{list_domain, managed},
     pages::{self, Visitor, list::SettingsForm},
     review::{Findings, review, saved, stamp},
     rights::{Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
-    subjects::{list_domain, managed},
 };
 
 /// The settings as they are saved now.
@@ -31,13 +31,14 @@ struct Stored {
 
 impl Stored {
     /// Reads the table itself, because the configuration of this node may not have the last change yet.
-    fn read(site: &Site, subject: &ManagedObject, table: &Document) -> Self {
-        let (path, configuration) = (subject.path(SETTINGS), site.cluster.configuration());
+    fn read(site: &Site, object: &ManagedObject, table: &Document) -> Self {
+        let path = object.path(SETTINGS);
+        let configuration = site.cluster.configuration();
         let own = Tables::from_files(&[(path.clone(), table.to_text().into_bytes())].into());
         let tables = own.as_ref().unwrap_or_else(|_| configuration.tables());
         let invalid = Settings::invalid(tables, &path).into_iter();
         Self {
-            settings: Settings::of(tables, &List { name: &subject.name, domain: "" }),
+            settings: Settings::of(tables, &List { name: &object.name, domain: "" }),
             invalid: invalid
                 .map(|setting| (setting.key.to_lowercase(), setting.to_string()))
                 .collect(),
@@ -47,13 +48,18 @@ impl Stored {
 
 /// Returns the keys and the values of the form's fields.
 fn fields(settings: &Settings) -> Vec<(&'static str, String)> {
-    let as_typed = |(key, value)| match key {
-        "description" => (key, settings.description.clone()),
-        "prefix" => (key, settings.prefix.clone()),
-        "footer" => (key, settings.footer.clone()),
-        _ => (key, value),
-    };
-    settings.values().into_iter().map(as_typed).collect()
+    let mut fields = Vec::new();
+    for (key, stored) in settings.values() {
+        // Free text is shown as it was typed, and not in its stored form.
+        let value = match key {
+            "description" => settings.description.clone(),
+            "prefix" => settings.prefix.clone(),
+            "footer" => settings.footer.clone(),
+            _ => stored,
+        };
+        fields.push((key, value));
+    }
+    fields
 }
 
 /// Identifies the value that a field had when the form was opened.
@@ -67,26 +73,28 @@ pub(crate) async fn page(
     Path(name): Path<String>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, Kind::List, &name)?;
-    let saved = saved(&site, &subject, query.get("saved")).await;
-    let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
-    let stored = Stored::read(&site, &subject, draft.table(SETTINGS).ok_or(PageError::NotFound)?);
-    Ok(show(&site, &user, (&subject, &stored), (&fields(&stored.settings), &[]), saved.as_ref()))
+    let object = managed(&site, &user, Kind::List, &name)?;
+    let saved = saved(&site, &object, query.get("saved")).await;
+    let mut draft = Draft::open(&site, &object, &[SETTINGS]).await?;
+    let stored = Stored::read(&site, &object, draft.table(SETTINGS).ok_or(PageError::NotFound)?);
+    Ok(show(&site, &user, &object, &stored, &fields(&stored.settings), &[], saved.as_ref()))
 }
 
 fn show(
     site: &Site,
     user: &User,
-    (subject, stored): (&ManagedObject, &Stored),
-    (values, problems): (&[(&'static str, String)], &[Problem]),
+    object: &ManagedObject,
+    stored: &Stored,
+    values: &[(&'static str, String)],
+    problems: &[Problem],
     saved: Option<&Record>,
 ) -> Response {
     let stamps: Vec<String> =
         fields(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
     let form = SettingsForm {
-        subject,
-        address: &List { name: &subject.name, domain: &list_domain(site) }.address(),
-        public_page: &format!("{}/lists/{}", site.settings.url, subject.name),
+        object,
+        address: &List { name: &object.name, domain: &list_domain(site) }.address(),
+        public_page: &format!("{}/lists/{}", site.settings.url, object.name),
         values,
         was: &stamps.join(" "),
         invalid: &stored.invalid,
@@ -96,61 +104,81 @@ fn show(
     pages::list::settings(&Visitor::new(site, user), &form)
 }
 
+/// Saves the settings, or shows the form again with its problems.
 pub(crate) async fn change(
     State(site): State<Site>,
     Path(name): Path<String>,
     mut posted: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &posted.user, Kind::List, &name)?;
-    let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
+    let object = managed(&site, &posted.user, Kind::List, &name)?;
+    let mut draft = Draft::open(&site, &object, &[SETTINGS]).await?;
     let table = draft.table(SETTINGS).ok_or(PageError::NotFound)?;
-    let stored = Stored::read(&site, &subject, table);
-    let (mut settings, mut values, mut problems) =
-        (stored.settings.clone(), fields(&stored.settings), Vec::new());
-    let was: Vec<&str> = posted.form.get("was").split_whitespace().collect();
-    for (key, value) in &mut values {
+    let stored = Stored::read(&site, &object, table);
+
+    let mut settings = stored.settings.clone();
+    let mut values = fields(&stored.settings);
+    let problems = apply_edits(&posted.form, &mut settings, &mut values);
+    if !problems.is_empty() || posted.form.is_going_back() {
+        return Ok(show(&site, &posted.user, &object, &stored, &values, &problems, None));
+    }
+
+    for (key, _) in &stored.invalid {
+        table.set(key, None);
+    }
+    write_settings(&settings, table);
+    let changes = draft.changes();
+    if changes.is_empty() {
+        return Ok(Redirect::to(&object.page()).into_response());
+    }
+
+    // Settings need no preview, so the form is treated as if its changes had been reviewed.
+    if posted.form.get("action") == "save" && !posted.form.has("seen") {
+        posted.form.set("seen", draft::fingerprint(&changes));
+    }
+    let page = object.page();
+    review(&site, &posted, &object, draft, Findings::default(), &page, &page).await
+}
+
+/// Copies the fields that the user has edited into `settings`, and into the `values` with which
+/// the form would be shown again.
+fn apply_edits(
+    form: &Form,
+    settings: &mut Settings,
+    values: &mut [(&'static str, String)],
+) -> Vec<Problem> {
+    let opened_with: Vec<&str> = form.get("was").split_whitespace().collect();
+    let mut problems = Vec::new();
+    for (key, value) in values {
         let key = *key;
-        let Some(typed) = posted.form.all(key).last() else { continue };
-        let (mine, present) = (field_stamp(key, typed), field_stamp(key, value));
+        let Some(typed) = form.all(key).last() else { continue };
+        let submitted = field_stamp(key, typed);
+        let current = field_stamp(key, value);
         // A field that the user has not touched must not take back the change of somebody else.
-        if mine == present || was.contains(&mine.as_str()) {
+        if submitted == current || opened_with.contains(&submitted.as_str()) {
             continue;
         }
-        if !was.is_empty() && !was.contains(&present.as_str()) {
+
+        if !opened_with.is_empty() && !opened_with.contains(&current.as_str()) {
             let text = format!(
                 "Somebody else has changed this to \"{value}\" in the meantime. Save again to replace it."
             );
             problems.push(Problem::new(key, text));
         } else if let Err(why) = settings.set(key, typed) {
-            problems.push(Problem::new(key, why.to_string()));
+            problems.push(Problem::new(key, why));
         }
         typed.clone_into(value);
     }
-    if !problems.is_empty() || posted.form.is_going_back() {
-        return Ok(show(&site, &posted.user, (&subject, &stored), (&values, &problems), None));
+    problems
+}
+
+/// Stores the settings that differ from their defaults, and removes the others from the table.
+fn write_settings(settings: &Settings, table: &mut Document) {
+    let defaults = Settings::default().values();
+    for ((key, value), (_, default)) in settings.values().into_iter().zip(defaults) {
+        if value == default {
+            table.set(key, None);
+        } else {
+            table.set(key, Some(&format!("{key}: {value}")));
+        }
     }
-    stored.invalid.iter().for_each(|(key, _)| table.set(key, None));
-    for ((key, value), (_, usual)) in
-        settings.values().into_iter().zip(Settings::default().values())
-    {
-        let line = format!("{key}: {value}");
-        // The table has only what somebody has chosen.
-        table.set(key, (value != usual).then_some(&line));
-    }
-    let changes = draft.changes();
-    if changes.is_empty() {
-        return Ok(Redirect::to(&subject.page()).into_response());
-    }
-    // A few settings need no preview: `seen` is what this form does.
-    if posted.form.get("action") == "save" && !posted.form.has("seen") {
-        posted.form.set("seen", draft::fingerprint(&changes));
-    }
-    review(
-        &site,
-        &posted,
-        &subject,
-        (draft, Findings::default()),
-        (&subject.page(), &subject.page()),
-    )
-    .await
 }

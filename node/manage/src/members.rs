@@ -6,7 +6,7 @@ use crate::{
     batch::Subscription,
     cluster::WriteError,
     draft::{self, Draft},
-    history::{Changed, Record},
+    history::{EntryChange, Record},
     rights::{Kind, ManagedObject},
     site::Site,
 };
@@ -20,13 +20,14 @@ const BY_BOUNCES: &str = "bounces";
 /// Applies a change that returns its records for the history, and saves it. Starts again after a conflict.
 async fn save(
     site: &Site,
-    (list, tables): (&str, &[&str]),
+    list: &str,
+    tables: &[&str],
     reason: &str,
     change: impl Fn(&mut Draft) -> Vec<Record> + Send,
 ) -> Result<Vec<Record>, WriteError> {
-    let subject = ManagedObject { kind: Kind::List, name: list.to_owned() };
+    let object = ManagedObject { kind: Kind::List, name: list.to_owned() };
     for _ in 0..TRIES {
-        let draft = Draft::open(site, &subject, tables).await;
+        let draft = Draft::open(site, &object, tables).await;
         let mut draft = draft.map_err(|error| WriteError::Unable(error.to_string()))?;
         let records = change(&mut draft);
         let by = records.last().map_or(BY_BOUNCES, |record| &record.by);
@@ -53,32 +54,42 @@ pub async fn set_member(
     address: &str,
     is_member: bool,
 ) -> Result<(), String> {
-    let save_all = |batch: Vec<Subscription>| async move {
-        let apply = |draft: &mut Draft, one: &Subscription| {
-            let key = one.address.to_lowercase();
-            let before = member(draft, &key);
-            membership::set_member(draft, &one.address, one.is_member);
-            let changed =
-                Changed { table: MEMBERS.to_owned(), after: member(draft, &key), before, key };
-            let is_news = changed.before != changed.after;
-            is_news.then(|| Record {
-                by_member: true,
-                ..draft::record(site, &one.address, vec![changed])
-            })
-        };
-        let change = |draft: &mut Draft| batch.iter().filter_map(|one| apply(draft, one)).collect();
-        save(site, (list, &[MEMBERS]), "joined or left", change).await.map(drop)
-    };
     let subscription = Subscription { address: address.to_owned(), is_member };
-    let Err(error) = site.batches().submit(list, subscription.clone(), save_all).await else {
-        return Ok(());
+    let saving =
+        site.batches().submit(list, subscription.clone(), |batch| save_batch(site, list, batch));
+    let result = match saving.await {
+        // The address of somebody else in the batch may be the reason, so this one is tried alone.
+        Err(WriteError::Refused(_)) => save_batch(site, list, vec![subscription]).await,
+        result => result,
     };
-    // The address of somebody else in the batch may be the reason.
-    match error {
-        WriteError::Refused(_) => save_all(vec![subscription]).await,
-        error => Err(error),
+    result.map_err(|error| error.to_string())
+}
+
+async fn save_batch(site: &Site, list: &str, batch: Vec<Subscription>) -> Result<(), WriteError> {
+    save(site, list, &[MEMBERS], "joined or left", |draft| {
+        batch.iter().filter_map(|it| apply_subscription(site, draft, it)).collect()
+    })
+    .await?;
+    Ok(())
+}
+
+/// Adds or removes one member. Returns a record for the history if that changes anything.
+fn apply_subscription(
+    site: &Site,
+    draft: &mut Draft,
+    subscription: &Subscription,
+) -> Option<Record> {
+    let Subscription { address, is_member } = subscription;
+    let key = address.to_lowercase();
+    let before = member(draft, &key);
+    membership::set_member(draft, address, *is_member);
+    let after = member(draft, &key);
+    if before == after {
+        return None;
     }
-    .map_err(|error| error.to_string())
+
+    let changed = EntryChange { table: MEMBERS.to_owned(), key, before, after };
+    Some(Record { by_member: true, ..draft::record(site, address, vec![changed]) })
 }
 
 /// Counts bounces of members. Returns those who are now suspended. The history shows only these, not the scores.
@@ -91,44 +102,62 @@ pub async fn count_bounces(
     addresses: &[String],
 ) -> Result<Vec<String>, String> {
     let now_ms = site.cluster.now_ms();
-    let change = |draft: &mut Draft| {
-        let mut records = Vec::new();
-        for key in addresses {
-            let before = member(draft, key);
-            if !membership::count_bounces(draft, std::slice::from_ref(key), now_ms).is_empty() {
-                let changed = Changed {
-                    table: MEMBERS.to_owned(),
-                    key: key.clone(),
-                    before,
-                    after: member(draft, key),
-                };
-                let what = format!("suspended {key}");
-                records.push(Record { what, ..draft::record(site, BY_BOUNCES, vec![changed]) });
-            }
-        }
-        records
-    };
-    let records = save(site, (list, &[MEMBERS, BOUNCES]), "counted bounces", change).await;
-    let records = records.map_err(|error| error.to_string())?;
+    let saving = save(site, list, &[MEMBERS, BOUNCES], "counted bounces", |draft| {
+        apply_bounces(site, draft, addresses, now_ms)
+    });
+    let records = saving.await.map_err(|error| error.to_string())?;
     Ok(records.into_iter().flat_map(|record| record.entries).map(|entry| entry.key).collect())
+}
+
+/// Raises the bounce scores of members, and returns a record for each one who becomes suspended.
+fn apply_bounces(site: &Site, draft: &mut Draft, addresses: &[String], now_ms: u64) -> Vec<Record> {
+    let mut records = Vec::new();
+    for key in addresses {
+        let before = member(draft, key);
+        if !membership::count_bounces(draft, std::slice::from_ref(key), now_ms).is_empty() {
+            let changed = EntryChange {
+                table: MEMBERS.to_owned(),
+                key: key.clone(),
+                before,
+                after: member(draft, key),
+            };
+            let what = format!("suspended {key}");
+            records.push(Record { what, ..draft::record(site, BY_BOUNCES, vec![changed]) });
+        }
+    }
+    records
 }
 
 /// Removes the bounce scores of a list that no longer count.
 pub(crate) async fn forget_bounces(site: &Site, list: &str) -> Result<(), WriteError> {
-    let (configuration, now_ms) = (site.cluster.configuration(), site.cluster.now_ms());
+    let configuration = site.cluster.configuration();
+    let now_ms = site.cluster.now_ms();
     let path = format!("lists/{list}/{BOUNCES}");
-    let is_old = |score: &str| membership::is_forgotten(score, now_ms);
-    if !configuration.tables().entries(&path).any(|(_, score, _)| is_old(score)) {
+    if !configuration
+        .tables()
+        .entries(&path)
+        .any(|(_, score, _)| membership::is_forgotten(score, now_ms))
+    {
         return Ok(());
     }
-    let change = |draft: &mut Draft| {
-        if let Some(scores) = draft.table(BOUNCES) {
-            let mut old = scores.entries();
-            old.retain(|(_, line)| line.split_once(": ").is_none_or(|(_, score)| is_old(score)));
-            let old: Vec<String> = old.into_iter().map(|(key, _)| key.to_owned()).collect();
-            old.iter().for_each(|key| scores.set(key, None));
-        }
+
+    save(site, list, &[BOUNCES], "removed old scores", |draft| {
+        remove_old_scores(draft, now_ms);
         Vec::new()
-    };
-    save(site, (list, &[BOUNCES]), "removed old scores", change).await.map(drop)
+    })
+    .await?;
+    Ok(())
+}
+
+fn remove_old_scores(draft: &mut Draft, now_ms: u64) {
+    let Some(scores) = draft.table(BOUNCES) else { return };
+    let mut expired = Vec::new();
+    for (key, line) in scores.entries() {
+        if line.split_once(": ").is_none_or(|(_, score)| membership::is_forgotten(score, now_ms)) {
+            expired.push(key.to_owned());
+        }
+    }
+    for key in &expired {
+        scores.set(key, None);
+    }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Cache lifetime of the provider's metadata.
-const DESCRIPTION_MS: u64 = 3_600 * 1_000;
+const METADATA_CACHE_MS: u64 = 3_600 * 1_000;
 
 /// Sends requests to the provider, by TLS with a verified certificate.
 #[async_trait]
@@ -59,7 +59,7 @@ pub struct Provider {
     pub client_secret: Zeroizing<String>,
     pub claim: UserClaim,
     pub web: Arc<dyn Web>,
-    /// With the time until which it is used.
+    /// The cached metadata, and the time at which it expires.
     metadata: RwLock<Option<(ProviderMetadata, u64)>>,
 }
 
@@ -90,11 +90,14 @@ impl ProviderMetadata {
     /// Returns the ways to try. The provider may allow each client only one of those that it lists.
     fn client_auths(&self) -> &'static [ClientAuth] {
         let listed = self.token_endpoint_auth_methods_supported.as_deref().unwrap_or_default();
-        let has = |method: &str| listed.iter().any(|one| one == method);
-        match (has("client_secret_post"), has("client_secret_basic")) {
-            (true, false) => &[ClientAuth::Post],
-            (false, true) => &[ClientAuth::Basic],
-            _ => &[ClientAuth::Post, ClientAuth::Basic],
+        let has_post = listed.iter().any(|method| method == "client_secret_post");
+        let has_basic = listed.iter().any(|method| method == "client_secret_basic");
+        if has_post == has_basic {
+            &[ClientAuth::Post, ClientAuth::Basic]
+        } else if has_post {
+            &[ClientAuth::Post]
+        } else {
+            &[ClientAuth::Basic]
         }
     }
 }
@@ -143,17 +146,17 @@ impl Provider {
     pub(crate) async fn begin(
         &self,
         auth_request: &AuthRequest,
-        back: &str,
+        redirect_uri: &str,
         now_ms: u64,
     ) -> Result<String, SignInError> {
-        let metadata = self.describe(now_ms).await?;
+        let metadata = self.discover(now_ms).await?;
         let mut url = Url::parse(&metadata.authorization_endpoint)
             .map_err(|error| format!("the provider's authorization_endpoint: {error}"))?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("scope", "openid profile email")
             .append_pair("client_id", &self.client_id)
-            .append_pair("redirect_uri", back)
+            .append_pair("redirect_uri", redirect_uri)
             .append_pair("state", &auth_request.state)
             .append_pair("nonce", &auth_request.nonce)
             .append_pair("code_challenge", &BASE64.encode(Sha256::digest(&auth_request.verifier)))
@@ -166,27 +169,44 @@ impl Provider {
         &self,
         auth_request: &AuthRequest,
         code: &str,
-        back: &str,
+        redirect_uri: &str,
         now_ms: u64,
     ) -> Result<String, SignInError> {
-        let metadata = self.describe(now_ms).await?;
-        let tokens = self.tokens(&metadata, auth_request, code, back).await?;
+        let metadata = self.discover(now_ms).await?;
+        let tokens = self.tokens(&metadata, auth_request, code, redirect_uri).await?;
         let claims = self.claims(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
-        let (Some(url), Some(token), true) =
-            (&metadata.userinfo_endpoint, &tokens.access_token, self.claim.needs_more(&claims))
-        else {
-            return Ok(self.claim.user(&claims, &Value::Null)?);
-        };
+
         // In this flow, the ID token need not contain the claims of the scopes (§5.4).
+        let user_info = if self.claim.needs_more(&claims) {
+            self.fetch_user_info(&metadata, &tokens, &claims).await?
+        } else {
+            Value::Null
+        };
+        Ok(self.claim.user(&claims, &user_info)?)
+    }
+
+    /// Asks for more claims about the subject of the ID token. Returns null if the provider has
+    /// no UserInfo endpoint, or has sent no access token.
+    async fn fetch_user_info(
+        &self,
+        metadata: &ProviderMetadata,
+        tokens: &Tokens,
+        claims: &Value,
+    ) -> Result<Value, SignInError> {
+        let Some(url) = &metadata.userinfo_endpoint else { return Ok(Value::Null) };
+        let Some(token) = &tokens.access_token else { return Ok(Value::Null) };
+
         let bearer = Zeroizing::new(format!("Bearer {token}"));
         let answer = self.web.get(url, Some(bearer.as_str())).await?;
-        let more = self.user_info(&metadata, &content(url, answer)?);
+        let more = self.user_info(metadata, &content(url, answer)?);
         let more = more.map_err(|why| format!("{url}: {why}"))?;
-        if !claims["sub"].is_string() || more["sub"] != claims["sub"] {
-            let (expected, found) = (&claims["sub"], &more["sub"]);
+
+        let expected = &claims["sub"];
+        let found = &more["sub"];
+        if !expected.is_string() || found != expected {
             return Err(format!("{url}: expected the subject {expected}, found {found}").into());
         }
-        Ok(self.claim.user(&claims, &more)?)
+        Ok(more)
     }
 
     /// Returns the claims in a UserInfo response, which is JSON or a signed JWT (§5.3.2). The signature is not verified, for
@@ -199,31 +219,36 @@ impl Provider {
             "expected JSON or a signed JWT, found something else; \
              turn off the encryption of UserInfo responses for this client",
         )?;
-        let is_us = |one: &Value| one == self.client_id.as_str();
+
         let is_for_us = match &claims["aud"] {
             Value::Null => true,
-            Value::Array(all) => all.iter().any(is_us),
-            one => is_us(one),
+            Value::Array(all) => all.iter().any(|one| one == self.client_id.as_str()),
+            one => one == self.client_id.as_str(),
         };
-        let is_theirs = claims.get("iss").is_none_or(|issuer| issuer == metadata.issuer.as_str());
-        if !is_for_us || !is_theirs {
+        let is_from_issuer =
+            claims.get("iss").is_none_or(|issuer| issuer == metadata.issuer.as_str());
+        if !is_for_us || !is_from_issuer {
             return Err("the signed response has the wrong issuer or audience");
         }
         Ok(claims)
     }
 
+    /// Redeems an authorization code, trying each way to authenticate the client in turn.
     async fn tokens(
         &self,
         metadata: &ProviderMetadata,
         auth_request: &AuthRequest,
         code: &str,
-        back: &str,
+        redirect_uri: &str,
     ) -> Result<Tokens, SignInError> {
         let url = &metadata.token_endpoint;
         let mut errors = Vec::new();
         for auth in metadata.client_auths() {
-            let form = self.form(auth_request, code, back, *auth);
-            let basic = (*auth == ClientAuth::Basic).then(|| self.basic());
+            let form = self.form(auth_request, code, redirect_uri, *auth);
+            let basic = match auth {
+                ClientAuth::Basic => Some(self.basic()),
+                ClientAuth::Post => None,
+            };
             let basic = basic.as_ref().map(|basic| basic.as_str());
             let answer = self.web.send_form(url, &form, basic).await.map_err(SignInError::from);
             match answer.and_then(|answer| content(url, answer)) {
@@ -234,7 +259,7 @@ impl Provider {
                 Err(error) => errors.push(error),
             }
         }
-        Err(SignInError::of_all(&errors))
+        Err(SignInError::combine(&errors))
     }
 
     /// Returns the request for a token.
@@ -242,13 +267,13 @@ impl Provider {
         &self,
         auth_request: &AuthRequest,
         code: &str,
-        back: &str,
+        redirect_uri: &str,
         auth: ClientAuth,
     ) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         form.append_pair("grant_type", "authorization_code")
             .append_pair("code", code)
-            .append_pair("redirect_uri", back)
+            .append_pair("redirect_uri", redirect_uri)
             .append_pair("code_verifier", &auth_request.verifier);
         if auth == ClientAuth::Post {
             form.append_pair("client_id", &self.client_id)
@@ -259,8 +284,9 @@ impl Provider {
 
     /// Returns the client's credentials for HTTP basic authentication, encoded as in RFC 6749 §2.3.1.
     fn basic(&self) -> Zeroizing<String> {
-        let (id, secret) = (self.client_id.as_bytes(), self.client_secret.as_bytes());
-        let pair: String = byte_serialize(id).chain([":"]).chain(byte_serialize(secret)).collect();
+        let id = byte_serialize(self.client_id.as_bytes());
+        let secret = byte_serialize(self.client_secret.as_bytes());
+        let pair: String = id.chain([":"]).chain(secret).collect();
         Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(Zeroizing::new(pair).as_bytes())))
     }
 
@@ -272,36 +298,39 @@ impl Provider {
         token: &str,
         nonce: &str,
         now_ms: u64,
-    ) -> Result<Value, String> {
-        let claims = payload(token).ok_or("the provider's id_token cannot be read")?;
-        let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
+    ) -> Result<Value, IdTokenError> {
+        let claims = payload(token).ok_or(IdTokenError::Unreadable)?;
         let is_for_us = match claims.get("aud") {
             Some(Value::Array(all)) => {
                 // Another member of the audience must not use the token here.
-                let others = all.len() > 1 && text("azp") != self.client_id;
+                let others = all.len() > 1 && text_claim(&claims, "azp") != self.client_id;
                 !others && all.iter().any(|one| one == self.client_id.as_str())
             }
-            _ => text("aud") == self.client_id,
+            _ => text_claim(&claims, "aud") == self.client_id,
         };
-        let expires = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
-        // The precision of a double is enough for dates.
-        if text("iss") != metadata.issuer || !is_for_us || text("nonce") != nonce {
-            return Err(
-                "the provider's id_token has the wrong issuer, audience or nonce".to_owned()
-            );
+        if text_claim(&claims, "iss") != metadata.issuer
+            || !is_for_us
+            || text_claim(&claims, "nonce") != nonce
+        {
+            return Err(IdTokenError::Mismatch);
         }
+
+        // The precision of a double is enough for dates.
+        let expires = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
         if expires * 1_000.0 <= now_ms as f64 {
-            return Err("the provider's id_token has expired: check for clock skew".to_owned());
+            return Err(IdTokenError::Expired);
         }
         Ok(claims)
     }
 
-    async fn describe(&self, now_ms: u64) -> Result<ProviderMetadata, SignInError> {
+    /// Returns the provider's metadata from the cache, or fetches it.
+    async fn discover(&self, now_ms: u64) -> Result<ProviderMetadata, SignInError> {
         if let Some((known, until)) = &*self.metadata.read_locked()
             && now_ms < *until
         {
             return Ok(known.clone());
         }
+
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
         let answer = content(&url, self.web.get(&url, None).await?)?;
         let new: ProviderMetadata =
@@ -312,9 +341,31 @@ impl Provider {
             return Err(format!("{url}: expected the issuer {expected}, found {found}").into());
         }
         let mut known = self.metadata.write_locked();
-        *known = Some((new.clone(), now_ms + DESCRIPTION_MS));
+        *known = Some((new.clone(), now_ms + METADATA_CACHE_MS));
         Ok(new)
     }
+}
+
+/// Why an ID token is not accepted.
+#[derive(Debug, thiserror::Error)]
+enum IdTokenError {
+    #[error("the provider's id_token cannot be read")]
+    Unreadable,
+    #[error("the provider's id_token has the wrong issuer, audience or nonce")]
+    Mismatch,
+    #[error("the provider's id_token has expired: check for clock skew")]
+    Expired,
+}
+
+impl From<IdTokenError> for SignInError {
+    fn from(error: IdTokenError) -> Self {
+        Self::Provider(error.to_string())
+    }
+}
+
+/// Returns the value of a claim, which is empty if it is missing or is not a string.
+fn text_claim<'a>(claims: &'a Value, name: &str) -> &'a str {
+    claims.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Returns the claims of a signed JWT.
@@ -444,8 +495,8 @@ mod tests {
         let provider = provider(&web);
         let auth_request = AuthRequest::new();
         assert_eq!(AuthRequest::from_text(&auth_request.to_text()), Some(auth_request.clone()));
-        let back = "https://mail.example/manage/oidc/return";
-        let url = provider.begin(&auth_request, back, 0).await.unwrap();
+        let redirect_uri = "https://mail.example/manage/oidc/return";
+        let url = provider.begin(&auth_request, redirect_uri, 0).await.unwrap();
         assert!(
             url.starts_with("https://id.example/sign-in?tenant=1&response_type=code&"),
             "{url}"
@@ -471,7 +522,7 @@ mod tests {
             (with("preferred_username", json!("a\nb")), Err("not valid")),
         ] {
             *web.claims.lock().unwrap() = claims.clone();
-            let user = provider.end(&auth_request, "c&d", back, 1_000_000).await;
+            let user = provider.end(&auth_request, "c&d", redirect_uri, 1_000_000).await;
             match expected {
                 Ok(name) => assert_eq!(user.unwrap(), name, "{claims}"),
                 Err(why) => assert!(user.unwrap_err().to_string().contains(why), "{claims}"),

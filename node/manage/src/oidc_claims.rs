@@ -50,25 +50,36 @@ impl UserClaim {
         // A verification holds only for the address that comes with it.
         let verified = sources.iter().filter(|claims| is_verified(claims) == Some(true));
         let verified = verified.filter_map(|claims| text(claims, EMAIL)).find(|_| !is_denied);
-        let is_proven =
-            |name: &str| verified.is_some_and(|address| AddrSpec::new(address).is_same(name));
-        let counts = |name: &&str| match &*self.name {
-            EMAIL => is_proven(name) || self.is_trusted && !is_denied,
+
+        let named = sources.iter().find_map(|claims| text(claims, &self.name));
+        let accepted = named.filter(|name| self.accepts(name, verified, is_denied));
+        // Google has no user names, so a verified address can take the place of one.
+        let fallback = if self.name == USER_NAME { verified } else { None };
+        let Some(user) = accepted.or(fallback) else {
+            return Err(match named {
+                Some(name) => NoUser::Unverified(name.to_owned()),
+                None => NoUser::Missing(self.name.clone()),
+            });
+        };
+
+        if user.contains(char::is_control) {
+            return Err(NoUser::Invalid);
+        }
+        Ok(user.to_owned())
+    }
+
+    /// Whether `name`, the value of this claim, can be believed. `verified` is the address that the
+    /// provider vouches for, and `is_denied` means that it has marked the address as unverified.
+    fn accepts(&self, name: &str, verified: Option<&str>, is_denied: bool) -> bool {
+        let is_proven = verified.is_some_and(|address| AddrSpec::new(address).is_same(name));
+        match self.name.as_str() {
+            EMAIL => is_proven || (self.is_trusted && !is_denied),
             USER_NAME if self.is_trusted => true,
-            USER_NAME if AddrSpec::new(name).parts().is_some() => is_proven(name),
+            USER_NAME if AddrSpec::new(name).parts().is_some() => is_proven,
             // An unverified address shows that people can register themselves.
             USER_NAME => !is_denied,
-            // No provider verifies other claims, so choosing one is the operator's word for it.
+            // No provider verifies other claims, so an operator who chooses one vouches for it.
             _ => true,
-        };
-        let named = sources.iter().find_map(|claims| text(claims, &self.name));
-        // Google has no user names.
-        let other = verified.filter(|_| self.name == USER_NAME);
-        match (named.filter(counts).or(other), named) {
-            (Some(user), _) if user.contains(char::is_control) => Err(NoUser::Invalid),
-            (Some(user), _) => Ok(user.to_owned()),
-            (None, Some(name)) => Err(NoUser::Unverified(name.to_owned())),
-            (None, None) => Err(NoUser::Missing(self.name.clone())),
         }
     }
 }

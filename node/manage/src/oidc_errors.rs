@@ -6,10 +6,10 @@ use zeroize::Zeroizing;
 
 use crate::oidc_claims::NoUser;
 
-/// Characters of a provider's reason that are shown.
+/// A provider's reason is cut to this length.
 const REASON_CHARS_MAX: usize = 500;
 
-/// Its text is for the log.
+/// A failed sign-in. Its message goes to the log, and is not shown to the user.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignInError {
     /// The provider cannot be reached, or it does not work with our settings.
@@ -30,7 +30,7 @@ impl From<String> for SignInError {
 
 impl SignInError {
     /// Sums up the failures of all ways to authenticate the client.
-    pub(crate) fn of_all(errors: &[Self]) -> Self {
+    pub(crate) fn combine(errors: &[Self]) -> Self {
         let mut texts: Vec<String> = errors.iter().map(Self::to_string).collect();
         texts.dedup();
         let is_stale = errors.iter().any(|error| matches!(error, Self::StaleCode(_)));
@@ -52,16 +52,17 @@ pub(crate) fn content(
     if head.status.is_success() {
         return Ok(content);
     }
+
     let fields: Value = serde_json::from_slice(&content).unwrap_or_default();
-    let field = |name: &str| fields[name].as_str().unwrap_or_default();
+    let error = fields["error"].as_str().unwrap_or_default();
+    let description = fields["error_description"].as_str().unwrap_or_default();
     let challenge = head.headers.get(header::WWW_AUTHENTICATE).and_then(|it| it.to_str().ok());
     let status = head.status.to_string();
-    let why = match field("error") {
-        "" => reason(&[&status, challenge.unwrap_or_default(), field("error_description")]),
-        error => reason(&[&status, error, field("error_description")]),
-    };
+    let cause = if error.is_empty() { challenge.unwrap_or_default() } else { error };
+
+    let why = reason(&[&status, cause, description]);
     let why = format!("{url}: the provider answered {why}");
-    Err(match field("error") {
+    Err(match error {
         "invalid_grant" => SignInError::StaleCode(why),
         _ => SignInError::Provider(why),
     })
@@ -70,8 +71,8 @@ pub(crate) fn content(
 /// Joins the words of a provider into one line of limited length.
 pub(crate) fn reason(parts: &[&str]) -> String {
     let parts: Vec<&str> = parts.iter().copied().filter(|part| !part.is_empty()).collect();
-    let printable = |c: char| if c.is_control() { ' ' } else { c };
-    parts.join(": ").chars().take(REASON_CHARS_MAX).map(printable).collect()
+    let line = parts.join(": ").replace(char::is_control, " ");
+    line.chars().take(REASON_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -101,7 +102,7 @@ mod tests {
     fn stale_code_is_recognized_after_a_refused_way_to_authenticate() {
         let refused = || error("", r#"{"error": "invalid_client"}"#);
         let stale = error("", r#"{"error": "invalid_grant"}"#);
-        assert!(matches!(SignInError::of_all(&[refused()]), SignInError::Provider(_)));
-        assert!(matches!(SignInError::of_all(&[refused(), stale]), SignInError::StaleCode(_)));
+        assert!(matches!(SignInError::combine(&[refused()]), SignInError::Provider(_)));
+        assert!(matches!(SignInError::combine(&[refused(), stale]), SignInError::StaleCode(_)));
     }
 }

@@ -1,4 +1,4 @@
-//! People in a table: managers, members, moderators, and those who are banned.
+//! Shows and edits the tables of people: managers, members, moderators, and those who are banned.
 
 use axum::{
     extract::{Path, State},
@@ -20,22 +20,22 @@ use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted},
-    history::Changed,
+    history::EntryChange,
+    objects::{kind, list_domain, managed},
     pages::{self, Visitor, import::Pasted, paging::Paging, people::People},
     person::{self, Person},
     review::{Findings, review, save, saved},
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
-    subjects::{kind, list_domain, managed},
     typed::bare,
     upload::{self, Content, Upload},
 };
 
-/// Warnings about new members that a preview lists.
+/// The most warnings about new members that a preview lists.
 const WARNINGS_MAX: usize = 10;
 
-/// Pairs of a new member and a ban that a preview compares.
+/// The most comparisons of a new member with a ban that a preview makes.
 const COMPARISONS_MAX: usize = 2_000_000;
 
 /// Whether a domain or list has a table with people of this name.
@@ -47,38 +47,35 @@ pub(crate) fn is_table(kind: Kind, table: &str) -> bool {
 pub(crate) async fn page(
     site: &Site,
     user: &User,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     table: &str,
     query: &Form,
 ) -> Result<Response, PageError> {
-    show(site, user, (subject, table), query, None).await
+    show(site, user, object, table, query, None).await
 }
 
-/// `pasted` is the content of the form, if the user has to go on with it.
+/// Renders the page. `pasted` is input that the user still has to correct or submit.
 async fn show(
     site: &Site,
     user: &User,
-    (subject, table): (&ManagedObject, &str),
+    object: &ManagedObject,
+    table: &str,
     query: &Form,
     pasted: Option<Pasted<'_>>,
 ) -> Result<Response, PageError> {
-    let saved = saved(site, subject, query.get("saved")).await;
-    let mut draft = Draft::open(site, subject, &[table]).await?;
+    let saved = saved(site, object, query.get("saved")).await;
+    let mut draft = Draft::open(site, object, &[table]).await?;
     let wanted = bare(query.get("q")).to_lowercase();
     let mut suspended = suspended(&mut draft);
     suspended.retain(|member| member.address.contains(&wanted));
     let mut found = person::active(draft.table(table).ok_or(PageError::NotFound)?);
-    let fits = |person: &Person<'_>| {
-        [person.key, person.address, person.name]
-            .iter()
-            .any(|text| text.to_lowercase().contains(&wanted))
-    };
-    found.retain(fits);
-    let paging = Paging::of_table(query.get("page"), found.len());
+    found.retain(|person| matches_search(person, &wanted));
+
+    let paging = Paging::for_table(query.get("page"), found.len());
     let people = People {
-        subject,
+        object,
         table,
-        entries: paging.of(&found),
+        entries: paging.slice(&found),
         suspended: &suspended,
         paging,
         search: query.get("q"),
@@ -89,66 +86,76 @@ async fn show(
     Ok(pages::people::people(&Visitor::new(site, user), &people))
 }
 
+fn matches_search(person: &Person<'_>, wanted: &str) -> bool {
+    let texts = [person.key, person.address, person.name];
+    texts.iter().any(|text| text.to_lowercase().contains(wanted))
+}
+
 /// Returns the suspended members, if the draft has the table of members.
 fn suspended(draft: &mut Draft) -> Vec<Suspended> {
     let text = draft.table(MEMBERS).map(|members| members.to_text()).unwrap_or_default();
     membership::suspended(&*draft, &text)
 }
 
+/// Previews or saves a change to a table of people.
 pub(crate) async fn change(
     State(site): State<Site>,
     Path((path, name, table)): Path<(String, String, String)>,
     mut posted: Posted,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
-    let subject = managed(&site, &posted.user, kind, &name)?;
+    let object = managed(&site, &posted.user, kind, &name)?;
     if !is_table(kind, &table) {
         return Err(PageError::NotFound);
     }
-    let page = format!("{}/{table}", subject.page());
+    let page = format!("{}/{table}", object.page());
     if table == MEMBERS && posted.form.has("resume") {
-        return resume(&site, &posted, &subject, &page).await;
+        return resume(&site, &posted, &object, &page).await;
     }
-    let mut draft = Draft::open(&site, &subject, &[&table]).await?;
+
+    let mut draft = Draft::open(&site, &object, &[&table]).await?;
     let document = draft.table(&table).ok_or(PageError::NotFound)?;
-    let applied = match posted.form.is_going_back() {
-        true => Err(Vec::new()),
-        false => apply(&mut posted.form, (&subject, &table), document),
+    let applied = if posted.form.is_going_back() {
+        Err(Vec::new())
+    } else {
+        apply(&mut posted.form, &object, &table, document)
     };
     match applied {
         Ok(report) => {
             let domain = list_domain(&site);
-            let list = List { name: &subject.name, domain: &domain };
+            let list = List { name: &object.name, domain: &domain };
             let notices = unwanted(site.cluster.configuration().tables(), &list, &draft.changes());
             let findings = Findings { notices, report };
-            review(&site, &posted, &subject, (draft, findings), (&page, &page)).await
+            review(&site, &posted, &object, draft, findings, &page, &page).await
         }
         Err(problems) => {
             let text = upload::typed(&posted.form);
             let pasted = Pasted { text: &text, mode: posted.form.get("mode"), problems: &problems };
-            let pasted = (!text.is_empty() || !problems.is_empty()).then_some(pasted);
-            show(&site, &posted.user, (&subject, &table), &Form::default(), pasted).await
+            let pasted = if text.is_empty() && problems.is_empty() { None } else { Some(pasted) };
+            show(&site, &posted.user, &object, &table, &Form::default(), pasted).await
         }
     }
 }
 
 /// Warns about new members that are banned, or that are addresses of the list itself.
-fn unwanted(tables: &Tables, list: &List<'_>, changes: &[Changed]) -> Vec<String> {
-    let is_new = |changed: &&Changed| changed.table == MEMBERS && changed.before.is_none();
-    let added: Vec<&str> = changes.iter().filter(is_new).map(|new| new.key.as_str()).collect();
+fn unwanted(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) -> Vec<String> {
+    let additions = changes.iter().filter(|it| it.table == MEMBERS && it.before.is_none());
+    let added: Vec<&str> = additions.map(|it| it.key.as_str()).collect();
     let checked = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
-    let warning = |(at, address): (usize, &&str)| {
+
+    let mut texts = Vec::new();
+    for (index, address) in added.iter().enumerate() {
         if is_own(list, address) {
-            Some(format!(
+            texts.push(format!(
                 "{address} is an address of this list, so the list would send mail to itself."
-            ))
-        } else if at < checked && is_banned(tables, list, address) {
-            Some(format!("{address} is banned from this list, but would get its mail as a member."))
-        } else {
-            None
+            ));
+        } else if index < checked && is_banned(tables, list, address) {
+            texts.push(format!(
+                "{address} is banned from this list, but would get its mail as a member."
+            ));
         }
-    };
-    let mut texts: Vec<String> = added.iter().enumerate().filter_map(warning).collect();
+    }
+
     let more = texts.len().saturating_sub(WARNINGS_MAX);
     texts.truncate(WARNINGS_MAX);
     if more > 0 {
@@ -171,13 +178,14 @@ fn is_own(list: &List<'_>, address: &str) -> bool {
 /// Removes the selected people, and adds, removes or keeps those who were pasted or uploaded.
 fn apply(
     form: &mut Form,
-    (subject, table): (&ManagedObject, &str),
+    object: &ManagedObject,
+    table: &str,
     document: &mut Document,
 ) -> Result<Report, Vec<Problem>> {
     form.all("remove").for_each(|key| document.set(key, None));
     let mut report = Report::default();
     if !form.has("remove") || form.has_files() || !upload::typed(form).trim().is_empty() {
-        let upload = Upload::of_form(form, Content::of(&subject.name, table), document)?;
+        let upload = Upload::from_form(form, Content::for_table(&object.name, table), document)?;
         report = upload.report.clone();
         match form.get("mode") {
             "replace" => report = upload.replace(document),
@@ -196,6 +204,7 @@ fn apply(
             _ => upload.add_to(document),
         }
     }
+
     if table == "managers" && person::active(document).is_empty() {
         return Err(vec![Problem::new(
             "text",
@@ -209,11 +218,11 @@ fn apply(
 async fn resume(
     site: &Site,
     posted: &Posted,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     page: &str,
 ) -> Result<Response, PageError> {
     let address = posted.form.get("resume");
-    let mut draft = Draft::open(site, subject, &[MEMBERS, BOUNCES]).await?;
+    let mut draft = Draft::open(site, object, &[MEMBERS, BOUNCES]).await?;
     if !suspended(&mut draft).iter().any(|member| member.address == address) {
         return Err(PageError::Form(format!(
             "{address} is no longer suspended. Somebody has resumed or removed it in the meantime."
@@ -234,7 +243,7 @@ mod tests {
         let tables = Tables::from_files(&files.into()).unwrap();
         let warnings = |address: &str| {
             let (key, after) = (address.to_owned(), Some(address.to_owned()));
-            let added = Changed { table: MEMBERS.to_owned(), key, before: None, after };
+            let added = EntryChange { table: MEMBERS.to_owned(), key, before: None, after };
             unwanted(&tables, &List { name: "p", domain: "l.example" }, &[added]).concat()
         };
         assert!(warnings("jo@spam.example").contains("is banned"));

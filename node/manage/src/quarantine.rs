@@ -18,13 +18,13 @@ const SUBJECT_TIME: Duration = Duration::from_secs(2);
 /// Time after which a search reads no further subjects.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
-/// Subjects that a search reads at the same time.
+/// How many subjects a search reads at the same time.
 const SUBJECTS_AT_ONCE: usize = 25;
 
-/// Bytes of a held message in which its subject is looked for.
+/// How much of a held message is searched for its subject.
 const HEAD_BYTES: usize = 32 << 10;
 
-/// Characters of a subject that a list shows.
+/// A subject is cut to this length in a list.
 const SUBJECT_CHARS_MAX: usize = 120;
 
 /// The quarantine of one person.
@@ -34,6 +34,7 @@ pub(crate) struct Quarantine<'a> {
     pub(crate) account: &'a Account,
 }
 
+/// The held messages that a search of the queue has found.
 pub(crate) struct Listing {
     /// The newest first.
     pub(crate) messages: Vec<HeldSpam>,
@@ -68,7 +69,7 @@ pub(crate) async fn all_held_addresses(site: &Site) -> (Vec<String>, bool) {
         let after = Some(all.last().cloned().unwrap_or_default());
         let request = QuarantineRequest { after, ..<_>::default() };
         let (found, is_complete) = site.cluster.quarantine(request).await;
-        // Beyond the limit, the reply of one node may have gaps that another one's does not show.
+        // Each node lists only its first addresses, so beyond the limit the union may have gaps.
         let sorted = BTreeSet::from_iter(found.addresses);
         let is_last = sorted.len() < QUARANTINE_LISTED_MAX;
         all.extend(sorted.into_iter().take(QUARANTINE_LISTED_MAX));
@@ -121,7 +122,9 @@ impl Quarantine<'_> {
         }
         let (mut own, others): (Vec<_>, Vec<_>) =
             found.messages.into_iter().partition(|it| self.owns(it));
-        // The queue selects recipients by patterns, and a sender can put `*` into a suffix.
+
+        // The queue selects recipients by patterns, and a sender can put `*` into a suffix. An
+        // action on such a recipient would also reach other people's copies, so it is left out.
         own.retain(|it| {
             let pattern = Pattern::new(&it.recipient);
             !others.iter().any(|other| pattern.matches(&other.recipient))
@@ -137,13 +140,13 @@ impl Quarantine<'_> {
     /// Keeps the messages whose sender or subject contains a text in lower case. Returns how many subjects could not be read.
     pub(crate) async fn search(&self, messages: &mut Vec<HeldSpam>, text: &str) -> usize {
         let deadline = Instant::now() + SEARCH_TIME;
-        // Without a turn, the time is over, and only the senders are searched.
+        // If the wait for a permit times out, the deadline has passed and only senders are searched.
         let _turn = timeout(SEARCH_TIME, self.site.user_searches().acquire()).await;
         let mut unread = 0;
-        for some in std::mem::take(messages).chunks(SUBJECTS_AT_ONCE) {
+        for batch in std::mem::take(messages).chunks(SUBJECTS_AT_ONCE) {
             let results =
-                join_all(some.iter().map(|message| self.contains(message, text, deadline))).await;
-            for (message, result) in some.iter().zip(results) {
+                join_all(batch.iter().map(|message| self.contains(message, text, deadline))).await;
+            for (message, result) in batch.iter().zip(results) {
                 match result {
                     Some(true) => messages.push(message.clone()),
                     Some(false) => {}
@@ -154,6 +157,7 @@ impl Quarantine<'_> {
         unread
     }
 
+    /// Whether the sender or the subject contains a text, or `None` if the subject cannot be read.
     async fn contains(&self, message: &HeldSpam, text: &str, deadline: Instant) -> Option<bool> {
         if [&message.author, &message.sender].iter().any(|it| it.to_lowercase().contains(text)) {
             return Some(true);

@@ -1,4 +1,4 @@
-//! Changes the record of a user.
+//! Reads and changes a user's record, which holds their forwarding, spam choices and passwords.
 
 use ppsw_control::versions::NewLines;
 use ppsw_policy::{
@@ -11,10 +11,10 @@ use crate::{cluster::WriteError, document::Document, error::PageError, site::Sit
 /// How often a change is tried if the same record changes meanwhile.
 const TRIES: usize = 5;
 
-/// The size of a record: some hundred senders. Every node keeps all records in memory.
+/// The largest record has room for some hundred senders. Every node keeps all records in memory.
 const RECORD_BYTES_MAX: usize = 16 << 10;
 
-/// Returns the record that mail follows on this node.
+/// Returns the record by which this node currently handles the user's mail.
 pub(crate) fn read(site: &Site, account: &Account) -> Record {
     account.record(site.cluster.configuration().tables()).unwrap_or_default()
 }
@@ -26,11 +26,13 @@ pub(crate) async fn change(
     by: &str,
     change: impl Fn(&mut Record) -> Result<(), PageError> + Send,
 ) -> Result<(), PageError> {
-    let (path, key) = (account.table(), account.key());
+    let path = account.table();
+    let key = account.key();
     for _ in 0..TRIES {
         let seen = site.cluster.stamp();
         let text = site.cluster.read(&path).await.map_err(PageError::Unavailable)?;
         let old = Document::parse(Kind::Map, &String::from_utf8_lossy(&text.unwrap_or_default()));
+
         let mut record = Record::read(old.get(&key).map_or("", |line| line::split(line).1));
         change(&mut record)?;
         let value = record.to_value();
@@ -38,18 +40,18 @@ pub(crate) async fn change(
             let text = "Your settings have become too large. Remove some senders or application passwords.";
             return Err(PageError::Form(text.to_owned()));
         }
+
         let mut new = old.clone();
-        new.set(&key, (!value.is_empty()).then(|| format!("{key}: {value}")).as_deref());
+        let line = if value.is_empty() { None } else { Some(format!("{key}: {value}")) };
+        new.set(&key, line.as_deref());
         let edit = old.edit(&new, path.clone());
         if edit.lines.is_empty() {
             return Ok(());
         }
+
         let reason = "changed the settings of a user".to_owned();
-        match site
-            .cluster
-            .write(NewLines { tables: vec![edit], seen, by: by.to_owned(), reason })
-            .await
-        {
+        let lines = NewLines { tables: vec![edit], seen, by: by.to_owned(), reason };
+        match site.cluster.write(lines).await {
             Err(WriteError::Changed) => {}
             written => return Ok(written?),
         }

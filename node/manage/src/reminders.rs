@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ppsw_base::levels::EXPIRY_LEVEL;
 use ppsw_policy::{
-    accounts::{Account, ApplicationPassword, Record, UserPage, ValidityUpdate},
+    accounts::{Account, ApplicationPassword, UserPage, ValidityUpdate},
     rate::Rate,
 };
 
@@ -48,10 +48,10 @@ async fn check_passwords(site: &Site) {
         let mut record = records::read(site, &account);
         configuration.remove_ended_passwords(&account, &mut record);
         for password in record.application_passwords {
-            let Some(upkeep) = password.validity.due_update(longest, site.cluster.now_ms()) else {
+            let Some(update) = password.validity.due_update(longest, site.cluster.now_ms()) else {
                 continue;
             };
-            match update_password(site, &account, &password, &upkeep).await {
+            match update_password(site, &account, &password, &update).await {
                 Ok(()) => changes += 1,
                 Err(error) => {
                     tracing::warn!(user = account.name(), %error, "cannot update a password's expiry")
@@ -64,11 +64,12 @@ async fn check_passwords(site: &Site) {
     }
 }
 
+/// Sends the reminder for a password if one is due, and then stores its new validity.
 async fn update_password(
     site: &Site,
     account: &Account,
     password: &ApplicationPassword,
-    upkeep: &ValidityUpdate,
+    update: &ValidityUpdate,
 ) -> Result<(), PageError> {
     let reminder = Reminder {
         id: password.id(),
@@ -77,42 +78,44 @@ async fn update_password(
         name: &password.name,
         page: "/manage/me/passwords",
     };
-    reminder.send_if_due(site, upkeep).await?;
-    let update = |record: &mut Record| {
+    reminder.send_if_due(site, update).await?;
+
+    records::change(site, account, BY, |record| {
         // The owner may have renewed it meanwhile.
         if let Some(unchanged) =
             record.application_passwords.iter_mut().find(|it| **it == *password)
         {
-            unchanged.validity.clone_from(&upkeep.validity);
+            unchanged.validity.clone_from(&update.validity);
         }
         Ok(())
-    };
-    records::change(site, account, BY, update).await
+    })
+    .await
 }
 
 async fn check_tokens(site: &Site) {
     let configuration = site.cluster.configuration();
     let longest = configuration.options().api_token_expiry;
-    for (subject, token) in tokens::all(&configuration) {
-        let upkeep =
+    for (object, token) in tokens::all(&configuration) {
+        let update =
             token.validity.as_ref().and_then(|it| it.due_update(longest, site.cluster.now_ms()));
-        if let Some(upkeep) = upkeep
-            && let Err(error) = update_token(site, &subject, &token, &upkeep).await
+        if let Some(update) = update
+            && let Err(error) = update_token(site, &object, &token, &update).await
         {
-            tracing::warn!(%subject, %error, "cannot update a token's expiry");
+            tracing::warn!(subject = %object, %error, "cannot update a token's expiry");
         }
     }
 }
 
+/// Sends the reminder for a token if one is due, and then stores its new validity.
 async fn update_token(
     site: &Site,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     token: &Token,
-    upkeep: &ValidityUpdate,
+    update: &ValidityUpdate,
 ) -> Result<(), PageError> {
     // Nobody could renew a token that has no creator, or whose creator has no access.
     let creator =
-        tokens::creator(&token.title).filter(|_| scripts::has_rights(site, subject, token));
+        tokens::creator(&token.title).filter(|_| scripts::has_rights(site, object, token));
     let Some(creator) = creator else { return Ok(()) };
     let address = match site.cluster.configuration().account(creator) {
         Some(account) => Some(account.address().to_owned()),
@@ -123,17 +126,19 @@ async fn update_token(
         to: address.as_deref().unwrap_or(creator),
         kind: "API token",
         name: &token.title,
-        page: &format!("{}/scripts", subject.page()),
+        page: &format!("{}/scripts", object.page()),
     };
-    reminder.send_if_due(site, upkeep).await?;
-    let mut draft = Draft::open(site, subject, &[tokens::TABLE]).await?;
+    reminder.send_if_due(site, update).await?;
+
+    let mut draft = Draft::open(site, object, &[tokens::TABLE]).await?;
     let document = draft.table(tokens::TABLE).ok_or(PageError::NotFound)?;
-    if document.get(&token.id).is_some_and(|line| Token::of_line(line) == *token) {
-        document.set(&token.id, Some(&token.line_with(&upkeep.validity)));
+    if document.get(&token.id).is_some_and(|line| Token::from_line(line) == *token) {
+        document.set(&token.id, Some(&token.line_with(&update.validity)));
     }
     Ok(draft.write(site, &[], BY, "updated the expiry of an API token".to_owned()).await?)
 }
 
+/// A mail that tells the owner of a password or token when it expires.
 struct Reminder<'a> {
     id: &'a str,
     to: &'a str,
@@ -144,14 +149,15 @@ struct Reminder<'a> {
 }
 
 impl Reminder<'_> {
-    async fn send_if_due(&self, site: &Site, upkeep: &ValidityUpdate) -> Result<(), PageError> {
+    async fn send_if_due(&self, site: &Site, update: &ValidityUpdate) -> Result<(), PageError> {
         let Self { id, to, kind, name, page } = *self;
-        let Some(at_ms) = upkeep.expiry_to_announce else { return Ok(()) };
+        let Some(at_ms) = update.expiry_to_announce else { return Ok(()) };
         if let Some(rate) = Rate::new(1, REPEAT_AFTER)
             && !site.cluster.allows(rate, &format!("reminder {id} {at_ms}")).await
         {
             return Err(PageError::TooOften("the last attempt has failed only a few hours ago"));
         }
+
         let time = site.cluster.configuration().options().organisation.time(at_ms);
         let url = &site.settings.url;
         let notice = Notice {

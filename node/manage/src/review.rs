@@ -22,23 +22,29 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Findings {
     pub(crate) notices: Vec<String>,
-    /// The account of the rows that were pasted or uploaded.
+    /// What has become of each row that was pasted or uploaded.
     pub(crate) report: Report,
 }
 
-/// Answers a form whose changes are in `draft`. It is sent to `action`, and `page` opens after it is saved.
+/// Saves `draft` if the user has seen and confirmed exactly its changes, and otherwise shows a
+/// preview. The preview posts the form to the path `action`, and `page` opens after saving.
 pub(crate) async fn review(
     site: &Site,
     posted: &Posted,
-    subject: &ManagedObject,
-    (mut draft, findings): (Draft, Findings),
-    (action, page): (&str, &str),
+    object: &ManagedObject,
+    mut draft: Draft,
+    findings: Findings,
+    action: &str,
+    page: &str,
 ) -> Result<Response, PageError> {
-    let (user, form) = (&posted.user, &posted.form);
-    let (changes, removes_much) = (draft.changes(), draft.removes_much());
+    let Posted { user, form } = posted;
+    let changes = draft.changes();
+    let removes_much = draft.removes_much();
     let seen = draft::fingerprint(&changes);
     let Findings { mut notices, report } = findings;
-    let (mut unchecked, is_saving) = (0, form.get("action") == "save");
+
+    let mut unchecked = 0;
+    let is_saving = form.get("action") == "save";
     if !is_saving || form.get("seen") != seen {
         if is_saving {
             notices.insert(
@@ -48,8 +54,8 @@ pub(crate) async fn review(
             );
         }
         let aliases = draft.table("aliases").map(|aliases| &*aliases);
-        let proposal = Proposal { subject, changes: &changes, aliases, opened: form.get("was") };
-        let warnings = Warnings::of(site, user, &proposal).await;
+        let proposal = Proposal { object, changes: &changes, aliases, opened: form.get("was") };
+        let warnings = Warnings::collect(site, user, &proposal).await;
         notices.extend(warnings.texts);
         unchecked = warnings.unchecked;
     } else if removes_much && !form.has("confirm") {
@@ -66,8 +72,9 @@ pub(crate) async fn review(
             Err(WriteError::Unable(why)) => return Err(PageError::Unavailable(why)),
         }
     }
+
     let preview = Preview {
-        subject,
+        object,
         changes: &changes,
         seen: &seen,
         action,
@@ -94,8 +101,8 @@ pub(crate) fn stamp(value: &str) -> String {
 }
 
 /// Finds the change that was just saved, by the query of the page.
-pub(crate) async fn saved(site: &Site, subject: &ManagedObject, number: &str) -> Option<Record> {
+pub(crate) async fn saved(site: &Site, object: &ManagedObject, number: &str) -> Option<Record> {
     let number: u64 = number.parse().ok()?;
-    let text = site.cluster.read(&subject.path("history")).await.ok()??;
+    let text = site.cluster.read(&object.path("history")).await.ok()??;
     history::find(&String::from_utf8_lossy(&text), number)
 }

@@ -52,38 +52,35 @@ impl ManagedObject {
     /// Returns all domains and lists.
     pub(crate) fn all(configuration: &Configuration) -> BTreeSet<Self> {
         let names = configuration.tables().names();
-        names.filter_map(|table| Self::of(table, table.rsplit_once('/')?.1)).collect()
+        names.filter_map(|path| Self::owning(path, path.rsplit_once('/')?.1)).collect()
     }
 
-    /// Returns the domain or list whose table `people` this is.
-    fn of(table: &str, people: &str) -> Option<Self> {
-        let mut parts = table.split('/');
+    /// Returns the domain or list to which a path belongs, if it is the path of this table.
+    fn owning(path: &str, table: &str) -> Option<Self> {
+        let mut parts = path.split('/');
         let kind = match parts.next()? {
             "domains" => Kind::Domain,
             "lists" => Kind::List,
             _ => return None,
         };
         let name = parts.next()?.to_owned();
-        (parts.next()? == people).then_some(Self { kind, name })
+        if parts.next()? == table { Some(Self { kind, name }) } else { None }
     }
 }
 
 /// The addresses by which a user is known in lists of managers.
 pub(crate) fn addresses(user: &str, domains: &[String]) -> Vec<String> {
-    match user.contains('@') {
-        true => vec![AddrSpec::new(user).key()],
-        false => {
-            let at = |domain: &String| format!("{user}@{domain}").to_lowercase();
-            domains.iter().map(at).collect()
-        }
+    if user.contains('@') {
+        return vec![AddrSpec::new(user).key()];
     }
+    domains.iter().map(|domain| format!("{user}@{domain}").to_lowercase()).collect()
 }
 
 /// Somebody who may have rights.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Holder {
     login: String,
-    /// See [`addresses`].
+    /// The addresses that follow from the login name alone. See [`addresses`].
     assumed: Vec<String>,
     /// Their addresses with all aliases, which most pages do not need.
     known: OnceLock<Vec<String>>,
@@ -98,57 +95,67 @@ impl Holder {
 /// Whether somebody is among the managers.
 pub(crate) fn manages(
     configuration: &Configuration,
-    mine: &Holder,
-    subject: &ManagedObject,
+    holder: &Holder,
+    object: &ManagedObject,
 ) -> bool {
-    is_listed(configuration, mine, &subject.path("managers"))
+    is_listed(configuration, holder, &object.path("managers"))
 }
 
 /// Whether somebody may decide about the held messages of a list.
 pub(crate) fn moderates(
     configuration: &Configuration,
-    mine: &Holder,
+    holder: &Holder,
     list: &ManagedObject,
 ) -> bool {
-    manages(configuration, mine, list) || is_listed(configuration, mine, &list.path("moderators"))
+    manages(configuration, holder, list)
+        || is_listed(configuration, holder, &list.path("moderators"))
 }
 
 /// Returns everything that somebody manages.
-pub(crate) fn managed(configuration: &Configuration, mine: &Holder) -> Vec<ManagedObject> {
-    listed(configuration, mine, "managers")
+pub(crate) fn managed(configuration: &Configuration, holder: &Holder) -> Vec<ManagedObject> {
+    listed(configuration, holder, "managers")
 }
 
 /// Returns the lists that somebody moderates, but does not manage.
-pub(crate) fn only_moderated(configuration: &Configuration, mine: &Holder) -> Vec<ManagedObject> {
-    let mut all = listed(configuration, mine, "moderators");
-    all.retain(|list| list.kind == Kind::List && !manages(configuration, mine, list));
+pub(crate) fn only_moderated(configuration: &Configuration, holder: &Holder) -> Vec<ManagedObject> {
+    let mut all = listed(configuration, holder, "moderators");
+    all.retain(|list| list.kind == Kind::List && !manages(configuration, holder, list));
     all
 }
 
-fn listed(configuration: &Configuration, mine: &Holder, people: &str) -> Vec<ManagedObject> {
-    let subjects =
-        configuration.tables().names().filter_map(|table| ManagedObject::of(table, people));
-    let is_mine = |subject: &ManagedObject| is_listed(configuration, mine, &subject.path(people));
-    let mut all: Vec<_> = subjects.filter(is_mine).collect();
+/// Returns the domains and lists whose table `people` names somebody.
+fn listed(configuration: &Configuration, holder: &Holder, people: &str) -> Vec<ManagedObject> {
+    let objects =
+        configuration.tables().names().filter_map(|path| ManagedObject::owning(path, people));
+    let mut all: Vec<_> =
+        objects.filter(|object| is_listed(configuration, holder, &object.path(people))).collect();
     all.sort();
     all
 }
 
-fn is_listed(configuration: &Configuration, mine: &Holder, table: &str) -> bool {
-    let own = &configuration.options().qualify_domain;
-    let known = mine.known.get_or_init(|| configuration.known_as(&mine.login, &mine.assumed));
-    let is_mine = |line: &String| {
-        items(line).into_iter().any(|item| {
-            let Item::Address(address) = item else { return false };
-            let address = match address.contains('@') {
-                true => AddrSpec::new(address).key(),
-                false => format!("{address}@{own}").to_lowercase(),
-            };
-            known.contains(&address)
-        })
-    };
-    configuration.tables().lines(table).is_some_and(|lines| lines.iter().any(is_mine))
-        && configuration.may_use(&mine.login, table)
+/// Whether a table names somebody, and the entry was not meant for an earlier owner of the name.
+fn is_listed(configuration: &Configuration, holder: &Holder, table: &str) -> bool {
+    let domain = &configuration.options().qualify_domain;
+    let known = holder.known.get_or_init(|| configuration.known_as(&holder.login, &holder.assumed));
+    let Some(lines) = configuration.tables().lines(table) else { return false };
+    lines.iter().any(|line| names_any(line, known, domain))
+        && configuration.may_use(&holder.login, table)
+}
+
+/// Whether a line contains one of these addresses. A bare name is taken to be in `domain`.
+fn names_any(line: &str, addresses: &[String], domain: &str) -> bool {
+    for item in items(line) {
+        let Item::Address(address) = item else { continue };
+        let address = if address.contains('@') {
+            AddrSpec::new(address).key()
+        } else {
+            format!("{address}@{domain}").to_lowercase()
+        };
+        if addresses.contains(&address) {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]
@@ -166,8 +173,8 @@ mod tests {
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
         let configuration = Configuration::from_files(&files.into()).unwrap();
         let managed = |user: &str| {
-            let mine = Holder::new(user, &["users.example".to_owned()]);
-            let all = managed(&configuration, &mine);
+            let holder = Holder::new(user, &["users.example".to_owned()]);
+            let all = managed(&configuration, &holder);
             all.iter().map(ManagedObject::page).collect::<Vec<_>>()
         };
         assert_eq!(managed("ANNA"), ["/manage/domains/a.example", "/manage/lists/punting"]);

@@ -18,6 +18,7 @@ use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted},
+    objects::{kind, managed},
     pages::{
         self, Visitor,
         scripts::{Row, TokensPage},
@@ -26,7 +27,6 @@ use crate::{
     rights::{self, Holder, Kind, ManagedObject},
     session::{self, SignedIn, User},
     site::Site,
-    subjects::{kind, managed},
     tokens::{self, AS_AUTHOR, TABLE, Token},
     validity,
 };
@@ -34,7 +34,7 @@ use crate::{
 /// Lets secret scanners recognize leaked tokens.
 const PREFIX: &str = "ppsw_";
 
-/// Tokens of one domain or list.
+/// The most tokens that one domain or list can have.
 const TOKENS_MAX: usize = 50;
 
 /// Longest description of a token.
@@ -45,17 +45,18 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     Path((path, name)): Path<(String, String)>,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, kind(&path)?, &name)?;
-    show(&site, &user, &subject, &TokensPage::default()).await
+    let object = managed(&site, &user, kind(&path)?, &name)?;
+    show(&site, &user, &object, &TokensPage::default()).await
 }
 
+/// Revokes, renews or creates a token, depending on the button that was pressed.
 pub(crate) async fn change(
     State(site): State<Site>,
     Path((path, name)): Path<(String, String)>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, kind(&path)?, &name)?;
-    let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
+    let object = managed(&site, &user, kind(&path)?, &name)?;
+    let mut draft = Draft::open(&site, &object, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let mut page = TokensPage::default();
     if form.has("revoke") {
@@ -67,13 +68,13 @@ pub(crate) async fn change(
             Ok(secret) => page.new = Some(secret),
             Err(problem) => {
                 let page = TokensPage { new: None, typed: form, problems: vec![problem] };
-                let shown = show(&site, &user, &subject, &page).await?;
+                let shown = show(&site, &user, &object, &page).await?;
                 return Ok((StatusCode::BAD_REQUEST, shown).into_response());
             }
         }
     }
     draft.save(&site, &user, None).await?;
-    show(&site, &user, &subject, &page).await
+    show(&site, &user, &object, &page).await
 }
 
 /// Adds a token to the table, and returns its secret.
@@ -97,6 +98,7 @@ fn create(
     if document.entries().len() >= TOKENS_MAX {
         return Err(Problem::new("name", "there are too many tokens; revoke some first"));
     }
+
     let configuration = site.cluster.configuration();
     let validity = validity::read(site, form, configuration.options().api_token_expiry)?;
     let date = configuration.options().organisation.date(site.cluster.now_ms());
@@ -113,11 +115,14 @@ fn can_renew(site: &Site, user: &User, token: &Token) -> bool {
         && tokens::creator(&token.title).is_some_and(|it| names.contains(&canonical_user(it)))
 }
 
+fn not_renewable() -> PageError {
+    PageError::Refused("You have created no such token that expires.".to_owned())
+}
+
 fn renew(site: &Site, user: &User, document: &mut Document, id: &str) -> Result<(), PageError> {
-    let refusal = || PageError::Refused("You have created no such token that expires.".to_owned());
-    let token = document.get(id).map(Token::of_line);
-    let token = token.filter(|token| can_renew(site, user, token)).ok_or_else(refusal)?;
-    let mut validity = token.validity.clone().ok_or_else(refusal)?;
+    let token = document.get(id).map(Token::from_line);
+    let token = token.filter(|token| can_renew(site, user, token)).ok_or_else(not_renewable)?;
+    let mut validity = token.validity.clone().ok_or_else(not_renewable)?;
     validity.renew(site.cluster.configuration().options().api_token_expiry, site.cluster.now_ms());
     document.set(id, Some(&token.line_with(&validity)));
     Ok(())
@@ -126,21 +131,21 @@ fn renew(site: &Site, user: &User, document: &mut Document, id: &str) -> Result<
 async fn show(
     site: &Site,
     user: &User,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     page: &TokensPage,
 ) -> Result<Response, PageError> {
-    let mut draft = Draft::open(site, subject, &[TABLE]).await?;
+    let mut draft = Draft::open(site, object, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    let row = |(_, line): (&str, &str)| {
-        let token = Token::of_line(line);
-        Row {
-            has_rights: has_rights(site, subject, &token),
+    let mut rows = Vec::new();
+    for (_, line) in document.entries() {
+        let token = Token::from_line(line);
+        rows.push(Row {
+            has_rights: has_rights(site, object, &token),
             can_renew: can_renew(site, user, &token),
             token,
-        }
-    };
-    let rows: Vec<Row> = document.entries().into_iter().map(row).collect();
-    Ok(pages::scripts::scripts(site, &Visitor::new(site, user), subject, &rows, page))
+        });
+    }
+    Ok(pages::scripts::scripts(site, &Visitor::new(site, user), object, &rows, page))
 }
 
 /// Returns the hash under which the table stores a token.
@@ -150,19 +155,20 @@ fn id(token: &str) -> String {
 
 /// Whether the creator of a token may still change the domain or list. A token without a creator
 /// comes from a file that an administrator has pushed.
-pub(crate) fn has_rights(site: &Site, subject: &ManagedObject, token: &Token) -> bool {
+pub(crate) fn has_rights(site: &Site, object: &ManagedObject, token: &Token) -> bool {
     let Some(creator) = tokens::creator(&token.title) else { return true };
     let configuration = site.cluster.configuration();
     let holder = Holder::new(creator, &site.cluster.user_domains());
     !session::is_locked(site, creator)
-        && configuration.may_use(creator, &token.grant(subject))
-        && rights::manages(&configuration, &holder, subject)
+        && configuration.may_use(creator, &token.grant(object))
+        && rights::manages(&configuration, &holder, object)
 }
 
-/// Returns who uses a valid token for this file, such as `members.txt`. `None`: the request has none.
+/// Checks that a request has a valid token for a file such as `members.txt`. If so, returns the
+/// name under which the history records its changes.
 pub(crate) fn owner(
     site: &Site,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     file: &str,
     headers: &HeaderMap,
     client: IpAddr,
@@ -170,12 +176,16 @@ pub(crate) fn owner(
     let field = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let id = id(field.strip_prefix("Bearer ")?.trim());
     let configuration = site.cluster.configuration();
-    let token = Token::read(&id, configuration.tables().get(&subject.path(TABLE), &id)?);
-    let is_reachable = matches!(
-        (subject.kind, file.rsplit_once('.')?.0),
-        (Kind::Domain, "aliases") | (Kind::List, "members")
-    );
+    let token = Token::read(&id, configuration.tables().get(&object.path(TABLE), &id)?);
+
+    let (table, _extension) = file.rsplit_once('.')?;
+    let is_reachable = match object.kind {
+        Kind::Domain => table == "aliases",
+        Kind::List => table == "members",
+    };
     let is_valid = token.validity.as_ref()?.allows_client(client, site.cluster.now_ms());
-    (is_reachable && is_valid && has_rights(site, subject, &token))
-        .then(|| format!("{AS_AUTHOR}{}", token.title))
+    if !is_reachable || !is_valid || !has_rights(site, object, &token) {
+        return None;
+    }
+    Some(format!("{AS_AUTHOR}{}", token.title))
 }

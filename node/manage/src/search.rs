@@ -10,7 +10,7 @@ use crate::{error::PageError, services::Searched, site::Site};
 pub(crate) const WEEK_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// Messages and refusals on a page.
-const SHOWN: usize = 50;
+const PAGE_SIZE: usize = 50;
 
 /// A message with its events, or a refusal.
 pub(crate) enum Mail {
@@ -19,7 +19,7 @@ pub(crate) enum Mail {
 }
 
 /// One page of results.
-pub(crate) struct Found {
+pub(crate) struct SearchResults {
     /// The newest first.
     pub(crate) mail: Vec<Mail>,
     /// The end of the period for the next page, if there is one.
@@ -45,22 +45,27 @@ pub(crate) fn time_ms(text: &str) -> u64 {
     text.parse::<Timestamp>().map_or(0, |time| u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
-pub(crate) async fn find(site: &Site, query: MailLogQuery) -> Result<Found, PageError> {
+pub(crate) async fn find(site: &Site, query: MailLogQuery) -> Result<SearchResults, PageError> {
     find_any(site, vec![query]).await
 }
 
 /// Finds the mail that matches any of these queries, which are about the same period.
-pub(crate) async fn find_any(site: &Site, queries: Vec<MailLogQuery>) -> Result<Found, PageError> {
+pub(crate) async fn find_any(
+    site: &Site,
+    queries: Vec<MailLogQuery>,
+) -> Result<SearchResults, PageError> {
     let until_ms = queries.first().map_or(0, |query| query.until_ms);
     let mut searched = Searched { is_complete: true, ..Searched::default() };
     for query in queries {
-        let query = MailLogQuery { limit: SHOWN as u32, rejected: query.ids.is_empty(), ..query };
+        let query =
+            MailLogQuery { limit: PAGE_SIZE as u32, rejected: query.ids.is_empty(), ..query };
         let part = site.cluster.search(query).await?;
         searched.events.messages.extend(part.events.messages);
         searched.events.rejections.extend(part.events.rejections);
         searched.more |= part.more;
         searched.is_complete &= part.is_complete;
     }
+
     let mut refusals = searched.events.rejections;
     // While a log is being compressed, it is there twice.
     refusals.sort();
@@ -70,12 +75,25 @@ pub(crate) async fn find_any(site: &Site, queries: Vec<MailLogQuery>) -> Result<
         accepted.chain(refusals.into_iter().map(Box::new).map(Mail::Refused)).collect();
     mail.sort_by_cached_key(Mail::time_ms);
     mail.reverse();
-    let has_more = searched.more || mail.len() > SHOWN;
-    mail.truncate(SHOWN);
-    // Ids have only whole seconds. The next page repeats the last one, unless that would be the same page again.
-    let second = mail.last().filter(|_| has_more).map(|last| last.time_ms() / 1_000 * 1_000);
-    let older_ms = second.map(|ms| {
-        if until_ms == 0 || ms + 999 < until_ms { ms + 999 } else { until_ms.saturating_sub(1_000) }
-    });
-    Ok(Found { mail, older_ms, is_complete: searched.is_complete })
+
+    let has_more = searched.more || mail.len() > PAGE_SIZE;
+    mail.truncate(PAGE_SIZE);
+    let older_ms = match mail.last() {
+        Some(oldest) if has_more => Some(end_of_next_page(oldest.time_ms(), until_ms)),
+        _ => None,
+    };
+    Ok(SearchResults { mail, older_ms, is_complete: searched.is_complete })
+}
+
+/// Returns the time up to which the next page reaches. Message ids have only whole seconds, so it
+/// repeats the second of the oldest message, unless that would give the same page again.
+fn end_of_next_page(oldest_ms: u64, until_ms: u64) -> u64 {
+    const SECOND_MS: u64 = 1_000;
+
+    let end_of_second = oldest_ms / SECOND_MS * SECOND_MS + (SECOND_MS - 1);
+    if until_ms == 0 || end_of_second < until_ms {
+        end_of_second
+    } else {
+        until_ms.saturating_sub(SECOND_MS)
+    }
 }

@@ -11,9 +11,10 @@ use crate::{entry::Problem, form::Form};
 const OPTIONS: [&str; 9] =
     ["sender", "recipient", "domain", "user", "client", "state", "cause", "age", "node"];
 
-/// The other fields that say where an operator is.
+/// The other fields that determine which list, and which page of it, is shown.
 const PLACE: [&str; 3] = ["ids", "by", "after"];
 
+/// A form or a URL query, read as a selection of queued messages.
 #[derive(Clone, Copy)]
 pub(crate) struct Selection<'a>(pub(crate) &'a Form);
 
@@ -66,7 +67,10 @@ impl<'a> Selection<'a> {
     /// Returns the conditions in words that continue "the mail", each with the value that follows them.
     pub(crate) fn conditions(self) -> Vec<(&'static str, String)> {
         let ids = self.ids();
-        let mut all = Vec::from_iter((!ids.is_empty()).then(|| ("that is one of", ids.join(", "))));
+        let mut all = Vec::new();
+        if !ids.is_empty() {
+            all.push(("that is one of", ids.join(", ")));
+        }
         for (option, value) in self.filled(&OPTIONS) {
             let (words, value) = match (option, value) {
                 ("sender", Pattern::NOBODY) => ("that is a bounce", ""),
@@ -88,21 +92,25 @@ impl<'a> Selection<'a> {
         all
     }
 
-    /// Returns the user who can be locked together with an action. A lock changes the state and the cause of their mail.
+    /// Returns the user who can be locked together with an action. There is none if mail is
+    /// selected by its state or cause, because a lock changes both.
     pub(crate) fn lockable_user(self) -> Option<&'a str> {
         let user = self.get("user");
         let is_one_user = !user.is_empty() && user != Pattern::NOBODY && !user.contains('*');
-        (is_one_user && self.get("state").is_empty() && self.get("cause").is_empty())
-            .then_some(user)
+        let survives_lock = self.get("state").is_empty() && self.get("cause").is_empty();
+        if is_one_user && survives_lock { Some(user) } else { None }
     }
 
+    /// Returns the filter for the queue, or the problem with each invalid field.
     pub(crate) fn filter(self) -> Result<QueueFilter, Vec<Problem>> {
         let mut filter = QueueFilter::default();
         let mut problems = Vec::new();
         for (field, value) in self.filled(&OPTIONS) {
-            problems
-                .extend(read(field, value, &mut filter).err().map(|why| Problem::new(field, why)));
+            if let Err(why) = read(field, value, &mut filter) {
+                problems.push(Problem::new(field, why));
+            }
         }
+
         filter.ids = self.ids().into_iter().map(str::to_owned).collect();
         if filter.ids.iter().any(|id| id.parse::<MessageId>().is_err()) {
             problems.push(Problem::new(
@@ -114,6 +122,7 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// Sets the condition of one of the [`OPTIONS`], or passes on the complaint of its parser.
 fn read(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String> {
     match field {
         "sender" => filter.sender = Some(Pattern::sender(value)?.text().to_owned()),

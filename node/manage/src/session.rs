@@ -43,7 +43,7 @@ impl User {
         let holder = Holder::new(name, &domains);
         let user = Self { name: name.to_owned(), addresses, holder, session };
         let is_refused = is_locked(site, name) || site.cluster.configuration().is_shut_out(name);
-        (!is_refused).then_some(user)
+        if is_refused { None } else { Some(user) }
     }
 
     /// A program with a token. It has no session, and manages nothing by itself.
@@ -51,8 +51,8 @@ impl User {
         Self { name, addresses: Vec::new(), holder: Holder::default(), session: String::new() }
     }
 
-    /// Identifies the sender of a request. `None`: nobody is signed in.
-    pub(crate) fn of(site: &Site, headers: &HeaderMap) -> Option<Self> {
+    /// Identifies the sender of a request. Returns `None` if nobody is signed in.
+    pub(crate) fn authenticate(site: &Site, headers: &HeaderMap) -> Option<Self> {
         if let Some(name) = named_by_proxy(site, headers) {
             let login = site.cluster.configuration().signed_on_as(name);
             return Self::new(site, &login, format!("front {name}"));
@@ -140,21 +140,22 @@ fn named_by_proxy<'h>(site: &Site, headers: &'h HeaderMap) -> Option<&'h str> {
         return None;
     }
     let name = headers.get(reverse_proxy.user_field.as_str())?.to_str().ok()?.trim();
-    (!name.is_empty()).then_some(name)
+    if name.is_empty() { None } else { Some(name) }
 }
 
 /// Checks if a request comes through the trusted reverse proxy.
 pub(crate) fn is_from_proxy(site: &Site, headers: &HeaderMap) -> bool {
-    let reverse_proxy = site.settings.reverse_proxy.as_ref().zip(headers.get(PROXY_KEY));
-    reverse_proxy.is_some_and(|(reverse_proxy, key)| {
-        Sha256::digest(key) == Sha256::digest(&reverse_proxy.key)
-    })
+    let Some(reverse_proxy) = &site.settings.reverse_proxy else { return false };
+    let Some(key) = headers.get(PROXY_KEY) else { return false };
+    Sha256::digest(key) == Sha256::digest(&reverse_proxy.key)
 }
 
-/// Returns the cookie that signs a user in. `None`: this node does not know the keys yet.
+/// Returns the cookie that signs a user in, or `None` if this node does not know the keys yet.
 pub(crate) fn signed_in(site: &Site, name: &str) -> Option<String> {
-    let (until, id) = (site.cluster.now_ms() + LOGIN_MS, random());
-    let (revision, password) = (site.cluster.stamp().revision(), password_digest(site, &id, name));
+    let until = site.cluster.now_ms() + LOGIN_MS;
+    let id = random();
+    let revision = site.cluster.stamp().revision();
+    let password = password_digest(site, &id, name);
     let session = site.keys.sign(SESSION, &format!("{until} {id}.{revision}.{password} {name}"))?;
     Some(set_cookie(site, cookie_name(site), &session, LOGIN_MS / 1_000))
 }
@@ -169,6 +170,7 @@ fn cookie_name(site: &Site) -> &'static str {
     if site.is_secure() { "__Host-ppswitch" } else { "ppswitch" }
 }
 
+/// Returns the value of a `Set-Cookie` header. A lifetime of 0 seconds removes the cookie.
 pub(crate) fn set_cookie(site: &Site, name: &str, value: &str, seconds: u64) -> String {
     let secure = if site.is_secure() { "; Secure" } else { "" };
     format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}")
@@ -192,11 +194,11 @@ impl FromRequestParts<Site> for SignedIn {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, site: &Site) -> Result<Self, Response> {
-        if let Some(user) = User::of(site, &parts.headers) {
+        if let Some(user) = User::authenticate(site, &parts.headers) {
             return Ok(Self(user));
         }
-        let back = match (&parts.method, parts.uri.path_and_query()) {
-            (&Method::GET, Some(path)) => path.as_str(),
+        let back = match parts.uri.path_and_query() {
+            Some(path) if parts.method == Method::GET => path.as_str(),
             _ => "/manage",
         };
         let back: String = byte_serialize(back.as_bytes()).collect();

@@ -22,12 +22,9 @@ pub(crate) enum Reader {
 /// Formats the table with this name.
 pub(crate) fn export(table: &str, document: &Document, reader: Reader) -> String {
     let text = if table == "aliases" {
-        let row = |(_, line)| {
-            let Entry { alias, targets, note, until } = Entry::read(line);
-            vec![alias, targets, note, until.map(|date| date.to_string()).unwrap_or_default()]
-        };
         let heading = ["alias", "targets", "note", "until"].map(str::to_owned).to_vec();
-        write(std::iter::once(heading).chain(document.entries().into_iter().map(row)))
+        let rows = document.entries().into_iter().map(|(_, line)| alias_row(line));
+        write(std::iter::once(heading).chain(rows))
     } else {
         write(person::active(document).into_iter().map(|person| match reader {
             Reader::Spreadsheet if !person.name.is_empty() => {
@@ -39,17 +36,22 @@ pub(crate) fn export(table: &str, document: &Document, reader: Reader) -> String
     if reader == Reader::Spreadsheet { format!("\u{feff}{text}") } else { text }
 }
 
-/// Formats rows. No cell begins a formula.
+fn alias_row(line: &str) -> Vec<String> {
+    let Entry { alias, targets, note, until } = Entry::read(line);
+    vec![alias, targets, note, until.map(|date| date.to_string()).unwrap_or_default()]
+}
+
+fn escape_formula(cell: String) -> String {
+    if cell.starts_with(FORMULA) { format!("{TEXT}{cell}") } else { cell }
+}
+
+/// Formats rows as CSV, such that no cell is taken for a formula.
 fn write(rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut writer =
         WriterBuilder::new().flexible(true).terminator(Terminator::CRLF).from_writer(Vec::new());
     for row in rows {
-        let safe = |cell: String| match cell.starts_with(FORMULA) {
-            true => format!("{TEXT}{cell}"),
-            false => cell,
-        };
         // Writing to memory cannot fail.
-        let _ = writer.write_record(row.into_iter().map(safe));
+        let _ = writer.write_record(row.into_iter().map(escape_formula));
     }
     String::from_utf8(writer.into_inner().unwrap_or_default()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Signing in and out.
+//! Signs users in, with their password or at an OpenID provider, and signs them out.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ use crate::{
     site::{Client, Site},
 };
 
-/// Purpose of a signature.
+/// The purpose under which the cookie of an authorization request is signed.
 const AUTH_REQUEST: &str = "ppswitch-visit";
 
 /// Time to sign in at the provider.
@@ -35,18 +35,20 @@ const RETURN_PATH_BYTES_MAX: usize = 1_024;
 
 const STARTING: &str = "This server is starting. Try again in a few seconds.";
 
+/// Shows the sign-in form, or redirects a user who is signed in already.
 pub(crate) async fn page(
     State(site): State<Site>,
     headers: HeaderMap,
     UrlQuery(query): UrlQuery,
 ) -> Response {
-    let to = own_path(query.get("to"));
-    match User::of(&site, &headers) {
+    let to = local_path(query.get("to"));
+    match User::authenticate(&site, &headers) {
         Some(_) => Redirect::to(to).into_response(),
         None => pages::sign_in::sign_in(&site, to, "", None),
     }
 }
 
+/// Checks the submitted password, and sets the session cookie if it is right.
 pub(crate) async fn by_password(
     State(site): State<Site>,
     client: Option<Extension<Client>>,
@@ -57,8 +59,10 @@ pub(crate) async fn by_password(
     if headers.get("sec-fetch-site").is_some_and(|from| from == "cross-site") {
         return Err(PageError::Form("Open the sign-in page, and try again.".to_owned()));
     }
+
     let form = Form::parse(&body);
-    let (to, user) = (own_path(form.get("to")), form.get("user").trim());
+    let to = local_path(form.get("to"));
+    let user = form.get("user").trim();
     let user = account_of(&site, &site.cluster.configuration().canonical_login(user));
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
@@ -78,6 +82,7 @@ fn account_of(site: &Site, typed: &str) -> String {
     if let Some(login) = configuration.login_for(&typed) {
         return login;
     }
+
     let is_namesake =
         configuration.account(&typed).is_some_and(|it| Some(it) != configuration.account(local));
     // The accounts of Dovecot may be named by their addresses.
@@ -90,6 +95,7 @@ fn account_of(site: &Site, typed: &str) -> String {
     typed
 }
 
+/// Ends the session on all nodes. The cookie is removed even if that fails.
 pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Response {
     let cookies = AppendHeaders([(header::SET_COOKIE, session::signed_out(&site))]);
     match posted.user.sign_out(&site).await {
@@ -113,13 +119,15 @@ pub(crate) async fn to_provider(
     let auth_request = AuthRequest::new();
     let url = provider.begin(&auth_request, &return_url(&site), site.cluster.now_ms()).await;
     let url = url.map_err(failed)?;
+
     let to = Some(query.get("to")).filter(|to| to.len() <= RETURN_PATH_BYTES_MAX);
-    let kept = format!("{} {}", auth_request.to_text(), own_path(to.unwrap_or_default()));
-    let kept = site.keys.sign(AUTH_REQUEST, &kept);
-    let kept = kept.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
+    let payload = format!("{} {}", auth_request.to_text(), local_path(to.unwrap_or_default()));
+    let payload = site.keys.sign(AUTH_REQUEST, &payload);
+    let payload = payload.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
+
     let mut cookies = Vec::new();
     for name in [oidc_cookies::NEWEST, &oidc_cookies::name(&auth_request.state)] {
-        cookies.push(session::set_cookie(&site, name, &kept, AUTH_REQUEST_SECONDS));
+        cookies.push(session::set_cookie(&site, name, &payload, AUTH_REQUEST_SECONDS));
     }
     for name in oidc_cookies::surplus(&headers) {
         cookies.push(session::set_cookie(&site, name, "", 0));
@@ -128,7 +136,7 @@ pub(crate) async fn to_provider(
     Ok((cookies, Redirect::to(&url)).into_response())
 }
 
-/// The user comes back from the OpenID provider.
+/// Completes the sign-in of a user who comes back from the OpenID provider.
 pub(crate) async fn from_provider(
     State(site): State<Site>,
     headers: HeaderMap,
@@ -137,11 +145,11 @@ pub(crate) async fn from_provider(
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let state = query.get("state");
     let begun = oidc_cookies::values(&headers, state).into_iter().find_map(|cookie| {
-        let kept = site.keys.verify(AUTH_REQUEST, cookie)?;
-        let auth_request = AuthRequest::from_text(&kept).filter(|it| it.state == state)?;
-        Some((auth_request, kept))
+        let payload = site.keys.verify(AUTH_REQUEST, cookie)?;
+        let auth_request = AuthRequest::from_text(&payload).filter(|it| it.state == state)?;
+        Some((auth_request, payload))
     });
-    let Some((auth_request, kept)) = begun else {
+    let Some((auth_request, payload)) = begun else {
         return Err(PageError::Form("Signing in took too long. Try again.".to_owned()));
     };
     if query.get("code").is_empty() {
@@ -149,11 +157,14 @@ pub(crate) async fn from_provider(
         tracing::warn!(why, "OpenID Connect sign-in failed");
         return Err(PageError::Form(format!("The sign-in service answered: {why}")));
     }
+
     let now = site.cluster.now_ms();
     let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
     let user = AddrSpec::new(&user.map_err(failed)?).key();
     let user = site.cluster.configuration().signed_on_as(&user);
-    enter(&site, &user, kept.splitn(4, ' ').last().unwrap_or_default())
+    // In the cookie, the path follows the three words of the authorization request.
+    let to = payload.splitn(4, ' ').last().unwrap_or_default();
+    enter(&site, &user, to)
 }
 
 /// Logs why a sign-in has failed, and returns what the user is told.
@@ -195,11 +206,11 @@ fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
     let cookie = session::signed_in(site, user);
     let cookie = cookie.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
     let cookies = AppendHeaders([(header::SET_COOKIE, cookie)]);
-    Ok((cookies, Redirect::to(own_path(to))).into_response())
+    Ok((cookies, Redirect::to(local_path(to))).into_response())
 }
 
 /// Returns a local path, which prevents open redirects.
-fn own_path(path: &str) -> &str {
+fn local_path(path: &str) -> &str {
     let inner =
         path.strip_prefix("/manage").filter(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
     if inner.is_some() && !path.contains(['\\', '\r', '\n']) { path } else { "/manage" }
@@ -211,16 +222,18 @@ pub(crate) fn client_of(
     headers: &HeaderMap,
     client: Option<Extension<Client>>,
 ) -> IpAddr {
-    let named = || {
-        let field = headers
-            .get_all("x-forwarded-for")
-            .iter()
-            .next_back()
-            .filter(|_| session::is_from_proxy(site, headers))?;
-        field.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
-    };
     let direct = client.map(|Extension(Client(address))| address);
-    named().or(direct).unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))
+    forwarded_for(site, headers).or(direct).unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))
+}
+
+/// Returns the last address in `X-Forwarded-For`, which the trusted reverse proxy has added.
+fn forwarded_for(site: &Site, headers: &HeaderMap) -> Option<IpAddr> {
+    let field = headers.get_all("x-forwarded-for").iter().next_back()?;
+    if !session::is_from_proxy(site, headers) {
+        return None;
+    }
+    let last = field.to_str().ok()?.rsplit(',').next()?;
+    last.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -239,10 +252,10 @@ mod tests {
     #[test]
     fn nobody_is_sent_elsewhere() {
         for path in ["/manage", "/manage/domains/a.example?edit=b", "/manage?x"] {
-            assert_eq!(own_path(path), path);
+            assert_eq!(local_path(path), path);
         }
         for path in ["", "//evil.example", "https://evil.example", "/managed", "/manage/\\evil"] {
-            assert_eq!(own_path(path), "/manage", "{path}");
+            assert_eq!(local_path(path), "/manage", "{path}");
         }
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use ppsw_policy::{Service, tokens::TokenKeys};
 use tokio::sync::Semaphore;
 
-use crate::{batch::Batches, cluster::Cluster, history::Numbers, oidc::Provider};
+use crate::{batch::Batches, cluster::Cluster, history::ChangeNumbers, oidc::Provider};
 
-/// Searches of users that a node runs at the same time.
+/// How many searches by users a node runs at the same time.
 const USER_SEARCHES_MAX: usize = 2;
 
 /// Settings of the pages.
@@ -36,7 +36,7 @@ pub struct Site(Arc<Shared>);
 
 struct Shared {
     deps: SiteDeps,
-    numbers: Numbers,
+    numbers: ChangeNumbers,
     batches: Batches,
     user_searches: Semaphore,
 }
@@ -57,17 +57,16 @@ impl Site {
     }
 
     #[must_use]
-    pub fn new(parts: SiteDeps) -> Self {
-        let (numbers, batches) = Default::default();
+    pub fn new(deps: SiteDeps) -> Self {
         Self(Arc::new(Shared {
-            deps: parts,
-            numbers,
-            batches,
+            deps,
+            numbers: ChangeNumbers::default(),
+            batches: Batches::default(),
             user_searches: Semaphore::new(USER_SEARCHES_MAX),
         }))
     }
 
-    pub(crate) fn numbers(&self) -> &Numbers {
+    pub(crate) fn numbers(&self) -> &ChangeNumbers {
         &self.0.numbers
     }
 

@@ -12,9 +12,9 @@ use crate::{
     error::PageError,
     form::{Form, UrlQuery},
     members::set_member,
+    objects::list_domain,
     pages,
     site::Site,
-    subjects::list_domain,
 };
 
 /// Whether mail for a list is accepted. Its settings may outlive it.
@@ -27,9 +27,10 @@ fn exists(site: &Site, list: &List<'_>) -> bool {
 fn public_settings(site: &Site, list: &List<'_>) -> Result<Settings, PageError> {
     let settings = Settings::of(site.cluster.configuration().tables(), list);
     let is_public = settings.subscription != Subscription::Closed && exists(site, list);
-    is_public.then_some(settings).ok_or(PageError::NoPage)
+    if is_public { Ok(settings) } else { Err(PageError::NoPage) }
 }
 
+/// Shows the public form on which people ask to join a list.
 pub(crate) async fn page(
     State(site): State<Site>,
     Path(name): Path<String>,
@@ -59,7 +60,8 @@ pub(crate) async fn request(
     }
 }
 
-/// Reads a signed link, and checks that the list allows now what it asks for.
+/// Verifies a signed link, and checks that the list still allows what it asks for. Returns the
+/// request and the address of the list.
 fn read_link(
     site: &Site,
     name: &str,
@@ -78,20 +80,21 @@ fn read_link(
             "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),
         ));
     }
+
     let list = List { name: &join.list, domain: &list_domain(site) };
     let address = list.address();
     let refusal = match admission(site.cluster.configuration().tables(), &list, &join.address) {
-        _ if !joins => None,
-        Admission::Open if exists(site, &list) => None,
-        Admission::NeedsApproval => Some(format!(
+        _ if !joins => return Ok((join, address)),
+        Admission::Open if exists(site, &list) => return Ok((join, address)),
+        Admission::NeedsApproval => format!(
             "A moderator has to approve new members of {address}. To ask for that, reply to the mail that asked you to confirm."
-        )),
-        _ => Some(format!(
+        ),
+        _ => format!(
             "This link no longer subscribes you to {address}. Ask its managers at {}.",
             list.other("owner")
-        )),
+        ),
     };
-    refusal.map_or(Ok((join, address)), |text| Err(PageError::Refused(text)))
+    Err(PageError::Refused(refusal))
 }
 
 /// Asks a member to confirm. Link scanners follow links, so a GET changes nothing.

@@ -25,7 +25,8 @@ pub(crate) struct Token {
 impl Token {
     pub(crate) fn read(id: &str, value: &str) -> Self {
         let parts = value.strip_suffix(')').and_then(|value| value.rsplit_once(LIMITS));
-        // The purpose and the name are free text, but the date comes after both.
+        // The purpose and the user name are free text, and may contain the marker. In that case,
+        // the ", " before the date follows it.
         let (title, limits) = match parts.filter(|(_, limits)| !limits.contains(", ")) {
             Some((title, limits)) => (format!("{title})"), limits),
             None => (value.to_owned(), ""),
@@ -33,18 +34,18 @@ impl Token {
         Self { id: id.to_owned(), title, validity: CredentialValidity::read(limits) }
     }
 
-    pub(crate) fn of_line(text: &str) -> Self {
+    pub(crate) fn from_line(text: &str) -> Self {
         let (id, value) = line::split(line::content(text, line::Kind::Map).unwrap_or(text));
         Self::read(&line::folded(id), value)
     }
 
     /// Returns the name by which the history of accounts knows this token.
-    pub(crate) fn grant(&self, subject: &ManagedObject) -> String {
-        format!("{}#{}", subject.path(TABLE), self.id)
+    pub(crate) fn grant(&self, object: &ManagedObject) -> String {
+        format!("{}#{}", object.path(TABLE), self.id)
     }
 
     /// Returns the line of this token with another creator, unless it is damaged.
-    pub(crate) fn line_of(&self, creator: &str) -> Option<String> {
+    pub(crate) fn line_with_creator(&self, creator: &str) -> Option<String> {
         let (purpose, credit) = self.title.rsplit_once(" (")?;
         let title = format!("{purpose} ({creator}, {}", credit.rsplit_once(", ")?.1);
         Some(Self { title, ..self.clone() }.line_with(self.validity.as_ref()?))
@@ -62,9 +63,9 @@ impl Token {
 /// Returns the tokens of all domains and lists.
 pub(crate) fn all(configuration: &Configuration) -> Vec<(ManagedObject, Token)> {
     let mut tokens = Vec::new();
-    for subject in ManagedObject::all(configuration) {
-        for (id, value, _) in configuration.tables().entries(&subject.path(TABLE)) {
-            tokens.push((subject.clone(), Token::read(id, value)));
+    for object in ManagedObject::all(configuration) {
+        for (id, value, _) in configuration.tables().entries(&object.path(TABLE)) {
+            tokens.push((object.clone(), Token::read(id, value)));
         }
     }
     tokens
@@ -83,11 +84,11 @@ mod tests {
     #[test]
     fn purpose_cannot_pose_as_limits_or_as_a_creator() {
         let line = "ab: x (ben, 1; limits: from=::/0) (anna, 2027-01-15)";
-        let token = Token::of_line(line);
+        let token = Token::from_line(line);
         assert_eq!(token.validity, Some(CredentialValidity::default()));
         assert_eq!(token.line_with(&CredentialValidity::default()), line);
         let validity = CredentialValidity::read("from=192.0.2.0/24").unwrap();
-        let limited = Token::of_line(&token.line_with(&validity));
+        let limited = Token::from_line(&token.line_with(&validity));
         assert_eq!(creator(&limited.title), Some("anna"));
         assert_eq!(limited, Token { validity: Some(validity), ..token });
     }

@@ -3,17 +3,36 @@
 use percent_encoding::percent_decode_str;
 use ppsw_import::visible;
 
+/// A list of addresses and domains that can be read in two ways.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AmbiguousList {
+    #[error("an entry has a space before its @; remove it, or put a comma there")]
+    SpaceBeforeAt,
+    #[error(
+        "put a comma between a domain and the next entry, or put the name before <…> in quotes"
+    )]
+    DomainOrName,
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || c == ',' || c == ';'
+}
+
+/// Whether a character can be trimmed from an address. Zero-width joiners and non-joiners are part
+/// of some scripts, but never begin or end a word.
+fn is_padding(c: char) -> bool {
+    is_separator(c) || matches!(c, '\u{200c}' | '\u{200d}')
+}
+
 /// Removes what surrounds an address: a display name, a `mailto:` link and invisible characters.
 pub(crate) fn bare(text: &str) -> String {
     let text = visible(text);
-    // Joiners are part of some scripts, but never begin or end a word.
-    let is_padding =
-        |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '\u{200c}' | '\u{200d}');
     let text = text.trim_matches(is_padding);
     let inner = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
     // `<>` is the null sender, and the last of several addresses must not stand for them all.
     let inner = inner.filter(|(name, address)| !address.is_empty() && !name.contains('>'));
     let text = inner.map_or(text, |(_, address)| address.trim());
+
     match text.split_once(':') {
         Some((scheme, link)) if scheme.eq_ignore_ascii_case("mailto") => {
             let address = link.split_once('?').map_or(link, |(address, _)| address);
@@ -24,10 +43,7 @@ pub(crate) fn bare(text: &str) -> String {
 }
 
 /// Splits a list of addresses and domains into its entries, without the display names.
-///
-/// # Errors
-/// An explanation of a text that can be read in two ways.
-pub(crate) fn entries(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn entries(text: &str) -> Result<Vec<String>, AmbiguousList> {
     let mut found = Vec::new();
     for part in visible(text).lines().flat_map(|line| line.split_inclusive('>')) {
         let (list, address) = match part.rsplit_once('<') {
@@ -37,9 +53,7 @@ pub(crate) fn entries(text: &str) -> Result<Vec<String>, String> {
         for item in list.split([',', ';']).chain([address]) {
             let words: Vec<&str> = item.split_whitespace().collect();
             if words.windows(2).any(|pair| !pair[0].contains('@') && pair[1].starts_with('@')) {
-                return Err(
-                    "an entry has a space before its @; remove it, or put a comma there".into()
-                );
+                return Err(AmbiguousList::SpaceBeforeAt);
             }
             found.extend(words.into_iter().map(bare));
         }
@@ -48,25 +62,26 @@ pub(crate) fn entries(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Removes the display name at the end of a text, such as `Smith, Anna` or `"Shop.example"`.
-fn without_name(text: &str) -> Result<&str, String> {
+fn without_name(text: &str) -> Result<&str, AmbiguousList> {
     if let Some((before, _)) = text.trim_end().strip_suffix('"').and_then(|it| it.rsplit_once('"'))
     {
         return Ok(before);
     }
-    let is_separator = |c: char| c.is_whitespace() || c == ',' || c == ';';
+
+    // Words are taken off the end until one of them belongs to the previous entry.
     let mut rest = text;
     for piece in text.split_inclusive(is_separator).rev() {
         let word = piece.trim_end_matches(is_separator);
         if word.contains('@') || piece.ends_with(';') {
             break;
         }
-        if word.rsplit_once('.').is_some_and(|(_, ending)| ending.len() > 1) {
+        let looks_like_domain = word.rsplit_once('.').is_some_and(|(_, ending)| ending.len() > 1);
+        if looks_like_domain {
             if text[rest.len() - piece.len()..].contains(',') {
                 break;
             }
             if !word.starts_with(char::is_uppercase) {
-                let text = "put a comma between a domain and the next entry, or put the name before <…> in quotes";
-                return Err(text.to_owned());
+                return Err(AmbiguousList::DomainOrName);
             }
         }
         rest = &rest[..rest.len() - piece.len()];

@@ -10,53 +10,56 @@ use crate::{
     error::PageError,
     form::{Posted, UrlQuery},
     history::{self, Record},
+    objects::{kind, managed},
     pages::{self, Visitor},
     review,
     rights::ManagedObject,
     session::{SignedIn, User},
     site::Site,
-    subjects::{kind, managed},
 };
 
+/// Shows one page of the history.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path((path, name)): Path<(String, String)>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &user, kind(&path)?, &name)?;
-    let text = site.cluster.read(&subject.path(history::TABLE)).await;
+    let object = managed(&site, &user, kind(&path)?, &name)?;
+    let text = site.cluster.read(&object.path(history::TABLE)).await;
     let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
     let page = query.get("page").parse().unwrap_or(1_usize).max(1);
     let (records, has_older) = history::page(&String::from_utf8_lossy(&text), page - 1);
-    let older = has_older.then_some(page.saturating_add(1));
-    Ok(pages::history::history(&Visitor::new(&site, &user), &subject, &records, older))
+    let older = if has_older { Some(page.saturating_add(1)) } else { None };
+    Ok(pages::history::history(&Visitor::new(&site, &user), &object, &records, older))
 }
 
+/// Undoes the change that the form names, and opens the page that shows the result.
 pub(crate) async fn undo(
     State(site): State<Site>,
     Path((path, name)): Path<(String, String)>,
     posted: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &posted.user, kind(&path)?, &name)?;
-    let record = review::saved(&site, &subject, posted.form.get("number")).await;
-    let too_old = || PageError::Form("This change is too old to be undone.".to_owned());
-    let record = record.filter(|record| !record.shortened).ok_or_else(too_old)?;
-    let number = revert(&site, &subject, &record, &posted.user).await?;
-    Ok(Redirect::to(&format!("{}?saved={number}", shown_at(&subject, &record))).into_response())
+    let object = managed(&site, &posted.user, kind(&path)?, &name)?;
+    let record = review::saved(&site, &object, posted.form.get("number")).await;
+    let Some(record) = record.filter(|record| !record.shortened) else {
+        return Err(PageError::Form("This change is too old to be undone.".to_owned()));
+    };
+    let number = revert(&site, &object, &record, &posted.user).await?;
+    Ok(Redirect::to(&format!("{}?saved={number}", shown_at(&object, &record))).into_response())
 }
 
-/// Undoes a change, and returns the number under which the history has that.
+/// Undoes a change. That is itself a change, whose number in the history is returned.
 pub(crate) async fn revert(
     site: &Site,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     record: &Record,
     by: &User,
 ) -> Result<u64, PageError> {
     let mut tables: Vec<&str> = record.entries.iter().map(|entry| entry.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();
-    let mut draft = Draft::open(site, subject, &tables).await?;
+    let mut draft = Draft::open(site, object, &tables).await?;
     for entry in &record.entries {
         let table = draft.table(&entry.table).ok_or(PageError::NotFound)?;
         entry.undo(table).map_err(|why| {
@@ -69,11 +72,11 @@ pub(crate) async fn revert(
 }
 
 /// Returns the page that shows the tables of a change.
-fn shown_at(subject: &ManagedObject, record: &Record) -> String {
+fn shown_at(object: &ManagedObject, record: &Record) -> String {
     match record.entries.first().map(|entry| entry.table.as_str()) {
         Some(table @ ("members" | "moderators" | "managers" | "bans")) => {
-            format!("{}/{table}", subject.page())
+            format!("{}/{table}", object.page())
         }
-        _ => subject.page(),
+        _ => object.page(),
     }
 }

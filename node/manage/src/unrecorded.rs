@@ -9,6 +9,7 @@ use ppsw_proto::control::QuarantineRequest;
 
 use crate::site::Site;
 
+/// The addresses under which a person may have held mail without a recorded owner.
 pub(crate) struct HeldAddresses {
     pub(crate) addresses: Vec<String>,
     pub(crate) is_complete: bool,
@@ -33,14 +34,20 @@ pub(crate) async fn held_addresses(
     let all = prefixes(configuration, &addresses(configuration, account).await);
     let request = QuarantineRequest { prefixes: all, ..<_>::default() };
     let (found, is_complete) = site.cluster.quarantine(request).await;
+
     let mut former = configuration.former_addresses(account);
-    former.extend(configuration.has_left(account.address()).then(|| account.address().to_owned()));
+    if configuration.has_left(account.address()) {
+        former.push(account.address().to_owned());
+    }
     let former = prefixes(configuration, &former);
-    let may_be_own = |address: &String| {
-        configuration.owner_of(address).is_some_and(|it| it.id() == account.id())
-            || former.iter().any(|prefix| address.starts_with(prefix))
-    };
-    let addresses = BTreeSet::from_iter(found.addresses).into_iter().filter(may_be_own).collect();
+
+    let mut addresses = Vec::new();
+    for address in BTreeSet::from_iter(found.addresses) {
+        let is_own = configuration.owner_of(&address).is_some_and(|it| it.id() == account.id());
+        if is_own || former.iter().any(|prefix| address.starts_with(prefix)) {
+            addresses.push(address);
+        }
+    }
     HeldAddresses { addresses, is_complete, has_more: found.more }
 }
 

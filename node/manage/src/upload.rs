@@ -21,21 +21,21 @@ use crate::{
 /// The field in which a preview carries the uploaded files, as the lines of a table.
 pub(crate) const CONVERTED: &str = "converted";
 
-/// Problems that a form lists.
+/// The most problems that a form lists.
 const PROBLEMS_MAX: usize = 20;
 
 /// The kind of table that an upload is for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Content<'a> {
-    /// Those of this domain.
+    /// The aliases of the domain with this name.
     Aliases(&'a str),
     People,
     Bans,
 }
 
 impl<'a> Content<'a> {
-    /// `name` is that of the table's domain or list.
-    pub(crate) fn of(name: &'a str, table: &str) -> Self {
+    /// Returns the kind of a table that belongs to the domain or list `name`.
+    pub(crate) fn for_table(name: &'a str, table: &str) -> Self {
         match table {
             "aliases" => Self::Aliases(name),
             ppsw_lists::membership::BANS => Self::Bans,
@@ -61,37 +61,43 @@ impl<'a> Content<'a> {
     /// Explains why a manager may not add a line. `old` is the present line of its entry: whatever an operator has put there may
     /// stay, so that exports can be imported.
     fn fault(self, line: &str, old: Option<&str>) -> Option<String> {
-        if let Some(odd) = files::control(line) {
-            return Some(files::control_character(odd));
+        if let Some(character) = files::control(line) {
+            return Some(files::control_character(character));
         }
         let address = Person::read("", line).address;
         match self {
             Self::Aliases(_) => alias_fault(&Entry::read(line), old.map(Entry::read).as_ref()),
             Self::People if old.is_some() || address.is_empty() => None,
             Self::People => aliases::address(address).err(),
-            Self::Bans => ppsw_lists::ban(address).is_none().then(|| {
-                format!("expected an address or a domain, found {}", aliases::shown(line))
-            }),
+            Self::Bans if ppsw_lists::ban(address).is_some() => None,
+            Self::Bans => {
+                Some(format!("expected an address or a domain, found {}", aliases::shown(line)))
+            }
         }
     }
 }
 
+fn item_address(item: Item<'_>) -> Option<&str> {
+    match item {
+        Item::Address(address) => Some(address),
+        Item::Fail(_) | Item::Forbidden(_) => None,
+    }
+}
+
+/// Explains why a manager may not give an alias these targets.
 fn alias_fault(new: &Entry, old: Option<&Entry>) -> Option<String> {
     if old.is_some_and(|old| old.targets == new.targets) {
         return None;
     }
-    let address = |item| match item {
-        Item::Address(address) => Some(address),
-        Item::Fail(_) | Item::Forbidden(_) => None,
-    };
+
     // The syntax for managers has no names before addresses.
-    let addresses: Option<Vec<&str>> = items(&new.targets).into_iter().map(address).collect();
+    let addresses: Option<Vec<&str>> = items(&new.targets).into_iter().map(item_address).collect();
     let targets = addresses.map_or_else(|| new.targets.clone(), |addresses| addresses.join(", "));
     let errors = Aliases::parse(format!("{}:{targets}", new.alias).as_bytes()).err()?;
     errors.into_iter().next().map(|error| format!("{}: {}", aliases::shown(&new.alias), error.what))
 }
 
-/// The entries that can be used, and the account of the others.
+/// The usable entries of an upload, and a report about the others.
 #[derive(Debug)]
 pub(crate) struct Upload {
     pub(crate) entries: Document,
@@ -117,11 +123,13 @@ impl Upload {
             refused.extend(key(content.kind(), text));
             false
         });
+
         let mut entries = Document::parse(content.kind(), &table.text());
         let has_entries = !entries.entries().is_empty();
         if matches!(content, Content::Aliases(_)) {
-            let key_of = |name: &String| key(Kind::Aliases, &format!("{name}: x"));
-            for alias in table.refused.iter().filter_map(key_of).collect::<BTreeSet<_>>() {
+            let refused =
+                table.refused.iter().filter_map(|name| key(Kind::Aliases, &format!("{name}: x")));
+            for alias in refused.collect::<BTreeSet<_>>() {
                 if let Some(line) = present.get(&alias) {
                     entries.set(&alias, Some(line));
                     let text = format!("{alias} stays as it is, because a row for it is skipped");
@@ -136,39 +144,39 @@ impl Upload {
     ///
     /// # Errors
     /// A file cannot be read, or there is no entry at all.
-    pub(crate) fn of_form(
+    pub(crate) fn from_form(
         form: &mut Form,
         content: Content<'_>,
         present: &Document,
     ) -> Result<Self, Vec<Problem>> {
-        let refused = |error: Unreadable| vec![Problem::new("text", error.to_string())];
-        let mut all = Self::read(form.get("text").as_bytes(), content, present).map_err(refused)?;
+        let mut all =
+            Self::read(form.get("text").as_bytes(), content, present).map_err(unreadable)?;
         let mut files = form.take_files();
         files.push(form.get(CONVERTED).to_owned().into());
         let mut converted = String::new();
         for file in files {
-            let upload = Self::read(&file, content, present).map_err(refused)?;
+            let upload = Self::read(&file, content, present).map_err(unreadable)?;
             converted += &upload.entries.to_text();
             all.has_entries |= upload.has_entries;
             all.report.append(upload.report);
         }
+
         if !converted.is_empty() {
             // An entry can be both in the box and in a file.
-            let both = content
-                .convert((all.entries.to_text() + &converted).as_bytes())
-                .map_err(refused)?;
-            let conflicts = both
-                .report
-                .remarks()
-                .into_iter()
-                .filter(|remark| remark.outcome == Outcome::Invalid);
-            conflicts.for_each(|remark| all.report.add(None, remark.outcome, remark.text.as_str()));
+            let text = all.entries.to_text() + &converted;
+            let both = content.convert(text.as_bytes()).map_err(unreadable)?;
+            for remark in both.report.remarks() {
+                if remark.outcome == Outcome::Invalid {
+                    all.report.add(None, remark.outcome, remark.text.as_str());
+                }
+            }
             all.entries = Document::parse(content.kind(), &both.text());
             form.set(CONVERTED, converted);
         }
         if all.has_entries {
             return Ok(all);
         }
+
         let remarks = all.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
         let mut problems: Vec<_> = remarks.map(|text| Problem::new("text", text)).collect();
         if problems.is_empty() {
@@ -209,14 +217,17 @@ impl Upload {
     /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that the upload does not have.
     pub(crate) fn add_to(&self, document: &mut Document) {
         for (key, line) in self.entries.entries() {
-            let is_known = |old: &str| {
-                Person::read(key, old).address.eq_ignore_ascii_case(line) && !line.contains(' ')
-            };
-            if !document.get(key).is_some_and(is_known) {
+            let old = document.get(key).map(|old| Person::read(key, old));
+            let is_known = old.is_some_and(|old| old.address.eq_ignore_ascii_case(line));
+            if !is_known || line.contains(' ') {
                 document.set(key, Some(line));
             }
         }
     }
+}
+
+fn unreadable(error: Unreadable) -> Vec<Problem> {
+    vec![Problem::new("text", error)]
 }
 
 /// Returns the text for the box of a form to which the user returns from a preview.

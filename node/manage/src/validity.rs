@@ -25,9 +25,10 @@ pub(crate) fn read(
     form: &Form,
     longest: Option<Duration>,
 ) -> Result<CredentialValidity, Problem> {
-    let lifetime =
-        chosen_lifetime(form.get("days").trim(), longest)?.into_iter().chain(longest).min();
+    let chosen = chosen_lifetime(form.get("days").trim(), longest)?;
+    let lifetime = chosen.into_iter().chain(longest).min();
     let expiry = lifetime.map(|lifetime| Expiry::after(lifetime, site.cluster.now_ms()));
+
     let mut networks = Vec::new();
     for word in form.get("networks").replace([',', ';'], " ").split_whitespace() {
         if networks.len() == NETWORKS_MAX {
@@ -40,6 +41,7 @@ pub(crate) fn read(
         };
         networks.push(network.trunc());
     }
+
     let validity = CredentialValidity { expiry, networks };
     if validity.is_limited() && !site.cluster.supports(EXPIRY_LEVEL) {
         let field = if expiry.is_some() { "days" } else { "networks" };

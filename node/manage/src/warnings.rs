@@ -11,22 +11,22 @@ use ppsw_policy::aliases::{REQUIRED, addresses_of};
 use crate::{
     document::Document,
     entry::Entry,
-    history::Changed,
+    history::EntryChange,
     rights::{self, ManagedObject},
     session::User,
     site::Site,
 };
 
-/// Addresses that a preview checks. Each may take a DNS lookup.
+/// The most addresses that a preview checks, because each may take a DNS lookup.
 const CHECKED_MAX: usize = 50;
 
-/// Warnings of one kind that are listed.
+/// The most warnings of one kind that are listed.
 const LISTED_MAX: usize = 10;
 
 /// A change that is not saved yet.
 pub(crate) struct Proposal<'a> {
-    pub(crate) subject: &'a ManagedObject,
-    pub(crate) changes: &'a [Changed],
+    pub(crate) object: &'a ManagedObject,
+    pub(crate) changes: &'a [EntryChange],
     /// The aliases as they will be, if the change is about them.
     pub(crate) aliases: Option<&'a Document>,
     /// The alias that the user has opened in order to change it.
@@ -41,11 +41,11 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    pub(crate) async fn of(site: &Site, user: &User, proposal: &Proposal<'_>) -> Self {
+    pub(crate) async fn collect(site: &Site, user: &User, proposal: &Proposal<'_>) -> Self {
         let mut warnings = Self::default();
         let mut addresses = match proposal.aliases {
-            Some(aliases) => warnings.of_aliases(proposal, aliases, today(site)),
-            None => warnings.of_people(proposal.changes, user, &site.cluster.user_domains()),
+            Some(aliases) => warnings.check_aliases(proposal, aliases, today(site)),
+            None => warnings.check_people(proposal.changes, user, &site.cluster.user_domains()),
         };
         addresses.sort_unstable();
         addresses.dedup();
@@ -54,6 +54,7 @@ impl Warnings {
         warnings
     }
 
+    /// Adds the first warnings of one kind, and says how many more there are.
     fn list(&mut self, mut texts: Vec<String>) {
         let more = texts.len().saturating_sub(LISTED_MAX);
         texts.truncate(LISTED_MAX);
@@ -63,17 +64,21 @@ impl Warnings {
         self.texts.extend(texts);
     }
 
-    /// Returns the new targets about which only the routers know.
-    fn of_aliases(
+    /// Warns about changed aliases. Returns the new targets that the routers still have to check.
+    fn check_aliases(
         &mut self,
         proposal: &Proposal<'_>,
         aliases: &Document,
         today: Date,
     ) -> Vec<String> {
-        let domain = proposal.subject.name.as_str();
-        let (mut required, mut replaced, mut past) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut removed, mut changed, mut targets) = (HashSet::new(), Vec::new(), Vec::new());
-        for Changed { key, before, after, .. } in proposal.changes {
+        let domain = proposal.object.name.as_str();
+        let mut required = Vec::new();
+        let mut replaced = Vec::new();
+        let mut past = Vec::new();
+        let mut removed = HashSet::new();
+        let mut changed = Vec::new();
+        let mut targets = Vec::new();
+        for EntryChange { key, before, after, .. } in proposal.changes {
             let Some(new) = after.as_deref().map(Entry::read) else {
                 if REQUIRED.contains(&key.as_str()) {
                     required.push(format!("Every domain should have the address {key}."));
@@ -81,12 +86,9 @@ impl Warnings {
                 removed.insert(key.as_str());
                 continue;
             };
-            let old = before
-                .as_deref()
-                .map(Entry::read)
-                .filter(|_| !key.eq_ignore_ascii_case(proposal.opened));
-            if let Some(old) =
-                old.filter(|old| !addresses_of(&old.targets).eq(addresses_of(&new.targets)))
+            if let Some(old) = before.as_deref().map(Entry::read)
+                && !key.eq_ignore_ascii_case(proposal.opened)
+                && !addresses_of(&old.targets).eq(addresses_of(&new.targets))
             {
                 replaced.push(format!(
                     "{key} already exists and forwards to {}. Saving replaces it.",
@@ -99,16 +101,9 @@ impl Warnings {
             changed.push(key.as_str());
             targets.extend(addresses_of(&new.targets).map(str::to_owned));
         }
-        let graph = Graph::of(aliases, domain);
-        let broken = graph.sources.iter().filter(|(target, _)| removed.contains(target.as_str()));
-        let mut broken: Vec<String> = broken
-            .flat_map(|(target, sources)| {
-                sources.iter().map(move |source| {
-                    format!("{source} forwards to {target}@{domain}, which will no longer exist.")
-                })
-            })
-            .collect();
-        broken.sort_unstable();
+
+        let graph = AliasGraph::new(aliases, domain);
+        let broken = graph.dangling(&removed, domain);
         changed.retain(|alias| !graph.delivered.contains(alias));
         let loops = changed
             .iter()
@@ -117,21 +112,25 @@ impl Warnings {
         for texts in [required, replaced, broken, loops, past] {
             self.list(texts);
         }
-        let is_judged =
-            |alias: String| aliases.get(&alias).is_some() || removed.contains(alias.as_str());
-        targets.retain(|target| !own_alias(target, domain).is_some_and(is_judged));
+
+        targets.retain(|target| match own_alias(target, domain) {
+            Some(alias) => aliases.get(&alias).is_none() && !removed.contains(alias.as_str()),
+            None => true,
+        });
         targets
     }
 
-    /// Returns the new addresses.
-    fn of_people(
+    /// Warns about changed managers, moderators and members. Returns the new addresses.
+    fn check_people(
         &mut self,
-        changes: &[Changed],
+        changes: &[EntryChange],
         user: &User,
         user_domains: &[String],
     ) -> Vec<String> {
-        let (mut added, mut strangers, mut resumed) = (Vec::new(), Vec::new(), Vec::new());
-        for Changed { table, key, before, after } in changes {
+        let mut added = Vec::new();
+        let mut strangers = Vec::new();
+        let mut resumed = Vec::new();
+        for EntryChange { table, key, before, after } in changes {
             let signs_in = matches!(table.as_str(), "managers" | "moderators");
             match (before, after) {
                 _ if table == BANS || table == "settings" => {}
@@ -167,53 +166,73 @@ impl Warnings {
 }
 
 /// How the aliases of a domain lead to each other.
-struct Graph<'a> {
+struct AliasGraph<'a> {
     /// The aliases that forward to each local part of the domain.
     sources: HashMap<String, Vec<&'a str>>,
     /// The aliases from which mail gets to something that is not an alias of the domain.
     delivered: HashSet<&'a str>,
 }
 
-impl<'a> Graph<'a> {
-    fn of(aliases: &'a Document, domain: &str) -> Self {
-        let (mut sources, mut open) = (HashMap::<String, Vec<&str>>::new(), Vec::new());
+impl<'a> AliasGraph<'a> {
+    fn new(aliases: &'a Document, domain: &str) -> Self {
+        let mut sources: HashMap<String, Vec<&str>> = HashMap::new();
+        let mut to_visit = Vec::new();
         for (alias, line) in aliases.entries() {
             let entry = Entry::read(line);
             let own: Vec<_> =
                 addresses_of(&entry.targets).map(|target| own_alias(target, domain)).collect();
             // An alias that names itself goes on to the next router, which may have a mailbox.
-            let is_inner = |target: &Option<String>| {
+            let stays_inside = own.iter().all(|target| {
                 target.as_ref().is_some_and(|name| name != alias && aliases.get(name).is_some())
-            };
-            if own.is_empty() || !own.iter().all(is_inner) {
-                open.push(alias);
+            });
+            if own.is_empty() || !stays_inside {
+                to_visit.push(alias);
             }
-            own.into_iter()
-                .flatten()
-                .for_each(|target| sources.entry(target).or_default().push(alias));
+            for target in own.into_iter().flatten() {
+                sources.entry(target).or_default().push(alias);
+            }
         }
         sources.values_mut().for_each(Vec::dedup);
+
+        // The search runs backwards from the aliases that lead out of the table.
         let mut delivered = HashSet::new();
-        while let Some(alias) = open.pop() {
+        while let Some(alias) = to_visit.pop() {
             if delivered.insert(alias) {
-                open.extend(sources.get(alias).into_iter().flatten());
+                to_visit.extend(sources.get(alias).into_iter().flatten());
             }
         }
         Self { sources, delivered }
+    }
+
+    /// Returns a warning for each alias that forwards to a removed one.
+    fn dangling(&self, removed: &HashSet<&str>, domain: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (target, sources) in &self.sources {
+            if !removed.contains(target.as_str()) {
+                continue;
+            }
+            for source in sources {
+                warnings.push(format!(
+                    "{source} forwards to {target}@{domain}, which will no longer exist."
+                ));
+            }
+        }
+        warnings.sort_unstable();
+        warnings
     }
 }
 
 /// Returns the local part of an address in lower case, if it is in this domain.
 fn own_alias(address: &str, domain: &str) -> Option<String> {
     let address = AddrSpec::new(address);
-    (address.canonical_domain() == domain).then(|| address.local().to_lowercase())
+    if address.canonical_domain() == domain { Some(address.local().to_lowercase()) } else { None }
 }
 
 fn today(site: &Site) -> Date {
     site.cluster.configuration().options().organisation.date(site.cluster.now_ms())
 }
 
-/// Returns the known problems of the first of these addresses.
+/// Explains why mail to any of the first [`CHECKED_MAX`] addresses would fail.
 pub(crate) async fn faults(site: &Site, addresses: &[String]) -> Vec<String> {
     let asked = addresses.iter().take(CHECKED_MAX).map(|address| async move {
         let fault = site.cluster.fault(address).await?;

@@ -43,27 +43,29 @@ struct Order<'a> {
 struct Confirmed {
     counted_ms: u64,
     messages: u64,
-    /// See `QueueFilter::remembered`. A page of 0.5.0 lacks it.
+    /// The number under which the nodes remember the counted messages (`QueueFilter::remembered`).
+    /// A form that version 0.5.0 has rendered does not have it.
     list: Option<u64>,
 }
 
 impl Confirmed {
     fn read(form: &Form) -> Option<Self> {
-        let list = form.has("list").then(|| form.get("list").parse());
+        let list = if form.has("list") { Some(form.get("list").parse().ok()?) } else { None };
         Some(Self {
             counted_ms: form.get("counted").parse().ok()?,
             messages: form.get("count").parse().ok()?,
-            list: list.transpose().ok()?,
+            list,
         })
     }
 }
 
+/// Counts the selected messages, and asks the operator to confirm the action.
 pub(crate) async fn ask(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let console = Console::of(site, user)?;
+    let console = Console::admit(site, user)?;
     if !is_anything_chosen(&query) {
         let warning = "Tick the messages first, or use the buttons for all that match.".to_owned();
         return queue::show(&console, Selection(&query), Some(warning)).await;
@@ -73,11 +75,12 @@ pub(crate) async fn ask(
     Ok(order.confirmation(&found, &[], false))
 }
 
+/// Carries out a confirmed action, or asks again if the confirmation is no longer sufficient.
 pub(crate) async fn carry_out(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let console = Console::of(site, user)?;
+    let console = Console::admit(site, user)?;
     let Some(confirmed) = Confirmed::read(&form).filter(|_| is_anything_chosen(&form)) else {
         return Err(PageError::Form(
             "This action has not been confirmed. Start it from the page Queue.".to_owned(),
@@ -85,6 +88,7 @@ pub(crate) async fn carry_out(
     };
     let mut order = Order::read(&console, &form, confirmed.counted_ms)?;
     order.filter.remembered = confirmed.list;
+
     let reason = form.get("reason").trim();
     let locked = order.selection.lockable_user().filter(|_| form.has("lock"));
     let problems =
@@ -97,6 +101,7 @@ pub(crate) async fn carry_out(
             return Ok(order.confirmation(&found, &problems, has_grown));
         }
     }
+
     if let Some(user) = locked.map(str::to_owned) {
         let reason = reason.to_owned();
         let what = format!("lock the user {user} ({reason})");
@@ -111,6 +116,7 @@ fn is_anything_chosen(form: &Form) -> bool {
     form.has("id") || form.has("all")
 }
 
+/// Checks the reason that an operator has given for the audit trail.
 pub(super) fn check_reason(reason: &str, is_needed: bool) -> Option<Problem> {
     if reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control) {
         return Some(Problem::new(
@@ -118,8 +124,10 @@ pub(super) fn check_reason(reason: &str, is_needed: bool) -> Option<Problem> {
             format!("expected one line of at most {REASON_BYTES_MAX} bytes"),
         ));
     }
-    (is_needed && reason.is_empty())
-        .then(|| Problem::new("reason", "give a reason for the audit trail"))
+    if is_needed && reason.is_empty() {
+        return Some(Problem::new("reason", "give a reason for the audit trail"));
+    }
+    None
 }
 
 impl<'a> Order<'a> {
@@ -135,7 +143,8 @@ impl<'a> Order<'a> {
             // Other messages would only inflate the count.
             filter.state.get_or_insert_with(|| "held".to_owned());
         }
-        // An age counts from the time of the count, too.
+
+        // Ages are measured from the time of the count, so that the same messages match later.
         let passed_ms = console.site.cluster.now_ms().saturating_sub(counted_ms);
         filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(passed_ms));
         if filter.ids.is_empty() {

@@ -25,15 +25,18 @@ use crate::{
     site::Site,
 };
 
-/// Messages in which the last answers to each node are looked for.
+/// How many queued messages are searched for the last reply that each node has received.
 const SAMPLE: u32 = 100;
 
+const MINUTE_MS: u64 = 60_000;
+
+/// Shows the destination that the query names, or all of them.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    show(&Console::of(site, user)?, &query, &[]).await
+    show(&Console::admit(site, user)?, &query, &[]).await
 }
 
 async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Response, PageError> {
@@ -54,6 +57,7 @@ async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Re
         // The nodes also know destinations by their addresses, but the queue does not.
         Err(_) => None,
     };
+
     let browsing = async { Some(operator.browse(request?).await) };
     let (queue, slowed, known) =
         tokio::join!(browsing, operator.slowed(), operator.destinations(name));
@@ -69,11 +73,12 @@ async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Re
     Ok(pages::console::destinations::page(&console.frame(), &page))
 }
 
+/// Suspends a destination, or ends a suspension.
 pub(crate) async fn change(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let console = Console::of(site, user)?;
+    let console = Console::admit(site, user)?;
     let done = if form.has("resume") {
         resume(&console, form.get("resume")).await?;
         "resumed"
@@ -107,18 +112,20 @@ async fn suspend(console: &Console, form: &Form) -> Result<(), Problem> {
     if let Some(problem) = check_reason(&reason, true) {
         return Err(problem);
     }
+
     let what = format!("suspend {} for {word} ({reason})", destination.text());
     let duration = Duration::from_secs(60 * minutes);
-    let until_ms = console.site.cluster.now_ms() + minutes * 60_000;
+    let until_ms = console.site.cluster.now_ms() + minutes * MINUTE_MS;
     for rule in console.operator.suspensions() {
         // A double click would otherwise leave a second rule after the first is resumed.
         if rule.destination.eq_ignore_ascii_case(destination.text())
             && rule.reason == reason
-            && rule.until_ms.abs_diff(until_ms) < 60_000
+            && rule.until_ms.abs_diff(until_ms) < MINUTE_MS
         {
             return Ok(());
         }
     }
+
     let suspending = console.run(what, |operator| async move {
         operator.suspend(destination.text(), duration, &reason).await
     });

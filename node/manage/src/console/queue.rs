@@ -12,7 +12,7 @@ use super::visit::Console;
 use crate::{
     error::PageError,
     form::UrlQuery,
-    pages::console::queue::{self as pages, QueuePage, SHOWN},
+    pages::console::queue::{self as pages, PAGE_SIZE, QueuePage},
     selection::Selection,
     session::SignedIn,
     site::Site,
@@ -23,9 +23,10 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    show(&Console::of(site, user)?, Selection(&query), None).await
+    show(&Console::admit(site, user)?, Selection(&query), None).await
 }
 
+/// Renders the selected part of the queue, or the problems with the filter.
 pub(super) async fn show(
     console: &Console,
     selection: Selection<'_>,
@@ -38,11 +39,11 @@ pub(super) async fn show(
             let after = selection.get("after");
             let request = BrowseRequest {
                 filter: Some(filter),
-                grouping: pages::grouping(selection).0.into(),
-                // One more shows that there is another page.
-                limit: SHOWN as u32 + 1,
+                grouping: pages::chosen_tab(selection).grouping.into(),
+                // An extra message reveals whether there is another page.
+                limit: PAGE_SIZE as u32 + 1,
                 remember_as: None,
-                after: (!after.is_empty()).then(|| after.to_owned()),
+                after: if after.is_empty() { None } else { Some(after.to_owned()) },
             };
             match console.operator.browse(request).await {
                 Ok(found) => page.found = Some(found),

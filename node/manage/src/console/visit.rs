@@ -22,7 +22,8 @@ pub(super) struct Console {
 }
 
 impl Console {
-    pub(super) fn of(site: Site, user: User) -> Result<Self, PageError> {
+    /// Admits a user who is listed in `users/console`.
+    pub(super) fn admit(site: Site, user: User) -> Result<Self, PageError> {
         if !site.cluster.configuration().may_use_console(&user.name) {
             let text = "The console is only for the operators whom an administrator has listed in users/console.";
             return Err(PageError::Refused(text.to_owned()));

@@ -16,7 +16,7 @@ use crate::{
     site::Site,
     tokens,
     undo::revert,
-    users::named::{Change, Named},
+    users::named::{Change, NamedUser},
 };
 
 /// A group of settings that can be removed without the others.
@@ -28,7 +28,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    pub(super) fn of_action(action: &str) -> Option<&'static [Self]> {
+    pub(super) fn for_action(action: &str) -> Option<&'static [Self]> {
         match action {
             "reset" => Some(&[Self::Forwarding, Self::Spam, Self::Secrets]),
             "reset-forwarding" => Some(&[Self::Forwarding]),
@@ -63,9 +63,10 @@ impl Part {
     }
 }
 
+/// Removes some groups of a user's settings, and logs the result.
 pub(super) async fn remove(
     member: &Member<'_>,
-    named: &Named,
+    named: &NamedUser,
     parts: &[Part],
 ) -> Result<(), PageError> {
     let names: Vec<&str> = parts.iter().map(|part| part.name()).collect();
@@ -78,16 +79,24 @@ pub(super) async fn remove(
     member.logged(&action, result)
 }
 
-async fn clear_record(member: &Member<'_>, named: &Named, parts: &[Part]) -> Result<(), PageError> {
+/// Clears the settings in the user's record, and notifies them if that ends a forwarding.
+async fn clear_record(
+    member: &Member<'_>,
+    named: &NamedUser,
+    parts: &[Part],
+) -> Result<(), PageError> {
     let Some(account) = &named.account else { return Ok(()) };
     let site = member.site;
-    let clear = |record: &mut Record| {
-        parts.iter().for_each(|part| part.clear(record));
-        Ok(())
-    };
     let ended = named.record().forwarding.filter(|_| parts.contains(&Part::Forwarding));
     // A thief must lose the mail even if no notice can be sent.
-    records::change(site, account, &member.title(), clear).await?;
+    records::change(site, account, &member.title(), |record| {
+        for part in parts {
+            part.clear(record);
+        }
+        Ok(())
+    })
+    .await?;
+
     let addresses = named.configuration.addresses_of(account).await;
     for notice in notices(site, &addresses, ended.as_ref(), None) {
         let text = "The settings have been removed, but the user could not be told.";
@@ -96,9 +105,9 @@ async fn clear_record(member: &Member<'_>, named: &Named, parts: &[Part]) -> Res
     Ok(())
 }
 
-async fn revoke_tokens(member: &Member<'_>, named: &Named) -> Result<(), PageError> {
-    for (subject, token) in named.tokens() {
-        let mut draft = Draft::open(member.site, &subject, &[tokens::TABLE]).await?;
+async fn revoke_tokens(member: &Member<'_>, named: &NamedUser) -> Result<(), PageError> {
+    for (object, token) in named.tokens() {
+        let mut draft = Draft::open(member.site, &object, &[tokens::TABLE]).await?;
         draft.table(tokens::TABLE).ok_or(PageError::NotFound)?.set(&token.id, None);
         draft.save(member.site, &User::program(member.title()), None).await?;
     }
@@ -109,11 +118,11 @@ async fn revoke_tokens(member: &Member<'_>, named: &Named) -> Result<(), PageErr
 /// help desk must not bring a revoked one back.
 pub(super) async fn undoable(
     site: &Site,
-    named: &Named,
-    subjects: BTreeSet<ManagedObject>,
+    named: &NamedUser,
+    objects: BTreeSet<ManagedObject>,
 ) -> Result<Vec<Change>, PageError> {
     let since_ms = site.cluster.now_ms().saturating_sub(UNDO_MS);
-    let mut changes = named.changes(site, subjects, since_ms).await?;
+    let mut changes = named.changes(site, objects, since_ms).await?;
     changes.retain(|it| {
         !it.is_undone && it.record.entries.iter().all(|entry| entry.table != tokens::TABLE)
     });
@@ -123,19 +132,20 @@ pub(super) async fn undoable(
 /// Undoes one of the user's changes to the domain or list with this page.
 pub(super) async fn undo(
     member: &Member<'_>,
-    named: &Named,
+    named: &NamedUser,
     page: &str,
     number: &str,
 ) -> Result<(), PageError> {
-    let mut subjects = ManagedObject::all(&named.configuration);
-    subjects.retain(|subject| subject.page() == page);
-    let changes = undoable(member.site, named, subjects).await?;
-    let is_it = |it: &&Change| number.parse() == Ok(it.record.number) && !it.record.shortened;
-    let Some(Change { subject, record, .. }) = changes.iter().find(is_it) else {
+    let mut objects = ManagedObject::all(&named.configuration);
+    objects.retain(|object| object.page() == page);
+    let changes = undoable(member.site, named, objects).await?;
+    let change =
+        changes.iter().find(|it| number.parse() == Ok(it.record.number) && !it.record.shortened);
+    let Some(Change { object, record, .. }) = change else {
         let text = "This user has made no such change, or it can no longer be undone.";
         return Err(PageError::Form(text.to_owned()));
     };
-    let result = revert(member.site, subject, record, &User::program(member.title())).await;
-    let action = format!("undo a change by {} to {subject} ({})", named.name, record.what);
+    let result = revert(member.site, object, record, &User::program(member.title())).await;
+    let action = format!("undo a change by {} to {object} ({})", named.name, record.what);
     member.logged(&action, result.map(drop))
 }

@@ -13,33 +13,45 @@ use ppsw_policy::{
 use super::member::Member;
 use crate::{
     draft,
-    entry::{Problem, one_address},
+    entry::{AddressError, Problem, one_address},
     error::PageError,
     form::{Form, Posted},
     history::{self, Record},
+    objects::list_domain,
     pages::{self, create::CreatePage},
     rights::{self, Kind, ManagedObject},
     session::SignedIn,
     site::Site,
-    subjects::list_domain,
 };
 
 /// The longest name of a list leaves room for the suffixes of its other addresses.
 const LIST_NAME_BYTES_MAX: usize = 48;
 
-/// The tables of which one shows that a list or domain exists.
+/// A list or domain exists if it has any of these tables.
 const MAIN_TABLES: [&str; 4] = ["aliases", "members", "moderators", "managers"];
+
+/// Why somebody cannot become the first manager.
+#[derive(Debug, thiserror::Error)]
+enum ManagerError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error("mail to {address} would fail: {why}")]
+    Undeliverable { address: String, why: String },
+    /// A user name has no address, because the site has no user domains.
+    #[error("")]
+    NoAddress,
+}
 
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
 ) -> Result<Response, PageError> {
-    Ok(show(&Member::of(&site, &user)?, &Form::default(), &[], None))
+    Ok(show(&Member::admit(&site, &user)?, &Form::default(), &[], None))
 }
 
 fn show(member: &Member<'_>, typed: &Form, problems: &[Problem], done: Option<String>) -> Response {
     let configuration = member.site.cluster.configuration();
-    let list_domain = configuration.has_lists().then(|| list_domain(member.site));
+    let list_domain = if configuration.has_lists() { Some(list_domain(member.site)) } else { None };
     let page = CreatePage {
         typed,
         problems,
@@ -50,29 +62,28 @@ fn show(member: &Member<'_>, typed: &Form, problems: &[Problem], done: Option<St
     pages::create::create(&member.visitor(), &page)
 }
 
+/// Creates the list or domain that the form names, or shows the form again with its problems.
 pub(crate) async fn create(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
+    let member = Member::admit(&site, &user)?;
     let seen = site.cluster.stamp();
-    let (subject, manager_field) = match form.has("domain") {
-        true => (new_domain(&site, &form).await, "domain_manager"),
-        false => (new_list(&site, form.get("list")).await, "list_manager"),
+    let (object, manager_field) = if form.has("domain") {
+        (new_domain(&site, &form).await, "domain_manager")
+    } else {
+        (new_list(&site, form.get("list")).await, "list_manager")
     };
-    let (subject, manager) = match (subject, manager(&site, form.get(manager_field)).await) {
-        (Ok(subject), Ok(manager)) => (subject, manager),
-        (subject, manager) => {
-            let manager = manager.err().map(|why| Problem::new(manager_field, why));
-            return Ok(show(
-                &member,
-                &form,
-                &Vec::from_iter(subject.err().into_iter().chain(manager)),
-                None,
-            ));
+    let (object, manager) = match (object, manager(&site, form.get(manager_field)).await) {
+        (Ok(object), Ok(manager)) => (object, manager),
+        (object, manager) => {
+            let mut problems = Vec::from_iter(object.err());
+            problems.extend(manager.err().map(|why| Problem::new(manager_field, why)));
+            return Ok(show(&member, &form, &problems, None));
         }
     };
-    let (what, own): (_, &[(&str, &str)]) = match subject.kind {
+
+    let (what, first_lines): (_, &[(&str, &str)]) = match object.kind {
         Kind::List => (
             "list",
             &[("members", "# One address on each line."), ("settings", "posting: members")],
@@ -86,69 +97,84 @@ pub(crate) async fn create(
         ..draft::record(&site, &member.title(), Vec::new())
     };
     let record = record.to_line();
-    let lines = own.iter().copied().chain([("managers", &*manager), (history::TABLE, &*record)]);
-    let edit = |(table, line): (&str, &str)| TableEdit {
-        path: subject.path(table),
-        lines: vec![LineEdit { before: None, after: Some(line.to_owned()) }],
-        // Two creations under one name conflict.
-        keys: vec![String::new()],
-        ..TableEdit::default()
-    };
+    let lines =
+        first_lines.iter().copied().chain([("managers", &*manager), (history::TABLE, &*record)]);
     let new = NewLines {
-        tables: lines.map(edit).collect(),
+        tables: lines.map(|(table, line)| new_table(object.path(table), line)).collect(),
         seen,
         by: member.title(),
         reason: format!("created a {what}"),
     };
+
     let written = site.cluster.write(new).await.map_err(PageError::from);
-    member.logged(&format!("create the {what} {} for {manager}", subject.name), written)?;
+    member.logged(&format!("create the {what} {} for {manager}", object.name), written)?;
     let done = format!(
         "The {what} has been created. {manager} can now manage it at {}{}.",
         site.settings.url,
-        subject.page()
+        object.page()
     );
     Ok(show(&member, &Form::default(), &[], Some(done)))
 }
 
-fn exists(configuration: &Configuration, subject: &ManagedObject) -> bool {
-    MAIN_TABLES.iter().any(|table| configuration.tables().has(&subject.path(table)))
+/// Returns the edit that creates a table with its first line.
+fn new_table(path: String, line: &str) -> TableEdit {
+    TableEdit {
+        path,
+        lines: vec![LineEdit { before: None, after: Some(line.to_owned()) }],
+        // The shared key makes two creations under the same name conflict.
+        keys: vec![String::new()],
+        ..TableEdit::default()
+    }
 }
 
+fn list_named(name: &str) -> ManagedObject {
+    ManagedObject { kind: Kind::List, name: name.to_owned() }
+}
+
+/// Whether a text may stand between the dots of a list's name.
+fn is_plain(part: &str) -> bool {
+    !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+}
+
+fn exists(configuration: &Configuration, object: &ManagedObject) -> bool {
+    MAIN_TABLES.iter().any(|table| configuration.tables().has(&object.path(table)))
+}
+
+/// Checks that the name for a new list is valid and unused.
 async fn new_list(site: &Site, typed: &str) -> Result<ManagedObject, Problem> {
-    let (configuration, domain) = (site.cluster.configuration(), list_domain(site));
+    let configuration = site.cluster.configuration();
+    let domain = list_domain(site);
     let typed = AddrSpec::new(typed.trim()).key();
     let name = typed.strip_suffix(&format!("@{domain}")).unwrap_or(&typed);
-    let subject = |name: &str| ManagedObject { kind: Kind::List, name: name.to_owned() };
-    let is_plain = |part: &str| {
-        !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
-    };
     let address = List { name, domain: &domain }.address();
+
     let why = if !configuration.has_lists() {
         "this site has no mailing lists; an administrator must add a `lists` router".to_owned()
     } else if name.len() > LIST_NAME_BYTES_MAX || !name.split('.').all(is_plain) {
         format!(
             "expected up to {LIST_NAME_BYTES_MAX} letters, digits, hyphens and dots, such as chess-club"
         )
-    } else if exists(&configuration, &subject(name)) {
+    } else if exists(&configuration, &list_named(name)) {
         format!("the list {name} already exists; choose another name")
-    } else if let Some(why) = clash(name, |other| exists(&configuration, &subject(other))) {
+    } else if let Some(why) = clash(name, |other| exists(&configuration, &list_named(other))) {
         why
     } else if site.cluster.fault(&address).await.is_none() {
         format!("{address} already receives mail; choose another name")
     } else {
-        return Ok(subject(name));
+        return Ok(list_named(name));
     };
     Err(Problem::new("list", why))
 }
 
+/// Checks that the help desk may create the domain in the form.
 async fn new_domain(site: &Site, form: &Form) -> Result<ManagedObject, Problem> {
     let configuration = site.cluster.configuration();
     let name = ban(form.get("domain")).filter(|name| !name.contains('@')).unwrap_or_default();
-    let subject = ManagedObject { kind: Kind::Domain, name };
-    let name = &subject.name;
-    let why = if !is_table_path(&subject.path(ORIGIN)) {
+    let object = ManagedObject { kind: Kind::Domain, name };
+    let name = &object.name;
+    let why = if !is_table_path(&object.path(ORIGIN)) {
         "expected a domain such as physics.example.edu".to_owned()
-    } else if exists(&configuration, &subject) {
+    } else if exists(&configuration, &object) {
         format!("the domain {name} already exists")
     } else if !configuration.is_creatable(name) {
         format!(
@@ -158,31 +184,28 @@ async fn new_domain(site: &Site, form: &Form) -> Result<ManagedObject, Problem> 
     } else if form.get("take_over") != name
         && site.cluster.fault(&format!("postmaster@{name}")).await.is_none()
     {
-        // The page asks whether that is intended.
+        // Mail for the domain is already routed elsewhere, so the page asks for a confirmation.
         return Err(Problem::new("take_over", name.clone()));
     } else {
-        return Ok(subject);
+        return Ok(object);
     };
     Err(Problem::new("domain", why))
 }
 
-/// Reads an address or the name of a user.
-async fn manager(site: &Site, typed: &str) -> Result<String, String> {
+/// Reads an address or a user name, and returns the first of its addresses that receives mail.
+async fn manager(site: &Site, typed: &str) -> Result<String, ManagerError> {
     let typed = typed.trim();
-    let addresses = match typed.contains('@') || typed.is_empty() {
-        true => vec![one_address(typed)?],
-        false => rights::addresses(typed, &site.cluster.user_domains()),
+    let addresses = if typed.contains('@') || typed.is_empty() {
+        vec![one_address(typed)?]
+    } else {
+        rights::addresses(typed, &site.cluster.user_domains())
     };
+
     let mut first_fault = None;
     for address in addresses {
         let address = one_address(&address)?;
-        match site.cluster.fault(&address).await {
-            None => return Ok(address),
-            Some(why) => {
-                first_fault =
-                    first_fault.or_else(|| Some(format!("mail to {address} would fail: {why}")))
-            }
-        }
+        let Some(why) = site.cluster.fault(&address).await else { return Ok(address) };
+        first_fault.get_or_insert(ManagerError::Undeliverable { address, why });
     }
-    Err(first_fault.unwrap_or_default())
+    Err(first_fault.unwrap_or(ManagerError::NoAddress))
 }

@@ -4,7 +4,8 @@ use ppsw_proto::control::UserLock;
 
 use crate::{error::PageError, pages::Visitor, services::Actor, session::User, site::Site};
 
-/// This follows the name of a member. The name of an operator cannot contain a space.
+/// The suffix that marks a name as that of a help desk member. It cannot be confused with the name
+/// of an operator, which never contains a space.
 const TITLE: &str = " (help desk)";
 
 /// Whether the help desk has made a lock.
@@ -19,11 +20,12 @@ pub(super) struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    pub(super) fn of(site: &'a Site, user: &'a User) -> Result<Self, PageError> {
-        match site.cluster.configuration().is_help_desk(&user.name) {
-            true => Ok(Self { site, user }),
-            false => Err(PageError::Refused("This page is only for the help desk.".to_owned())),
+    /// Admits a user who belongs to the help desk.
+    pub(super) fn admit(site: &'a Site, user: &'a User) -> Result<Self, PageError> {
+        if !site.cluster.configuration().is_help_desk(&user.name) {
+            return Err(PageError::Refused("This page is only for the help desk.".to_owned()));
         }
+        Ok(Self { site, user })
     }
 
     /// Also admits the operators of the console, who may search for mail.
@@ -31,7 +33,7 @@ impl<'a> Member<'a> {
         if site.cluster.configuration().may_use_console(&user.name) {
             return Ok(Self { site, user });
         }
-        Self::of(site, user)
+        Self::admit(site, user)
     }
 
     /// Returns the name under which operators see locks and changes of messages.

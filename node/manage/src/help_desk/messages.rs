@@ -22,9 +22,9 @@ use crate::{
     pages::{
         self,
         help_desk::Results,
-        outcome::{Fate, Outcome, Row},
+        outcome::{DeliveryStatus, RecipientOutcome, Row},
     },
-    search::{self, Found, Mail, WEEK_MS, time_ms},
+    search::{self, Mail, SearchResults, WEEK_MS, time_ms},
     session::SignedIn,
     site::Site,
     unrecorded,
@@ -36,38 +36,43 @@ const FIELDS: [&str; 5] = ["sender", "recipient", "message_id", "since", "until"
 /// Longest text in one of them.
 const FIELD_BYTES_MAX: usize = 1_000;
 
-/// The queries of one search. A name needs one for each address that it stands for.
+const MINUTE_MS: u64 = 60_000;
+
+/// The most queries for one search. A name needs one for each address that it stands for.
 const QUERIES_MAX: usize = 16;
 
+/// Shows the search form, with its results if it has been filled in.
 pub(crate) async fn search(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     UrlQuery(form): UrlQuery,
 ) -> Result<Response, PageError> {
     let member = Member::or_operator(&site, &user)?;
-    let page = |problems: &[Problem], results| {
-        pages::help_desk::search(&member.visitor(), &form, problems, results)
-    };
     if form.fields().next().is_none() {
-        return Ok(page(&[], None));
+        return Ok(pages::help_desk::search(&member.visitor(), &form, &[], None));
     }
+
     let mut problems = Vec::new();
     let senders = patterns(&site, &form, "sender", Pattern::sender, &mut problems).await;
     let recipients = patterns(&site, &form, "recipient", Pattern::recipient, &mut problems).await;
     let query = read(&form, site.cluster.now_ms(), &mut problems);
     if !problems.is_empty() {
-        return Ok(page(&problems, None));
+        return Ok(pages::help_desk::search(&member.visitor(), &form, &problems, None));
     }
+
     let mut fields = FIELDS.map(|field| (field, form.get(field).trim())).to_vec();
     fields.retain(|(_, text)| !text.is_empty());
     let terms: String = fields.iter().map(|(field, text)| format!(" {field}={text:?}")).collect();
     member.log(&format!("searched all mail{terms}"));
-    let Found { mail, older_ms, is_complete } = find(&site, query, &senders, &recipients).await?;
+
+    let SearchResults { mail, older_ms, is_complete } =
+        find(&site, query, &senders, &recipients).await?;
     let configuration = site.cluster.configuration();
     let rows = mail.into_iter().filter_map(|mail| row(&configuration, mail, &recipients));
     let rows: Vec<Row> = rows.collect();
     let older = older_ms.map(|ms| format!("?before={ms}&{}", pages::query(&fields)));
-    Ok(page(&[], Some(Results { rows: &rows, older, is_complete })))
+    let results = Results { rows: &rows, older, is_complete };
+    Ok(pages::help_desk::search(&member.visitor(), &form, &[], Some(results)))
 }
 
 /// Reads the sender or the recipient. An empty field gives no patterns.
@@ -92,19 +97,16 @@ async fn patterns(
     Vec::new()
 }
 
-/// Reads the other fields.
+/// Reads the message id and the period of the search. An `until_ms` of 0 means no limit.
 fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
-    let mut field = |name: &'static str, read: &dyn Fn(&str) -> Result<String, String>| {
-        let text = Some(form.get(name).trim()).filter(|text| !text.is_empty())?;
-        let too_long = || Err(format!("expected at most {FIELD_BYTES_MAX} bytes"));
-        let value = if text.len() > FIELD_BYTES_MAX { too_long() } else { read(text) };
-        value.map_err(|why| problems.push(Problem::new(name, why))).ok()
-    };
-    let mut message_id = field("message_id", &|text| Ok(without_field_name(text).to_owned()));
-    let [since, until] =
-        ["since", "until"].map(|name| field(name, &moment).map(|time| time_ms(&time)));
-    // The form has whole minutes.
-    let until_ms = form.get("before").parse().ok().or_else(|| Some(until? + 59_999)).unwrap_or(0);
+    let message_id = text_field(form, "message_id", problems);
+    let mut message_id = message_id.map(|text| without_field_name(text).to_owned());
+    let since = time_field(form, "since", problems);
+    let until = time_field(form, "until", problems);
+
+    // The form has whole minutes, and the last one is included.
+    let end_ms = until.map_or(0, |until| until + MINUTE_MS - 1);
+    let until_ms = form.get("before").parse().unwrap_or(end_ms);
     let week_ago = now_ms.saturating_sub(WEEK_MS);
     let usual = if until_ms == 0 || until_ms > week_ago {
         week_ago
@@ -114,12 +116,13 @@ fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
     if since.is_some_and(|since| until_ms != 0 && until_ms < since) {
         problems.push(Problem::new("until", "expected a time after the beginning of the period"));
     }
+
     let ids = Vec::from_iter(message_id.take_if(|text| is_queue_id(text)));
     let since_ms = since.unwrap_or(if ids.is_empty() { usual } else { 0 });
     MailLogQuery { message_id, ids, since_ms, until_ms, ..<_>::default() }
 }
 
-/// People copy the whole line from a header.
+/// Removes a leading `Message-ID:`, because people copy the whole line from a header.
 fn without_field_name(text: &str) -> &str {
     let name = text
         .split_once(':')
@@ -131,12 +134,28 @@ fn is_queue_id(text: &str) -> bool {
     Id::new(text).and_then(Id::received_ms).is_some()
 }
 
-/// Converts a time of the form into that of events.
-fn moment(text: &str) -> Result<String, String> {
-    let time =
-        text.parse::<DateTime>().and_then(|time| organisation::current().zone.to_timestamp(time));
-    time.map(|time| time.to_string())
-        .map_err(|_| "expected a time like 2027-01-31 14:00".to_owned())
+/// Returns the text of a field, unless it is empty or too long.
+fn text_field<'a>(
+    form: &'a Form,
+    name: &'static str,
+    problems: &mut Vec<Problem>,
+) -> Option<&'a str> {
+    let text = form.get(name).trim();
+    if text.len() > FIELD_BYTES_MAX {
+        problems.push(Problem::new(name, format!("expected at most {FIELD_BYTES_MAX} bytes")));
+        return None;
+    }
+    if text.is_empty() { None } else { Some(text) }
+}
+
+/// Reads a time in the organisation's time zone, and returns it in milliseconds since 1970.
+fn time_field(form: &Form, name: &'static str, problems: &mut Vec<Problem>) -> Option<u64> {
+    let local = text_field(form, name, problems)?.parse::<DateTime>();
+    let Ok(time) = local.and_then(|time| organisation::current().zone.to_timestamp(time)) else {
+        problems.push(Problem::new(name, "expected a time like 2027-01-31 14:00"));
+        return None;
+    };
+    Some(time_ms(&time.to_string()))
 }
 
 /// Finds the mail from any of the senders to any of the recipients.
@@ -145,7 +164,7 @@ async fn find(
     query: MailLogQuery,
     senders: &[Pattern],
     recipients: &[Pattern],
-) -> Result<Found, PageError> {
+) -> Result<SearchResults, PageError> {
     let mut queries = Vec::new();
     for recipient in alternatives(recipients) {
         let query = with_index(site, MailLogQuery { recipient, ..query.clone() }).await;
@@ -159,7 +178,7 @@ async fn find(
     let has_all = queries.len() <= QUERIES_MAX;
     queries.truncate(QUERIES_MAX);
     let found = search::find_any(site, queries).await?;
-    Ok(Found { is_complete: found.is_complete && has_all, ..found })
+    Ok(SearchResults { is_complete: found.is_complete && has_all, ..found })
 }
 
 /// Returns the values for a condition of a query, with one too many if they do not all fit.
@@ -173,9 +192,10 @@ fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
 /// Uses the index if that covers the period, and otherwise reads the whole logs.
 async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let received = query.ids.first().and_then(|id| Id::new(id)?.received_ms());
-    // The query was made a moment ago.
-    let quick = received.unwrap_or(query.since_ms) + WEEK_MS + 60_000 >= site.cluster.now_ms();
+    // The extra minute allows for the time that has passed since the query was built.
+    let quick = received.unwrap_or(query.since_ms) + WEEK_MS + MINUTE_MS >= site.cluster.now_ms();
     let mut query = MailLogQuery { quick, ..query };
+
     // The mail of a user may have come to another of their addresses, or to one with a suffix.
     // An alias such as postmaster@ does not stand for all the mail of its owner.
     let configuration = site.cluster.configuration();
@@ -195,27 +215,16 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
     query
 }
 
-/// Lists the recipients that were searched for first.
+/// Builds a row of the results, in which the recipients that were searched for come first.
 fn row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<Row> {
     let history = match mail {
-        Mail::Refused(event) => return Some(Row::of_refusal(&event)),
+        Mail::Refused(event) => return Some(Row::from_refusal(&event)),
         Mail::Accepted(events) => MessageHistory::new(events)?,
     };
-    let is_wanted = |address: &str| wanted.iter().any(|pattern| pattern.matches(address));
-    let outcome = |recipient: &Recipient| {
-        let led = recipient
-            .led_to
-            .iter()
-            .find(|(address, _)| is_wanted(address) && !is_wanted(&recipient.address));
-        let (address, end) = led.unwrap_or((&recipient.address, &recipient.end));
-        let fate = match led {
-            Some(_) => Fate::of(&history, end),
-            None => Fate::of_recipient(configuration, &history, recipient),
-        };
-        Outcome { address: address.clone(), fate, detail: end.reply.clone() }
-    };
-    let mut outcomes: Vec<Outcome> = history.recipients.iter().map(outcome).collect();
-    outcomes.sort_by_key(|outcome| !is_wanted(&outcome.address));
+    let recipients = history.recipients.iter();
+    let mut outcomes: Vec<RecipientOutcome> =
+        recipients.map(|it| outcome(configuration, &history, it, wanted)).collect();
+    outcomes.sort_by_key(|outcome| !matches_any(wanted, &outcome.address));
     Some(Row {
         time_ms: time_ms(&history.received),
         id: history.id,
@@ -225,6 +234,38 @@ fn row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<
     })
 }
 
+/// Describes a recipient, or the wanted address behind it if the recipient is an alias or a list.
+fn outcome(
+    configuration: &Configuration,
+    history: &MessageHistory,
+    recipient: &Recipient,
+    wanted: &[Pattern],
+) -> RecipientOutcome {
+    if !matches_any(wanted, &recipient.address) {
+        for (address, end) in &recipient.led_to {
+            if matches_any(wanted, address) {
+                let status = DeliveryStatus::at_end(history, end);
+                return RecipientOutcome {
+                    address: address.clone(),
+                    status,
+                    detail: end.reply.clone(),
+                };
+            }
+        }
+    }
+    let status = DeliveryStatus::for_recipient(configuration, history, recipient);
+    RecipientOutcome {
+        address: recipient.address.clone(),
+        status,
+        detail: recipient.end.reply.clone(),
+    }
+}
+
+fn matches_any(patterns: &[Pattern], address: &str) -> bool {
+    patterns.iter().any(|pattern| pattern.matches(address))
+}
+
+/// Shows everything that has happened to one message.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
@@ -254,12 +295,13 @@ pub(crate) async fn page(
     ))
 }
 
+/// Retries or releases a message.
 pub(crate) async fn operate(
     State(site): State<Site>,
     Path(id): Path<String>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
+    let member = Member::admit(&site, &user)?;
     let verb = match form.get("action") {
         "retry" if is_queue_id(&id) => Verb::Retry,
         "release" if is_queue_id(&id) => Verb::ReleaseQuarantined,

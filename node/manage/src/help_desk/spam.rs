@@ -32,20 +32,21 @@ use crate::{
 };
 
 /// Messages on a page.
-const SHOWN: usize = 50;
+const PAGE_SIZE: usize = 50;
 
-/// Addresses whose spam is asked for, so that they fit into one request.
+/// The most addresses whose spam is listed, so that they fit into one request.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// Characters of the search field that count.
+/// A longer search text is cut to this length.
 const SEARCH_CHARS_MAX: usize = 320;
 
+/// Lists the spam of the user who is searched for, or else the spam that no user can see.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
+    let member = Member::admit(&site, &user)?;
     let search: String = typed::bare(query.get("q")).chars().take(SEARCH_CHARS_MAX).collect();
     member.log(&format!("looked at the held spam for {search:?}"));
     let configuration = site.cluster.configuration();
@@ -59,36 +60,40 @@ pub(crate) async fn page(
     };
     let page = HeldSpamPage {
         listing: &listing,
-        paging: Paging::new(query.get("page"), listing.messages.len(), SHOWN),
+        paging: Paging::new(query.get("page"), listing.messages.len(), PAGE_SIZE),
         search: &search,
         is_done: query.has("done"),
     };
     Ok(pages::held_spam::list(&member.visitor(), &page))
 }
 
+/// Whether the owner of an account is known to have access to their quarantine.
+fn can_sign_in(site: &Site, configuration: &Configuration, account: &Account) -> bool {
+    configuration.access_to_pages(account, site.has_sign_on()) == PageAccess::Known
+}
+
 /// Lists the spam without a known reader whose recipient contains a text.
 async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listing {
-    let is_reader = |account: &Account| {
-        configuration.access_to_pages(account, site.has_sign_on()) == PageAccess::Known
-    };
     let (held, has_all) = all_held_addresses(site).await;
     // Spam without an owner is filed under the empty address.
     let mut addresses = BTreeSet::from([String::new()]);
     for address in held {
         consume_budget().await;
         let owner = configuration.owner_of(&address).filter(|it| it.address() == address);
-        let is_read =
-            owner.is_some_and(|it| is_reader(&it)) && !configuration.has_past_owner(&address);
+        let is_read = owner.is_some_and(|it| can_sign_in(site, configuration, &it))
+            && !configuration.has_past_owner(&address);
         if !is_read && addresses.len() < ADDRESSES_MAX {
             addresses.insert(address);
         }
     }
     let is_cut = addresses.len() == ADDRESSES_MAX;
-    let is_wanted = |message: &HeldSpam| {
+
+    let mut listing = Listing::at(site, addresses, |message| {
         message.recipient.to_lowercase().contains(text)
-            && !present_owner(configuration, message).is_some_and(|it| is_reader(&it))
-    };
-    let mut listing = Listing::at(site, addresses, is_wanted).await;
+            && !present_owner(configuration, message)
+                .is_some_and(|it| can_sign_in(site, configuration, &it))
+    })
+    .await;
     listing.is_complete &= has_all;
     listing.has_more |= is_cut;
     listing
@@ -115,24 +120,31 @@ async fn check_owner(site: &Site, id: &str, recipient: &str) -> Result<(), PageE
     let configuration = site.cluster.configuration();
     let request = QuarantineRequest { id: Some(id.to_owned()), ..<_>::default() };
     let (found, _) = site.cluster.quarantine(request).await;
-    let has_left = |message: &HeldSpam| {
-        owner(message).account().is_some_and(|id| configuration.account_with_id(id).is_none())
-    };
-    if found.messages.iter().any(|it| it.recipient == recipient && has_left(it)) {
+    if found
+        .messages
+        .iter()
+        .any(|it| it.recipient == recipient && has_owner_left(&configuration, it))
+    {
         let text = "Its recipient has left. Ask a postmaster to redirect the message first.";
         return Err(PageError::Form(text.to_owned()));
     }
     Ok(())
 }
 
+fn has_owner_left(configuration: &Configuration, message: &HeldSpam) -> bool {
+    owner(message).account().is_some_and(|id| configuration.account_with_id(id).is_none())
+}
+
+/// Releases a message to one of its recipients.
 pub(crate) async fn release(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
+    let member = Member::admit(&site, &user)?;
     let id = form.get("id");
     let recipient = form.get("recipient");
     check_owner(&site, id, recipient).await?;
+
     let reason = "released by the help desk".to_owned();
     let wanted = Wanted { verb: Verb::ReleaseCopy, by: member.title(), reason };
     let result = match site.cluster.operate(id, Some(recipient), &wanted).await {

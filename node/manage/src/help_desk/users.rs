@@ -15,11 +15,11 @@ use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted, UrlQuery},
-    pages::{self, users::Known},
+    pages::{self, users::UserDetails},
     rights::ManagedObject,
     session::SignedIn,
     site::Site,
-    users::named::Named,
+    users::named::NamedUser,
 };
 
 /// With more domains and lists than this, their histories are searched only on request.
@@ -32,21 +32,23 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
+    let member = Member::admit(&site, &user)?;
     Ok(show(&member, &query, &[]).await)
 }
 
+/// Looks up the user whom the form names, logs the access, and renders the page.
 async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Response {
     let site = member.site;
     let visitor = member.visitor();
-    let Some(named) = Named::read(site, form.get("user")) else {
-        let problem = form.has("user").then(|| Problem::new("user", NO_NAME));
+    let Some(named) = NamedUser::read(site, form.get("user")) else {
+        let problem = if form.has("user") { Some(Problem::new("user", NO_NAME)) } else { None };
         return pages::users::users(&visitor, form, problem.as_slice(), None);
     };
     member.log(&format!("looked at the user {}", named.name));
+
     let configuration = &named.configuration;
     let locks = named.locks(site);
-    let mut known = Known {
+    let mut user_details = UserDetails {
         site,
         named: &named,
         addresses: Vec::new(),
@@ -56,23 +58,24 @@ async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Respons
         changes: None,
     };
     if let Some(account) = &named.account {
-        known.addresses = configuration.addresses_of(account).await;
-        known.addresses.extend(configuration.aliases_of(account));
-        known.delivery = configuration.delivery_of(account).await;
+        user_details.addresses = configuration.addresses_of(account).await;
+        user_details.addresses.extend(configuration.aliases_of(account));
+        user_details.delivery = configuration.delivery_of(account).await;
     }
-    let subjects = ManagedObject::all(configuration);
-    if subjects.len() <= HISTORIES_MAX || form.has("changes") {
-        known.changes = Some(clean_up::undoable(site, &named, subjects).await);
+    let objects = ManagedObject::all(configuration);
+    if objects.len() <= HISTORIES_MAX || form.has("changes") {
+        user_details.changes = Some(clean_up::undoable(site, &named, objects).await);
     }
-    pages::users::users(&visitor, form, problems, Some(&known))
+    pages::users::users(&visitor, form, problems, Some(&user_details))
 }
 
+/// Locks or unlocks a user, undoes one of their changes, or removes some of their settings.
 pub(crate) async fn change(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let member = Member::of(&site, &user)?;
-    let named = Named::read(&site, form.get("user"))
+    let member = Member::admit(&site, &user)?;
+    let named = NamedUser::read(&site, form.get("user"))
         .ok_or_else(|| PageError::Form(format!("{NO_NAME}.")))?;
     let name = named.name.as_str();
     let reason = form.get("reason").trim();
@@ -94,22 +97,23 @@ pub(crate) async fn change(
             query.push(("changes", "yes"));
         }
         action => {
-            let parts = Part::of_action(action).ok_or(PageError::NoPage)?;
+            let parts = Part::for_action(action).ok_or(PageError::NoPage)?;
             clean_up::remove(&member, &named, parts).await?;
         }
     }
     Ok(Redirect::to(&format!("/manage/helpdesk/users?{}", pages::query(&query))).into_response())
 }
 
-/// A new lock replaces the old one, so an administrator's lock rules out locking as well.
-fn check_locks(site: &Site, named: &Named) -> Result<(), PageError> {
+/// Fails if an administrator has locked the user. That rules out locking as well as unlocking,
+/// because a new lock would replace the administrator's.
+fn check_locks(site: &Site, named: &NamedUser) -> Result<(), PageError> {
     if named.locks(site).iter().all(is_own_lock) {
         return Ok(());
     }
     Err(PageError::Refused(pages::users::LOCKED_BY_ADMINISTRATOR.to_owned()))
 }
 
-async fn lock(member: &Member<'_>, named: &Named, reason: &str) -> Result<(), PageError> {
+async fn lock(member: &Member<'_>, named: &NamedUser, reason: &str) -> Result<(), PageError> {
     if named.is_called(&member.user.name) {
         let text = "You cannot lock yourself, because you could not undo that.";
         return Err(PageError::Form(text.to_owned()));
@@ -118,7 +122,7 @@ async fn lock(member: &Member<'_>, named: &Named, reason: &str) -> Result<(), Pa
     Ok(member.site.cluster.lock(&named.name, &member.title(), reason).await?)
 }
 
-async fn unlock(member: &Member<'_>, named: &Named) -> Result<(), PageError> {
+async fn unlock(member: &Member<'_>, named: &NamedUser) -> Result<(), PageError> {
     check_locks(member.site, named)?;
     let cluster = &member.site.cluster;
     for lock in named.locks(member.site) {

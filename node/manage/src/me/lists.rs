@@ -16,11 +16,11 @@ use crate::{
     error::PageError,
     form::{Posted, UrlQuery},
     members::set_member,
+    objects::list_domain,
     pages::{self, me::Membership},
     services::Actor,
     session::SignedIn,
     site::Site,
-    subjects::list_domain,
 };
 
 pub(crate) async fn page(
@@ -28,11 +28,13 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
-    let (tables, domain) = (me.configuration.tables(), list_domain(&site));
+    let me = Me::admit(&site, &user, &[UserPage::Lists]).await?;
+    let tables = me.configuration.tables();
+    let domain = list_domain(&site);
     let names =
         tables.names().filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
     let aliases = me.configuration.aliases_of(&me.account);
+
     let mut all = Vec::new();
     for name in names {
         let list = List { name, domain: &domain };
@@ -55,39 +57,50 @@ fn addresses_in(me: &Me<'_>, aliases: &[String], list: &str) -> Vec<String> {
         me.configuration.tables().lines(&format!("lists/{list}/members")).unwrap_or_default();
     let all = me.addresses.iter().chain(aliases);
     let names: BTreeSet<&str> = all.map(|address| AddrSpec::new(address).local()).collect();
-    // A site has millions of such lines, so most are ruled out without parsing them.
-    let may_be_mine = |line: &&String| {
-        let may_begin_with = |name: &&str| {
-            let start = line.as_bytes().get(..name.len());
-            !name.is_ascii() || start.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
-        };
-        names.iter().any(may_begin_with) || line.ends_with('>') || line.starts_with('"')
-    };
-    let is_mine = |address: &String| {
-        let is_in = |own: &String| AddrSpec::new(own).domain() == AddrSpec::new(address).domain();
-        me.configuration.owner_of(address).as_ref() == Some(&me.account)
-            && me.addresses.iter().chain(aliases).any(is_in)
-    };
     lines
         .iter()
-        .filter(may_be_mine)
+        .filter(|line| may_name_any(line, &names))
         .filter_map(|line| key(Kind::List, line))
-        .filter(is_mine)
+        .filter(|address| is_own_address(me, aliases, address))
         .collect()
 }
 
+/// Whether the line of a member may have one of these local parts. A site has millions of such
+/// lines, so most are ruled out without parsing them.
+fn may_name_any(line: &str, local_parts: &BTreeSet<&str>) -> bool {
+    for name in local_parts {
+        let start = line.as_bytes().get(..name.len());
+        if !name.is_ascii() || start.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes())) {
+            return true;
+        }
+    }
+    line.ends_with('>') || line.starts_with('"')
+}
+
+/// Whether the user owns an address, and it is in the domain of one of their addresses or aliases.
+fn is_own_address(me: &Me<'_>, aliases: &[String], address: &str) -> bool {
+    if me.configuration.owner_of(address).as_ref() != Some(&me.account) {
+        return false;
+    }
+    let domain = AddrSpec::new(address).domain();
+    me.addresses.iter().chain(aliases).any(|own| AddrSpec::new(own).domain() == domain)
+}
+
+/// Removes one of the user's addresses from a list.
 pub(crate) async fn leave(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
-    let (list, address) = (form.get("list"), form.get("address"));
+    let me = Me::admit(&site, &user, &[UserPage::Lists]).await?;
+    let list = form.get("list");
+    let address = form.get("address");
     let aliases = me.configuration.aliases_of(&me.account);
     if !addresses_in(&me, &aliases, list).iter().any(|own| own == address) {
         return Err(PageError::Form(
             "You are not a member of this list with this address.".to_owned(),
         ));
     }
+
     set_member(&site, &list.to_lowercase(), address, false)
         .await
         .map_err(PageError::Unavailable)?;

@@ -21,43 +21,50 @@ use crate::{
     error::PageError,
     form::{Form, UrlQuery},
     pages::{self, me::MailPage},
-    search::{self, Found, Mail, WEEK_MS},
+    search::{self, Mail, SearchResults, WEEK_MS},
     session::SignedIn,
     site::Site,
     typed, unrecorded,
 };
 
-const SEARCHES: Limit =
-    Limit(60, 60, "You have looked at your mail very often. Try again in a minute.");
+const SEARCHES: Limit = Limit {
+    requests: 60,
+    seconds: 60,
+    refusal: "You have looked at your mail very often. Try again in a minute.",
+};
 
 /// Time that a search waits for those of other users.
 const TURN_TIME: Duration = Duration::from_secs(1);
 
-/// Messages of the quarantine that are shown above the log.
+/// How many messages of the quarantine are shown above the log.
 const HELD_SHOWN: usize = 3;
 
-/// Characters of the search field that count.
+/// A longer search text is cut to this length.
 const SEARCH_CHARS_MAX: usize = 200;
 
+/// Shows what has become of the mail that the user has sent or was sent.
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Mail]).await?;
+    let me = Me::admit(&site, &user, &[UserPage::Mail]).await?;
     me.count("search", &SEARCHES).await?;
+
     let party = party(&me).await;
     let found = find(&me, party.clone(), &query).await?;
     let forwarding = me.record().forwarding.map(|forwarding| forwarding.address);
     let mut rows = Vec::new();
     for mail in found.mail {
         let party = party_at_arrival(&me, &party, &mail);
-        let is_mailbox =
-            |address: &str| me.configuration.is_same_mailbox(me.account.address(), address);
-        let reader =
-            Reader { party: &party, forwarding: forwarding.as_deref(), is_mailbox: &is_mailbox };
+        let reader = Reader {
+            party: &party,
+            forwarding: forwarding.as_deref(),
+            is_mailbox: &|address| me.configuration.is_same_mailbox(me.account.address(), address),
+        };
         rows.extend(own_mail::rows(mail, &reader));
     }
+
     let held = me.quarantine().list().await;
     let is_first_page = query.get("q").is_empty() && !query.has("until");
     let newest = held.messages.chunks(HELD_SHOWN).next().filter(|_| is_first_page);
@@ -74,25 +81,33 @@ pub(crate) async fn page(
     Ok(pages::me::mail(&me.frame(), &page))
 }
 
-async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<Found, PageError> {
+/// Searches the mail log for one page of the user's mail.
+async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<SearchResults, PageError> {
     let Ok(_turn) = timeout(TURN_TIME, me.site.user_searches().acquire()).await else {
         return Err(PageError::Unavailable(
             "Many people are searching their mail. Try again in a moment.".to_owned(),
         ));
     };
+
     let week_ago = me.site.cluster.now_ms().saturating_sub(WEEK_MS);
-    // The mail of a predecessor would fill the pages. But after a rename, older mail is the user's.
+    // The search begins on the user's first day, or the mail of an earlier owner of the name would
+    // fill the pages. That does not apply after a rename, when older mail is the user's own.
     let has_one_name = me.configuration.former_addresses(&me.account).is_empty();
     let first_day = if has_one_name { me.configuration.first_day(&me.account) } else { 0 };
     let since_ms = week_ago.max(first_day);
     let until_ms =
         form.get("until").parse().map_or(0, |ms: u64| ms.clamp(since_ms, since_ms + 2 * WEEK_MS));
+
     let sender: String = typed::bare(form.get("q")).chars().take(SEARCH_CHARS_MAX).collect();
     let Party { users, addresses, personalities, delimiters } = party;
     let query = MailLogQuery {
         quick: true,
         party: Some(pb::Party { users, addresses, personalities, delimiters }),
-        sender: (!sender.is_empty()).then(|| format!("*{}*", sender.replace(' ', "*"))),
+        sender: if sender.is_empty() {
+            None
+        } else {
+            Some(format!("*{}*", sender.replace(' ', "*")))
+        },
         since_ms,
         until_ms,
         ..MailLogQuery::default()
@@ -103,13 +118,16 @@ async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<Found, PageError
 /// Describes all mail that may be the user's.
 async fn party(me: &Me<'_>) -> Party {
     let addresses = unrecorded::addresses(&me.configuration, &me.account).await;
-    let keys = |texts: &[String]| texts.iter().map(|text| AddrSpec::new(text).key()).collect();
     Party {
         users: keys(&me.configuration.login_names(&me.account)),
         addresses: keys(&addresses),
         delimiters: Some(me.configuration.delimiters().to_owned()),
         personalities: me.configuration.inside_acls(),
     }
+}
+
+fn keys(addresses: &[String]) -> Vec<String> {
+    addresses.iter().map(|address| AddrSpec::new(address).key()).collect()
 }
 
 /// Returns exactly the names and addresses in a message that were the user's when it arrived.
@@ -120,28 +138,32 @@ fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
         Mail::Refused(event) => std::slice::from_ref(&**event),
     };
     let arrival_ms = mail.time_ms();
-    let is_own = |owner: &Owner, address: &str| {
-        me.configuration.is_owner(&me.account, owner, address, arrival_ms)
-    };
+    let Me { configuration, account, .. } = me;
+
     let mut recorded = BTreeMap::new();
     let mut users = Vec::new();
     for event in events {
         let sender = event.sender.iter().map(|sender| (sender, event.sender_owner()));
         let known = sender.chain(event.owners()).filter(|(_, owner)| *owner != Owner::Unrecorded);
         recorded.extend(known.map(|(address, owner)| (AddrSpec::new(address).key(), owner)));
+
         let login = AddrSpec::new(&event.authenticated).key();
         let owner = event.user_owner();
         let may_be_own = owner != Owner::Unrecorded || party.users.contains(&login);
-        if may_be_own && is_own(&owner, me.account.address()) {
+        if may_be_own && configuration.is_owner(account, &owner, account.address(), arrival_ms) {
             users.push(login);
         }
     }
+
     let named = events.iter().flat_map(|event| event.all_addresses().chain(&event.sender));
     let mut addresses: BTreeSet<String> = named.map(|it| AddrSpec::new(it).key()).collect();
     // The members of a group are found only at delivery, so they have no recorded owner.
     addresses.retain(|address| match recorded.get(address) {
-        Some(owner) => is_own(owner, address),
-        None => party.owns(address) && is_own(&Owner::Unrecorded, address),
+        Some(owner) => configuration.is_owner(account, owner, address, arrival_ms),
+        None => {
+            party.owns(address)
+                && configuration.is_owner(account, &Owner::Unrecorded, address, arrival_ms)
+        }
     });
     Party {
         users,

@@ -9,7 +9,7 @@ use ppsw_mail::AddrSpec;
 use ppsw_search::{End, Event, Kind, MessageHistory, Party, Recipient, State};
 
 use crate::{
-    pages::outcome::{Fate, Outcome, Row},
+    pages::outcome::{DeliveryStatus, RecipientOutcome, Row},
     search::{Mail, time_ms},
 };
 
@@ -22,6 +22,21 @@ pub(super) struct Reader<'a> {
     pub(super) is_mailbox: &'a dyn Fn(&str) -> bool,
 }
 
+impl Reader<'_> {
+    fn forwards_to(&self, address: &str) -> bool {
+        self.forwarding.is_some_and(|to| AddrSpec::new(to).is_same(address))
+    }
+
+    fn receives_at(&self, address: &str) -> bool {
+        self.party.owns(address) || (self.is_mailbox)(address)
+    }
+
+    /// Whether the user's copy of a message was the object of a verb such as `released`.
+    fn has_verb(&self, history: &MessageHistory, verb: &str) -> bool {
+        history.events.iter().any(|event| event.verb == verb && self.party.receives(event))
+    }
+}
+
 /// Returns a row if the user has sent the mail, and one if it was meant for them.
 pub(super) fn rows(mail: Mail, reader: &Reader<'_>) -> Vec<Row> {
     let party = reader.party;
@@ -30,98 +45,128 @@ pub(super) fn rows(mail: Mail, reader: &Reader<'_>) -> Vec<Row> {
         Mail::Accepted(mut events) => {
             // The names and notes of operators are for their colleagues.
             for event in &mut events {
-                (event.by, event.reason) = Default::default();
+                event.by.clear();
+                event.reason.clear();
             }
             let is_sent = events.iter().any(|event| party.has_sent(event));
-            let sent = is_sent.then(|| sent(events.clone())).flatten();
+            let sent = if is_sent { sent(events.clone()) } else { None };
             sent.into_iter().chain(received(events, reader)).collect()
         }
     }
 }
 
+/// Describes a refusal. Its sender sees all recipients, and a recipient only their own addresses.
 fn refused(event: &Event, party: &Party) -> Vec<Row> {
     let is_sent = party.has_sent(event);
-    let mut row = Row::of_refusal(event);
+    let mut row = Row::from_refusal(event);
     row.is_sent = is_sent;
     row.outcomes.retain(|outcome| is_sent || party.owns(&outcome.address));
-    Vec::from_iter((!row.outcomes.is_empty()).then_some(row))
+    if row.outcomes.is_empty() { Vec::new() } else { vec![row] }
 }
 
+/// Describes a message to its sender, with one outcome for each address that they have given.
 fn sent(events: Vec<Event>) -> Option<Row> {
     let history = MessageHistory::new(events)?;
-    let outcome = |recipient: &Recipient| {
-        let detail = match recipient.end.state {
-            _ if recipient.led_to.is_empty() => &recipient.end.reply,
-            State::Bounced | State::Deferred => {
-                "This concerns at least one of the addresses to which it leads."
-            }
-            _ => "",
-        };
-        // What a recipient thinks of a sender is private.
-        let fate = match Fate::of(&history, &recipient.end) {
-            Fate::HeldAsSpam => Fate::Held,
-            Fate::Delivered if recipient.is_redirected => Fate::Redirected,
-            fate => fate,
-        };
-        let detail = if fate == Fate::Held { String::new() } else { detail.to_owned() };
-        Outcome { address: recipient.given.clone(), fate, detail }
-    };
     // A recipient that a rule has added borrows the given address of one that was accepted.
-    let is_replaced = |recipient: &&Recipient| recipient.end.state == State::Replaced;
-    let (replaced, queued): (Vec<_>, Vec<_>) = history.recipients.iter().partition(is_replaced);
+    let (replaced, queued): (Vec<_>, Vec<_>) =
+        history.recipients.iter().partition(|it| it.end.state == State::Replaced);
+
     let mut seen = BTreeSet::new();
-    let given = replaced.into_iter().chain(queued).filter(|it| seen.insert(&it.given));
-    Some(Row { is_sent: true, outcomes: given.map(outcome).collect(), ..row(&history) })
+    let mut outcomes = Vec::new();
+    for recipient in replaced.into_iter().chain(queued) {
+        if seen.insert(&recipient.given) {
+            outcomes.push(outcome_for_sender(&history, recipient));
+        }
+    }
+    Some(Row { is_sent: true, outcomes, ..row(&history) })
 }
 
+fn outcome_for_sender(history: &MessageHistory, recipient: &Recipient) -> RecipientOutcome {
+    let detail = match recipient.end.state {
+        _ if recipient.led_to.is_empty() => &recipient.end.reply,
+        State::Bounced | State::Deferred => {
+            "This concerns at least one of the addresses to which it leads."
+        }
+        _ => "",
+    };
+    // The sender must not learn that the recipient treats their mail as spam.
+    let status = match DeliveryStatus::at_end(history, &recipient.end) {
+        DeliveryStatus::HeldAsSpam => DeliveryStatus::Held,
+        DeliveryStatus::Delivered if recipient.is_redirected => DeliveryStatus::Redirected,
+        status => status,
+    };
+    let detail = if status == DeliveryStatus::Held { String::new() } else { detail.to_owned() };
+    RecipientOutcome { address: recipient.given.clone(), status, detail }
+}
+
+/// Describes a message to one of its recipients. Returns `None` if it was not meant for them.
 fn received(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row> {
-    let Reader { party, forwarding, is_mailbox } = *reader;
+    let party = reader.party;
     // Nodes answer in any order, but the page should always show the same address.
     events.sort();
-    let own = |event: &Event| event.all_addresses().find(|address| party.owns(address)).cloned();
-    let address = events.iter().find_map(own)?;
-    let is_attempt =
-        |event: &Event| matches!(event.kind, Kind::Delivery | Kind::Deferral | Kind::Failure);
+    let address = events.iter().flat_map(Event::all_addresses).find(|it| party.owns(it))?.clone();
     events.retain(|event| !is_attempt(event) || party.receives(event));
     let history = MessageHistory::new(events)?;
-    // Only the user's own attempts are left, so any other recipient that has led somewhere has led
-    // to them.
-    let is_mine =
-        |recipient: &&Recipient| party.owns(&recipient.address) || !recipient.led_to.is_empty();
-    let is_known = |address: &str| {
-        party.owns(address) || forwarding.is_some_and(|to| AddrSpec::new(to).is_same(address))
-    };
+
+    // Each result comes with whether the user knows the address at which it has occurred.
     let mut ends: Vec<(bool, &End)> = Vec::new();
     let mut is_diverted = false;
-    for recipient in history.recipients.iter().filter(is_mine) {
+    for recipient in &history.recipients {
+        // Only the user's own attempts are left, so any other recipient that has led somewhere has
+        // led to them.
+        if !party.owns(&recipient.address) && recipient.led_to.is_empty() {
+            continue;
+        }
         is_diverted |= recipient.is_redirected || !recipient.led_to.is_empty();
-        ends.extend(recipient.led_to.iter().map(|(address, end)| (is_known(address), end)));
-        ends.extend(recipient.led_to.is_empty().then_some((true, &recipient.end)));
+        for (address, end) in &recipient.led_to {
+            ends.push((party.owns(address) || reader.forwards_to(address), end));
+        }
+        if recipient.led_to.is_empty() {
+            ends.push((true, &recipient.end));
+        }
     }
+
     // Other addresses may be those of an archive, whose copies are none of the user's business.
     let (is_known, end) = ends.into_iter().min_by_key(|(is_known, end)| (!is_known, end.state))?;
-    let is_forwarded = |event: &Event| {
-        event.kind == Kind::Delivery
-            && forwarding.is_some_and(|to| AddrSpec::new(to).is_same(&event.address))
-    };
-    let is_released = |event: &Event| event.verb == "released" && party.receives(event);
+    let status = status_for_recipient(&history, end, reader, is_diverted);
+    let shows_reply =
+        is_known && matches!(status, DeliveryStatus::Deferred | DeliveryStatus::Bounced);
+    let detail = if shows_reply { end.reply.clone() } else { String::new() };
+    Some(Row { outcomes: vec![RecipientOutcome { address, status, detail }], ..row(&history) })
+}
+
+/// Refines a result for the recipient. `is_diverted` means that their address has led to others.
+fn status_for_recipient(
+    history: &MessageHistory,
+    end: &End,
+    reader: &Reader<'_>,
+    is_diverted: bool,
+) -> DeliveryStatus {
     let was_spam = history.events.iter().any(|event| event.held_as_spam);
-    let is_dropped = |event: &Event| event.verb == "dropped" && party.receives(event);
-    let is_own_delivery = |event: &Event| {
-        event.kind == Kind::Delivery && (party.owns(&event.address) || is_mailbox(&event.address))
-    };
-    let fate = match end.state {
-        State::Bounced if was_spam && history.events.iter().any(is_dropped) => Fate::Deleted,
-        State::Delivered if history.events.iter().any(is_forwarded) => Fate::Forwarded,
-        State::Delivered if history.events.iter().any(is_released) => Fate::Released,
-        State::Delivered if is_diverted && !history.events.iter().any(is_own_delivery) => {
-            Fate::Redirected
+    match end.state {
+        State::Bounced if was_spam && reader.has_verb(history, "dropped") => {
+            DeliveryStatus::Deleted
         }
-        _ => Fate::of(&history, end),
-    };
-    let is_told = is_known && matches!(fate, Fate::Deferred | Fate::Bounced);
-    let detail = if is_told { end.reply.clone() } else { String::new() };
-    Some(Row { outcomes: vec![Outcome { address, fate, detail }], ..row(&history) })
+        State::Delivered if delivered_to(history).any(|to| reader.forwards_to(to)) => {
+            DeliveryStatus::Forwarded
+        }
+        State::Delivered if reader.has_verb(history, "released") => DeliveryStatus::Released,
+        State::Delivered
+            if is_diverted && !delivered_to(history).any(|to| reader.receives_at(to)) =>
+        {
+            DeliveryStatus::Redirected
+        }
+        _ => DeliveryStatus::at_end(history, end),
+    }
+}
+
+fn delivered_to(history: &MessageHistory) -> impl Iterator<Item = &str> {
+    let deliveries = history.events.iter().filter(|event| event.kind == Kind::Delivery);
+    deliveries.map(|event| event.address.as_str())
+}
+
+fn is_attempt(event: &Event) -> bool {
+    matches!(event.kind, Kind::Delivery | Kind::Deferral | Kind::Failure)
 }
 
 fn row(history: &MessageHistory) -> Row {

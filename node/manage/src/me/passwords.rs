@@ -28,7 +28,7 @@ const SENDERS_MAX: usize = 20;
 /// The highest rate in recipients an hour. The limits of the policy apply as well.
 const RATE_MAX: u32 = 10_000;
 
-/// Enough for a printer or a person, and too little for a spammer.
+/// The default rate is enough for a printer or a person, and too little for a spammer.
 const USUAL_RATE: &str = "100";
 
 pub(crate) async fn page(
@@ -36,7 +36,7 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
+    let me = Me::admit(&site, &user, &[UserPage::Passwords]).await?;
     let has_revoked = query.has("revoked");
     Ok(show(
         &me,
@@ -49,9 +49,11 @@ pub(crate) async fn page(
 }
 
 fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
-    let with_use =
-        |password: ApplicationPassword| (me.site.cluster.last_use(password.id()), password);
-    let passwords: Vec<_> = me.record().application_passwords.into_iter().map(with_use).collect();
+    let mut passwords = Vec::new();
+    for password in me.record().application_passwords {
+        passwords.push((me.site.cluster.last_use(password.id()), password));
+    }
+
     let mut fresh = Form::default();
     fresh.set("senders", me.addresses.join("\n"));
     fresh.set("rate", USUAL_RATE.to_owned());
@@ -65,17 +67,19 @@ fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
     )
 }
 
+/// Revokes, renews or creates a password, depending on the button that was pressed.
 pub(crate) async fn change(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
+    let me = Me::admit(&site, &user, &[UserPage::Passwords]).await?;
     if form.has("revoke") {
         return revoke(&me, form.get("revoke")).await;
     }
     if form.has("renew") {
         return renew(&me, form.get("renew")).await;
     }
+
     let secret = random::password();
     let password = match read(&me, &form) {
         Ok(password) => ApplicationPassword { hash: secret_hash(secret.as_bytes()), ..password },
@@ -86,19 +90,21 @@ pub(crate) async fn change(
             ));
         }
     };
+
     me.count_change().await?;
-    let add = |record: &mut Record| {
-        me.configuration.remove_ended_passwords(&me.account, record);
-        if record.application_passwords.len() >= PASSWORDS_MAX {
-            let text =
-                format!("You can have {PASSWORDS_MAX} application passwords. Revoke one first.");
-            return Err(PageError::Form(text));
-        }
-        record.application_passwords.push(password.clone());
-        Ok(())
-    };
-    me.change(&format!("created the application password {:?}", password.name), add).await?;
+    let done = format!("created the application password {:?}", password.name);
+    me.change(&done, |record| add(&me, record, &password)).await?;
     Ok(show(&me, PasswordsPage { secret: Some(&secret), ..PasswordsPage::default() }))
+}
+
+fn add(me: &Me<'_>, record: &mut Record, password: &ApplicationPassword) -> Result<(), PageError> {
+    me.configuration.remove_ended_passwords(&me.account, record);
+    if record.application_passwords.len() >= PASSWORDS_MAX {
+        let text = format!("You can have {PASSWORDS_MAX} application passwords. Revoke one first.");
+        return Err(PageError::Form(text));
+    }
+    record.application_passwords.push(password.clone());
+    Ok(())
 }
 
 fn find(me: &Me<'_>, id: &str) -> Result<ApplicationPassword, PageError> {
@@ -111,31 +117,38 @@ async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     let name = find(me, id)?.name;
     me.count_change().await?;
     let longest = me.configuration.options().application_password_expiry;
-    let renew = |record: &mut Record| {
-        for password in
-            record.application_passwords.iter_mut().filter(|password| password.id() == id)
-        {
-            password.validity.renew(longest, me.site.cluster.now_ms());
+    me.change(&format!("renewed the application password {name:?}"), |record| {
+        for password in &mut record.application_passwords {
+            if password.id() == id {
+                password.validity.renew(longest, me.site.cluster.now_ms());
+            }
         }
         Ok(())
-    };
-    me.change(&format!("renewed the application password {name:?}"), renew).await?;
+    })
+    .await?;
     Ok(Redirect::to("/manage/me/passwords?renewed").into_response())
 }
 
 /// No limit applies here, because a user must always be able to revoke a password.
 async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     let password = find(me, id)?;
-    let remove = |record: &mut Record| {
+    me.change(&format!("revoked the application password {:?}", password.name), |record| {
         record.application_passwords.retain(|other| other.hash != password.hash);
         Ok(())
-    };
-    me.change(&format!("revoked the application password {:?}", password.name), remove).await?;
+    })
+    .await?;
     Ok(Redirect::to("/manage/me/passwords?revoked").into_response())
 }
 
+/// Returns the stored form of a permitted sender, in which a domain begins with `@`.
+fn with_at(entry: String) -> String {
+    if entry.contains('@') { entry } else { format!("@{entry}") }
+}
+
+/// Reads the form for a new password. The caller fills in its hash.
 fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
-    let (name, mut problems) = (form.get("name").trim().to_owned(), Vec::new());
+    let mut problems = Vec::new();
+    let name = form.get("name").trim().to_owned();
     if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || control(&name).is_some() {
         problems.push(Problem::new(
             "name",
@@ -149,7 +162,7 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
             "you already have a password with this name; choose another name, or revoke it",
         ));
     }
-    let with_at = |entry: String| if entry.contains('@') { entry } else { format!("@{entry}") };
+
     let senders = match senders(form.get("senders"), SENDERS_MAX) {
         Ok(entries) if entries.is_empty() => me.addresses.clone(),
         Ok(entries) => entries.into_iter().map(with_at).collect(),
@@ -158,11 +171,16 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
             Vec::new()
         }
     };
-    let rate = Some(form.get("rate").trim()).filter(|rate| !rate.is_empty()).unwrap_or(USUAL_RATE);
+
+    let rate = match form.get("rate").trim() {
+        "" => USUAL_RATE,
+        rate => rate,
+    };
     let recipients_per_hour = rate.parse().unwrap_or_default();
     if !(1..=RATE_MAX).contains(&recipients_per_hour) {
         problems.push(Problem::new("rate", format!("enter a number from 1 to {RATE_MAX}")));
     }
+
     let longest = me.configuration.options().application_password_expiry;
     let validity = validity::read(me.site, form, longest).map_err(|problem| problems.push(problem));
     let password = ApplicationPassword {

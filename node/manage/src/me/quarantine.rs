@@ -39,13 +39,16 @@ use crate::{
 /// The quarantine comes with either of these pages.
 const PAGES: [UserPage; 2] = [UserPage::Mail, UserPage::Spam];
 
-const REQUESTS: Limit =
-    Limit(240, 60, "You have used your quarantine very often. Try again in a minute.");
+const REQUESTS: Limit = Limit {
+    requests: 240,
+    seconds: 60,
+    refusal: "You have used your quarantine very often. Try again in a minute.",
+};
 
-/// Messages on a page, and in one form.
-const SHOWN: usize = 25;
+/// The number of messages on a page, which is also the most that one form may act on.
+const PAGE_SIZE: usize = 25;
 
-/// Bytes of a message in which its text and its attachments are looked for.
+/// How much of a message is searched for its text and its attachments.
 const PREVIEW_BYTES: usize = 8 << 20;
 
 /// After a double click, the second request waits this long for the first.
@@ -66,12 +69,12 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &PAGES).await?;
+    let me = Me::admit(&site, &user, &PAGES).await?;
     me.count("quarantine", &REQUESTS).await?;
     Ok(show(&me, &query, None).await)
 }
 
-/// `query` says where in the list the user is. It is a form if that has a `problem`.
+/// Renders the list at the position that `query` names. After a `problem`, that is the posted form.
 async fn show(me: &Me<'_>, query: &Form, problem: Option<&str>) -> Response {
     let mut listing = me.quarantine().list().await;
     let wanted = typed::bare(query.get("q")).to_lowercase();
@@ -79,13 +82,13 @@ async fn show(me: &Me<'_>, query: &Form, problem: Option<&str>) -> Response {
     if !wanted.is_empty() {
         unsearched = me.quarantine().search(&mut listing.messages, &wanted).await;
     }
-    let paging = Paging::new(query.get("page"), listing.messages.len(), SHOWN);
-    let subjects = me.quarantine().subjects(paging.of(&listing.messages)).await;
+    let paging = Paging::new(query.get("page"), listing.messages.len(), PAGE_SIZE);
+    let subjects = me.quarantine().subjects(paging.slice(&listing.messages)).await;
     let page = QuarantinePage {
         listing: &listing,
         paging,
         subjects: &subjects,
-        place: Place::of(query),
+        place: Place::read(query),
         unsearched,
         problem,
         done: pages::quarantine::confirmation(query),
@@ -94,20 +97,18 @@ async fn show(me: &Me<'_>, query: &Form, problem: Option<&str>) -> Response {
     pages::quarantine::list(&me.frame(), &page)
 }
 
+/// Shows the beginning of a held message, and the names of its attachments.
 pub(crate) async fn preview(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(id): Path<String>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &PAGES).await?;
+    let me = Me::admit(&site, &user, &PAGES).await?;
     me.count("quarantine", &REQUESTS).await?;
-    let message = me
-        .quarantine()
-        .find(&id)
-        .await?
-        .pop()
-        .ok_or_else(|| PageError::Form(NOT_HELD.to_owned()))?;
+    let Some(message) = me.quarantine().find(&id).await?.pop() else {
+        return Err(PageError::Form(NOT_HELD.to_owned()));
+    };
     let Some(content) = site.cluster.held_content(&message.id, PREVIEW_BYTES).await else {
         let text = "The message cannot be read at the moment. Try again in a minute.";
         return Err(PageError::Unavailable(text.to_owned()));
@@ -117,7 +118,7 @@ pub(crate) async fn preview(
         &message,
         &Received::read(&content),
         &attachments(&content),
-        Place::of(&query),
+        Place::read(&query),
     ))
 }
 
@@ -135,6 +136,7 @@ fn attachments(content: &[u8]) -> Attachments {
     Attachments { names, is_complete: content.len() < PREVIEW_BYTES && parts.fault.is_none() }
 }
 
+/// Releases or deletes the messages that the user has selected.
 pub(crate) async fn decide(
     State(site): State<Site>,
     Posted { user, form }: Posted,
@@ -145,13 +147,14 @@ pub(crate) async fn decide(
     let action =
         action.ok_or_else(|| PageError::Form("Choose what to do with the message.".to_owned()))?;
     let pages: &[UserPage] = if action.concerns_sender() { &[UserPage::Spam] } else { &PAGES };
-    let me = Me::of(&site, &user, pages).await?;
+    let me = Me::admit(&site, &user, pages).await?;
     me.count("quarantine", &REQUESTS).await?;
+
     let problem = match apply(&me, action, &form).await {
         Ok(0) if form.has("id") => NOT_HELD.to_owned(),
         Ok(0) => "Tick the messages first.".to_owned(),
         Ok(count) => {
-            return Ok(Redirect::to(&Place::of(&form).after(action, count)).into_response());
+            return Ok(Redirect::to(&Place::read(&form).after(action, count)).into_response());
         }
         Err(PageError::Form(why)) => why,
         Err(error) => return Err(error),
@@ -161,8 +164,8 @@ pub(crate) async fn decide(
 
 /// Applies an action to the messages of a form, and returns how many of them were still held.
 async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageError> {
-    if form.all("id").count() > SHOWN {
-        return Err(PageError::Form(format!("Choose at most {SHOWN} messages at a time.")));
+    if form.all("id").count() > PAGE_SIZE {
+        return Err(PageError::Form(format!("Choose at most {PAGE_SIZE} messages at a time.")));
     }
     let mut count = 0;
     for id in form.all("id") {
@@ -187,6 +190,8 @@ async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool
         Ok(is_done) => return Ok(is_done),
         Err(error) => error,
     };
+
+    // After a double click, the other request may be busy with the same message.
     for _ in 0..DOUBLE_CLICK_PAUSES_MAX {
         if !me.quarantine().find(&message.id).await?.contains(message) {
             return Ok(false);
@@ -196,7 +201,8 @@ async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool
     Err(error.into())
 }
 
-/// The address for which a message was held may be gone by now, or be somebody else's.
+/// Translates an action into a queue operation. A message is released to the user's main address
+/// if the address for which it was held is gone by now, or is somebody else's.
 fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Wanted {
     let (verb, reason) = match action {
         Action::Release | Action::Accept => {
@@ -223,43 +229,43 @@ async fn list_sender(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<
         let text = "The sender has used your own address, so you would refuse your own mail. Delete the message instead.";
         return Err(PageError::Form(text.to_owned()));
     }
+
     me.count_change().await?;
-    let add = |record: &mut Record| {
-        record.spam.refused.retain(|entry| *entry != address);
-        record.spam.accepted.retain(|entry| *entry != address);
-        let list = if action == Action::Accept {
-            &mut record.spam.accepted
-        } else {
-            &mut record.spam.refused
-        };
-        if list.len() >= SENDERS_MAX {
-            let text = format!(
-                "You already {} {SENDERS_MAX} senders. Remove one under Settings.",
-                action.name()
-            );
-            return Err(PageError::Form(text));
-        }
-        list.push(address.clone());
-        Ok(())
-    };
-    me.change("changed their spam settings", add).await
+    me.change("changed their spam settings", |record| add_sender(record, action, &address)).await
 }
 
+fn add_sender(record: &mut Record, action: Action, address: &str) -> Result<(), PageError> {
+    record.spam.refused.retain(|entry| entry != address);
+    record.spam.accepted.retain(|entry| entry != address);
+    let list =
+        if action == Action::Accept { &mut record.spam.accepted } else { &mut record.spam.refused };
+    if list.len() >= SENDERS_MAX {
+        let text = format!(
+            "You already {} {SENDERS_MAX} senders. Remove one under Settings.",
+            action.name()
+        );
+        return Err(PageError::Form(text));
+    }
+    list.push(address.to_owned());
+    Ok(())
+}
+
+/// Turns the user's daily digest on or off.
 pub(crate) async fn choose_digest(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &PAGES).await?;
+    let me = Me::admit(&site, &user, &PAGES).await?;
     if !site.cluster.supports(QUARANTINE_LEVEL) {
         let text = "Digests become available when all mail servers have been upgraded.";
         return Err(PageError::Unavailable(text.to_owned()));
     }
     me.count_change().await?;
     let is_wanted = form.get("digest") == "yes";
-    let choose = |record: &mut Record| {
+    me.change("changed their quarantine digest", |record| {
         record.wants_digest = Some(is_wanted);
         Ok(())
-    };
-    me.change("changed their quarantine digest", choose).await?;
-    Ok(Redirect::to(&format!("{PATH}?{}#digest", Place::of(&form).query())).into_response())
+    })
+    .await?;
+    Ok(Redirect::to(&format!("{PATH}?{}#digest", Place::read(&form).query())).into_response())
 }

@@ -18,13 +18,14 @@ use crate::{
 
 /// A change after which the page is opened.
 #[derive(Clone, Copy)]
-pub(super) enum Done {
+pub(super) enum SavedChange {
     Forwarding,
     Asked,
     Spam,
 }
 
-impl Done {
+impl SavedChange {
+    /// Returns the name of the change in a URL, and the sentence that confirms it.
     const fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Forwarding => ("forwarding", "Saved. See below where new mail goes."),
@@ -46,20 +47,22 @@ pub(crate) async fn page(
     SignedIn(user): SignedIn,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &UserPage::ALL).await?;
-    let all = [Done::Forwarding, Done::Asked, Done::Spam].map(Done::words);
+    let me = Me::admit(&site, &user, &UserPage::ALL).await?;
+    let all =
+        [SavedChange::Forwarding, SavedChange::Asked, SavedChange::Spam].map(SavedChange::words);
     let done = all.into_iter().find(|(word, _)| *word == query.get("done")).map(|(_, text)| text);
     Ok(show(&me, &Form::default(), &[], done).await)
 }
 
-/// `typed` is a form that has `problems`, or an empty one.
+/// Renders the page. `typed` is the submitted form if that has `problems`, and empty otherwise.
 pub(super) async fn show(
     me: &Me<'_>,
     typed: &Form,
     problems: &[Problem],
     done: Option<&str>,
 ) -> Response {
-    let (configuration, mut record) = (&me.configuration, me.record());
+    let configuration = &me.configuration;
+    let mut record = me.record();
     record.unconfirmed_forwarding.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
     let address = me.addresses.first().map_or("", String::as_str);
     let page = SettingsPage {
@@ -71,7 +74,7 @@ pub(super) async fn show(
         delivery: configuration.delivery_of(&me.account).await,
         limits: configuration.spam_limits(address).await,
         may_hold: may_hold(me),
-        tags: can_tag(me).then(|| configuration.tags(me.account.name())),
+        tags: if can_tag(me) { Some(configuration.tags(me.account.name())) } else { None },
     };
     pages::settings::settings(&me.frame(), &page)
 }
@@ -88,11 +91,12 @@ pub(super) async fn show_failure(
     (status, show(me, typed, &[problem], None).await).into_response()
 }
 
-/// Users could fill the queue with held mail that never expires.
+/// Whether users may have their spam held. Without an expiry, such mail could fill the queue.
 pub(super) fn may_hold(me: &Me<'_>) -> bool {
     me.configuration.options().hold_expiry.is_some()
 }
 
+/// Whether the site can tag the user's return path, by which forged bounces are recognised.
 pub(super) fn can_tag(me: &Me<'_>) -> bool {
     me.addresses.iter().any(|address| me.configuration.can_tag(address))
 }

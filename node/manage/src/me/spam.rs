@@ -1,10 +1,10 @@
 //! Saves a user's choices about spam.
 
 use axum::{extract::State, response::Response};
-use ppsw_policy::accounts::{Record, SpamChoices, UserPage};
+use ppsw_policy::accounts::{SpamChoices, UserPage};
 
 use super::{
-    settings::{self, Done, can_tag, may_hold},
+    settings::{self, SavedChange, can_tag, may_hold},
     visit::Me,
 };
 use crate::{
@@ -14,17 +14,18 @@ use crate::{
     site::Site,
 };
 
-/// Entries in each of the two lists of senders.
+/// The most entries in each of the two lists of senders.
 pub(super) const SENDERS_MAX: usize = 200;
 
 /// The highest threshold in points. Only test messages get more.
 const THRESHOLD_MAX: i32 = 100;
 
+/// Saves the form. Its hidden field `seen` holds the choices with which it was shown.
 pub(crate) async fn change(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Spam]).await?;
+    let me = Me::admit(&site, &user, &[UserPage::Spam]).await?;
     let choices = match read(&form) {
         Ok(choices) => SpamChoices { hold: choices.hold.filter(|_| may_hold(&me)), ..choices },
         Err(problems) => return Ok(settings::show(&me, &form, &problems, None).await),
@@ -32,24 +33,28 @@ pub(crate) async fn change(
     if let Err(error) = me.count_change().await {
         return Ok(settings::show_failure(&me, &form, "accept", error).await);
     }
+
     // An untouched box leaves the decision to the administrators.
     let tags = form.has("tag");
     let seen = Form::parse(form.get("seen").as_bytes());
     let had_tags =
         if form.has("seen") { seen.has("tag") } else { me.configuration.tags(me.account.name()) };
     let is_new = can_tag(&me) && tags != had_tags;
+
     // A script, or the page of an older version, does not say what it has seen.
-    let seen = form.has("seen").then(|| as_seen(&seen));
-    let choose = |record: &mut Record| {
+    let seen = if form.has("seen") { Some(as_seen(&seen)) } else { None };
+    let saving = me.change("changed their spam settings", |record| {
         record.spam = match &seen {
             Some(seen) => merged(&record.spam, seen, &choices)?,
             None => choices.clone(),
         };
-        record.tags_sender = is_new.then_some(tags).or(record.tags_sender);
+        if is_new {
+            record.tags_sender = Some(tags);
+        }
         Ok(())
-    };
-    match me.change("changed their spam settings", choose).await {
-        Ok(()) => Ok(Done::Spam.redirect()),
+    });
+    match saving.await {
+        Ok(()) => Ok(SavedChange::Spam.redirect()),
         Err(error) => Ok(settings::show_failure(&me, &form, "accept", error).await),
     }
 }
@@ -78,7 +83,8 @@ fn merged(
         accepted: merged_list(&current.accepted, &seen.accepted, &typed.accepted),
         refused: merged_list(&current.refused, &seen.refused, &typed.refused),
     };
-    // If a sender has come into both lists, this form has the later word.
+
+    // If a sender has ended up in both lists, the choice in this form wins.
     merged.accepted.retain(|it| !typed.refused.contains(it) || seen.refused.contains(it));
     merged.refused.retain(|it| !merged.accepted.contains(it));
     let are_in_order = [merged.junk, merged.hold, merged.reject].into_iter().flatten().is_sorted();
@@ -89,6 +95,7 @@ fn merged(
     Ok(merged)
 }
 
+/// Applies the additions and removals between `seen` and `typed` to the `current` list.
 fn merged_list(current: &[String], seen: &[String], typed: &[String]) -> Vec<String> {
     let kept = current.iter().filter(|it| typed.contains(it) || !seen.contains(it));
     let added = typed.iter().filter(|it| !seen.contains(it) && !current.contains(it));
@@ -96,20 +103,12 @@ fn merged_list(current: &[String], seen: &[String], typed: &[String]) -> Vec<Str
 }
 
 fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
-    let (mut problems, mut lower) = (Vec::new(), 0);
-    let [junk, hold, reject] = ["junk", "hold", "reject"].map(|field| {
-        let text = Some(form.get(field)).filter(|text| !text.is_empty())?;
-        let score = text.parse().ok().filter(|score| (1..=THRESHOLD_MAX).contains(score));
-        match score {
-            None => problems.push(Problem::new(field, format!("expected 1 to {THRESHOLD_MAX} points"))),
-            Some(score) if score < lower => {
-                let text = format!("choose {lower} points or more: a harsher action cannot begin before a milder one");
-                problems.push(Problem::new(field, text));
-            }
-            Some(score) => lower = score,
-        }
-        score
-    });
+    let mut problems = Vec::new();
+    let mut minimum = 0;
+    let junk = read_threshold(form, "junk", &mut minimum, &mut problems);
+    let hold = read_threshold(form, "hold", &mut minimum, &mut problems);
+    let reject = read_threshold(form, "reject", &mut minimum, &mut problems);
+
     let [accepted, refused] = ["accept", "refuse"].map(|field| {
         senders(form.get(field), SENDERS_MAX).unwrap_or_else(|why| {
             problems.push(Problem::new(field, why));
@@ -125,6 +124,31 @@ fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
     } else {
         Err(problems)
     }
+}
+
+/// Reads an optional threshold of at least `minimum` points, and makes it the new minimum.
+fn read_threshold(
+    form: &Form,
+    field: &'static str,
+    minimum: &mut i32,
+    problems: &mut Vec<Problem>,
+) -> Option<i32> {
+    let text = form.get(field);
+    if text.is_empty() {
+        return None;
+    }
+    let score = text.parse().ok().filter(|score| (1..=THRESHOLD_MAX).contains(score));
+    match score {
+        None => problems.push(Problem::new(field, format!("expected 1 to {THRESHOLD_MAX} points"))),
+        Some(score) if score < *minimum => {
+            let text = format!(
+                "choose {minimum} points or more: a harsher action cannot begin before a milder one"
+            );
+            problems.push(Problem::new(field, text));
+        }
+        Some(score) => *minimum = score,
+    }
+    score
 }
 
 #[cfg(test)]

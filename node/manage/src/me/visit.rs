@@ -17,12 +17,20 @@ use crate::{
     site::Site,
 };
 
-/// A limit for each user: so many requests in so many seconds, and what they are told beyond it.
-pub(super) struct Limit(pub(super) u32, pub(super) u64, pub(super) &'static str);
+/// A rate limit that applies to each user separately.
+pub(super) struct Limit {
+    pub(super) requests: u32,
+    pub(super) seconds: u64,
+    /// The message for a user who exceeds the limit.
+    pub(super) refusal: &'static str,
+}
 
-/// Each change is work for every node.
-const CHANGES: Limit =
-    Limit(120, 3_600, "You have made many changes in the last hour. Try again in a few minutes.");
+/// Changes are limited because each one is work for every node.
+const CHANGES: Limit = Limit {
+    requests: 120,
+    seconds: 3_600,
+    refusal: "You have made many changes in the last hour. Try again in a few minutes.",
+};
 
 /// A user of this site on one of their pages.
 pub(super) struct Me<'a> {
@@ -30,13 +38,13 @@ pub(super) struct Me<'a> {
     pub(super) user: &'a User,
     pub(super) configuration: Arc<Configuration>,
     pub(super) account: Account,
-    /// There is at least one.
+    /// The user's mail addresses, of which there is at least one.
     pub(super) addresses: Vec<String>,
 }
 
 impl<'a> Me<'a> {
     /// Admits a user if one of these pages is offered. Guests of a single sign-on have no address here.
-    pub(super) async fn of(
+    pub(super) async fn admit(
         site: &'a Site,
         user: &'a User,
         pages: &[UserPage],
@@ -60,28 +68,22 @@ impl<'a> Me<'a> {
         )))
     }
 
+    /// Returns the user's settings, without the application passwords that have ended.
     pub(super) fn record(&self) -> Record {
         let mut record = records::read(self.site, &self.account);
         self.configuration.remove_ended_passwords(&self.account, &mut record);
         record
     }
 
-    /// Counts a request.
-    pub(super) async fn count(
-        &self,
-        what: &str,
-        Limit(times, seconds, text): &Limit,
-    ) -> Result<(), PageError> {
-        let (rate, key) = (
-            Rate::new(*times, Duration::from_secs(*seconds)),
-            format!("{what} {}", self.account.name()),
-        );
-        match rate {
-            Some(rate) if !self.site.cluster.allows(rate, &key).await => {
-                Err(PageError::TooOften(text))
-            }
-            _ => Ok(()),
+    /// Counts a request of one kind, and fails if the user has exceeded its limit.
+    pub(super) async fn count(&self, kind: &str, limit: &Limit) -> Result<(), PageError> {
+        let key = format!("{kind} {}", self.account.name());
+        if let Some(rate) = Rate::new(limit.requests, Duration::from_secs(limit.seconds))
+            && !self.site.cluster.allows(rate, &key).await
+        {
+            return Err(PageError::TooOften(limit.refusal));
         }
+        Ok(())
     }
 
     pub(super) async fn count_change(&self) -> Result<(), PageError> {

@@ -1,7 +1,7 @@
 //! The help desk's forms for a new list and a new domain.
 
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 
 use super::{
     Visitor,
@@ -13,25 +13,28 @@ use crate::{entry::Problem, form::Form};
 
 pub(crate) struct CreatePage<'a> {
     pub(crate) typed: &'a Form,
-    /// One for the field `take_over` has the name of a domain whose mail goes elsewhere so far.
+    /// A problem with the field `take_over` asks for a confirmation. Its text is the name of a
+    /// domain whose mail has so far gone to another server.
     pub(crate) problems: &'a [Problem],
     pub(crate) done: Option<String>,
-    /// `None`: the site has no lists.
+    /// The domain of all lists, or `None` if the site has no lists.
     pub(crate) list_domain: Option<String>,
     /// The domains that may be created.
     pub(crate) patterns: Vec<String>,
 }
 
-pub(crate) fn create(
-    visitor: &Visitor,
-    CreatePage { typed, problems, done, list_domain, patterns }: &CreatePage<'_>,
-) -> Response {
-    let field = |name: &str, label: &str, hint: &str| {
-        Field { name, label, hint, problems }.address(typed.get(name))
-    };
-    let manager = |name: &str| {
-        field(name, "First manager", "A user name or an address. They can add other managers.")
-    };
+impl CreatePage<'_> {
+    fn field(&self, name: &str, label: &str, hint: &str) -> Markup {
+        Field { name, label, hint, problems: self.problems }.address(self.typed.get(name))
+    }
+
+    fn manager_field(&self, name: &str) -> Markup {
+        self.field(name, "First manager", "A user name or an address. They can add other managers.")
+    }
+}
+
+pub(crate) fn create(visitor: &Visitor, view: &CreatePage<'_>) -> Response {
+    let CreatePage { problems, done, list_domain, patterns, .. } = view;
     let body = html! {
         (success(done.as_deref()))
         section {
@@ -40,8 +43,8 @@ pub(crate) fn create(
                 p { "The list starts without members. Posts of people who are not members wait for approval." }
                 form method="post" action="/manage/helpdesk/create" {
                     (visitor.key_field())
-                    (field("list", "Name of the list", &format!("Its address will be NAME@{domain}.")))
-                    (manager("list_manager"))
+                    (view.field("list", "Name of the list", &format!("Its address will be NAME@{domain}.")))
+                    (view.manager_field("list_manager"))
                     button { "Create list" }
                 }
             } @else {
@@ -56,9 +59,10 @@ pub(crate) fn create(
                 p { "Mail from outside arrives once the domain's MX records lead here. Its manager finds them on the page DNS." }
                 form method="post" action="/manage/helpdesk/create" {
                     (visitor.key_field())
-                    (field("domain", "Domain", &format!("It must match {}.", patterns.join(" or "))))
-                    (manager("domain_manager"))
-                    @if let Some(Problem { text: domain, .. }) = problems.iter().find(|problem| problem.field == "take_over") {
+                    (view.field("domain", "Domain", &format!("It must match {}.", patterns.join(" or "))))
+                    (view.manager_field("domain_manager"))
+                    @let take_over = problems.iter().find(|problem| problem.field == "take_over");
+                    @if let Some(Problem { text: domain, .. }) = take_over {
                         div.notice.warn role="alert" {
                             p { "Mail for " bdi { (domain) } " is passed to another server so far. Afterwards, only the addresses that its manager adds will work." }
                         }

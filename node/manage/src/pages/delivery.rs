@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use ppsw_policy::{AddressRoute, Delivery, Destinations};
 
-/// Addresses that one sentence names.
+/// The most addresses that one sentence names.
 const NAMED_MAX: usize = 10;
 
+/// Renders one paragraph for each group of the user's addresses that share a route.
 pub(crate) fn describe(delivery: &Delivery) -> Markup {
     html! {
         @for AddressRoute { addresses, ordinary, spam } in &delivery.routes {

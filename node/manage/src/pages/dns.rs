@@ -11,13 +11,13 @@ use crate::rights::ManagedObject;
 /// `findings` is `None` if the node could not check.
 pub(crate) fn dns(
     visitor: &Visitor,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     findings: Option<&[DnsFinding]>,
     reported: &[ReportedSource],
 ) -> Response {
     let errors = findings.map(|all| all.iter().filter(|it| it.state() == State::Error).count());
     let body = html! {
-        (heading(subject, &subject.name, "DNS"))
+        (heading(object, &object.name, "DNS"))
         @match errors {
             None => { div.notice.warn { p { "The records cannot be checked now. Try again in a minute." } } }
             Some(0) => { div.notice.good { p { "The DNS records of this domain have no errors." } } }
@@ -67,9 +67,10 @@ pub(crate) fn dns(
             (sources(reported, "tls", "Provider"))
         }
     };
-    page(&subject.name, Some(visitor), body)
+    page(&object.name, Some(visitor), body)
 }
 
+/// Renders the reports of one kind, `dmarc` or `tls`. `title` heads the column of their sources.
 fn sources(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
     let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind));
     html! {

@@ -18,7 +18,7 @@ use crate::{
 
 /// The content of the page.
 pub(crate) struct Domain<'a> {
-    pub(crate) subject: &'a ManagedObject,
+    pub(crate) object: &'a ManagedObject,
     /// The addresses on this page.
     pub(crate) entries: &'a [Entry],
     pub(crate) paging: Paging,
@@ -27,13 +27,13 @@ pub(crate) struct Domain<'a> {
     pub(crate) fetched_from: Option<&'a str>,
     /// The change that was just saved.
     pub(crate) saved: Option<&'a Record>,
-    pub(crate) form: Typed<'a>,
+    pub(crate) form: AliasForm<'a>,
 }
 
 /// The user's input so far, and its mistakes.
 #[derive(Default)]
-pub(crate) struct Typed<'a> {
-    /// The address that is changed. Empty: a new one.
+pub(crate) struct AliasForm<'a> {
+    /// The alias that is being changed, which is empty for a new one.
     pub(crate) was: &'a str,
     /// Identifies its line at the time when the form was opened.
     pub(crate) opened: &'a str,
@@ -44,27 +44,35 @@ pub(crate) struct Typed<'a> {
     pub(crate) problems: &'a [Problem],
 }
 
-pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
-    let (name, path) = (&what.subject.name, what.subject.page());
-    let typed = &what.form;
+impl AliasForm<'_> {
+    fn field<'a>(&'a self, name: &'a str, label: &'a str, hint: &'a str) -> Field<'a> {
+        Field { name, label, hint, problems: self.problems }
+    }
+}
+
+/// Renders the addresses. The form comes first while the user is filling it in, and last otherwise.
+pub(crate) fn domain(visitor: &Visitor, view: &Domain<'_>) -> Response {
+    let name = &view.object.name;
+    let path = view.object.page();
+    let typed = &view.form;
     let is_busy =
         !typed.alias.is_empty() || !typed.targets.is_empty() || !typed.problems.is_empty();
     let body = html! {
-        (heading(what.subject, name, "Addresses"))
-        @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }
-        @if let Some(url) = what.fetched_from {
+        (heading(view.object, name, "Addresses"))
+        @if let Some(record) = view.saved { (saved(visitor, view.object, record)) }
+        @if let Some(url) = view.fetched_from {
             div.notice.warn {
                 p { "These addresses are fetched from " span.code { (url) } ". Change them there." }
             }
         } @else if is_busy {
-            (form(visitor, what.subject, &what.form))
+            (form(visitor, view.object, &view.form))
         }
         section {
             h2 { "Addresses" }
-            @if what.fetched_from.is_none() && !is_busy { p { a href="#add" { "Add an address" } } }
-            (search(&path, what.search, "Address, target or note"))
+            @if view.fetched_from.is_none() && !is_busy { p { a href="#add" { "Add an address" } } }
+            (search(&path, view.search, "Address, target or note"))
             table {
-                caption { (what.paging.caption("address")) }
+                caption { (view.paging.caption("address")) }
                 thead {
                     tr {
                         th scope="col" { "Address" } th scope="col" { "Forwards to" } th scope="col" { "Note" }
@@ -72,17 +80,19 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                     }
                 }
                 tbody {
-                    @for entry in what.entries {
+                    @for entry in view.entries {
                         tr {
                             th scope="row" { bdi { (entry.alias) } }
                             td data-label="Forwards to" { bdi { (entry.targets) } }
-                            td data-label=[(!entry.note.is_empty() || entry.until.is_some()).then_some("Note")] {
+                            @let has_note = !entry.note.is_empty() || entry.until.is_some();
+                            td data-label=[has_note.then_some("Note")] {
                                 bdi { (entry.note) }
                                 @if let Some(until) = entry.until { span.soft { " until " (until) } }
                             }
                             td {
-                                @if what.fetched_from.is_none() {
-                                    a href={ (path) "?" (query(&[("edit", &entry.alias.to_lowercase())])) } aria-label={ "Change " (entry.alias) } {
+                                @if view.fetched_from.is_none() {
+                                    @let edit = query(&[("edit", &entry.alias.to_lowercase())]);
+                                    a href={ (path) "?" (edit) } aria-label={ "Change " (entry.alias) } {
                                         "Change"
                                     }
                                 }
@@ -91,19 +101,19 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                     }
                 }
             }
-            (what.paging.links(&path, what.search))
+            (view.paging.links(&path, view.search))
         }
-        @if what.fetched_from.is_none() && !is_busy { (form(visitor, what.subject, typed)) }
+        @if view.fetched_from.is_none() && !is_busy { (form(visitor, view.object, typed)) }
     };
     page(name, Some(visitor), body)
 }
 
 /// Says what was saved, and offers to undo it.
-pub(crate) fn saved(visitor: &Visitor, subject: &ManagedObject, record: &Record) -> Markup {
+pub(crate) fn saved(visitor: &Visitor, object: &ManagedObject, record: &Record) -> Markup {
     html! {
         div.notice.good role="status" {
             p { "Saved: " bdi { (record.what) } ". All nodes use it now." }
-            form method="post" action={ (subject.page()) "/undo" } {
+            form method="post" action={ (object.page()) "/undo" } {
                 (visitor.key_field())
                 input type="hidden" name="number" value=(record.number);
                 button.quiet { "Undo" }
@@ -112,33 +122,34 @@ pub(crate) fn saved(visitor: &Visitor, subject: &ManagedObject, record: &Record)
     }
 }
 
-fn form(visitor: &Visitor, subject: &ManagedObject, typed: &Typed<'_>) -> Markup {
+/// Renders the form that adds an address, or changes an existing one.
+fn form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Markup {
     let is_new = typed.was.is_empty();
-    let field = |name, label, hint| Field { name, label, hint, problems: typed.problems };
     html! {
         section #add {
             h2 { @if is_new { "Add an address" } @else { "Change " bdi { (typed.was) } } }
-            form method="post" action=(subject.page()) data-check={ (subject.page()) "/check" } {
+            form method="post" action=(object.page()) data-check={ (object.page()) "/check" } {
                 (visitor.key_field())
                 input type="hidden" name="was" value=(typed.was);
                 input type="hidden" name="opened" value=(typed.opened);
-                (field("alias", "Address", "The part before the @.").around(|control| html! {
+                (typed.field("alias", "Address", "The part before the @.").around(|control| html! {
                     div.with {
-                        input #alias name="alias" value=(typed.alias) aria-describedby=(control.described_by)
-                            aria-invalid=[control.invalid] autofocus[control.has_focus] autocapitalize="none" spellcheck="false"
+                        input #alias name="alias" value=(typed.alias)
+                            aria-describedby=(control.described_by) aria-invalid=[control.invalid]
+                            autofocus[control.has_focus] autocapitalize="none" spellcheck="false"
                             autocomplete="off" required;
-                        span { "@" (subject.name) }
+                        span { "@" (object.name) }
                     }
                 }))
-                (field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.").addresses(3, typed.targets))
-                (field("note", "Note", "For managers only. Optional.").input("text", typed.note))
-                (field("until", "Expiry date", "The address is removed after this day. Optional.").input("date", typed.until))
+                (typed.field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.").addresses(3, typed.targets))
+                (typed.field("note", "Note", "For managers only. Optional.").input("text", typed.note))
+                (typed.field("until", "Expiry date", "The address is removed after this day. Optional.").input("date", typed.until))
                 p.soft data-told="" role="status" {}
                 div.row {
                     button name="action" value="preview" { "Preview" }
                     @if !is_new {
                         button.quiet name="delete" value="yes" formnovalidate { "Delete this address" }
-                        a href=(subject.page()) { "Cancel" }
+                        a href=(object.page()) { "Cancel" }
                     }
                 }
             }

@@ -9,7 +9,7 @@ pub(crate) struct Field<'a> {
     pub(crate) name: &'a str,
     pub(crate) label: &'a str,
     pub(crate) hint: &'a str,
-    /// Those of the whole form.
+    /// The problems of the whole form, from which the field picks its own.
     pub(crate) problems: &'a [Problem],
 }
 
@@ -25,76 +25,96 @@ impl Field<'_> {
     /// Puts the label, the hint and the problems before a control.
     pub(crate) fn around(&self, control: impl FnOnce(Control) -> Markup) -> Markup {
         let Self { name, label, hint, problems } = *self;
-        let mine: Vec<&Problem> = problems.iter().filter(|problem| problem.field == name).collect();
+        let own_problems: Vec<&Problem> =
+            problems.iter().filter(|problem| problem.field == name).collect();
         let attributes = Control {
-            described_by: if mine.is_empty() {
+            described_by: if own_problems.is_empty() {
                 format!("{name}-hint")
             } else {
                 format!("{name}-hint {name}-problem")
             },
-            invalid: (!mine.is_empty()).then_some("true"),
+            invalid: if own_problems.is_empty() { None } else { Some("true") },
             has_focus: problems.first().is_some_and(|problem| problem.field == name),
         };
         html! {
             div.field {
                 label for=(name) { (label) }
                 div.hint id={ (name) "-hint" } { (hint) }
-                @if !mine.is_empty() {
-                    div id={ (name) "-problem" } role="alert" { ul.problem { @for problem in mine { li { (problem.sentence()) } } } }
+                @if !own_problems.is_empty() {
+                    div id={ (name) "-problem" } role="alert" {
+                        ul.problem { @for problem in own_problems { li { (problem.sentence()) } } }
+                    }
                 }
                 (control(attributes))
             }
         }
     }
 
-    /// One line. `kind` is the type of the input.
+    /// Renders an input for one line. `kind` is its HTML type.
     pub(crate) fn input(&self, kind: &str, value: &str) -> Markup {
-        self.around(|control| html! {
-            input id=(self.name) type=(kind) name=(self.name) value=(value) aria-describedby=(control.described_by)
-                aria-invalid=[control.invalid] autofocus[control.has_focus];
+        self.around(|control| {
+            html! {
+                input id=(self.name) type=(kind) name=(self.name) value=(value)
+                    aria-describedby=(control.described_by)
+                    aria-invalid=[control.invalid] autofocus[control.has_focus];
+            }
         })
     }
 
-    /// One address or name, which browsers must not correct.
+    /// Renders an input for one address or name, which browsers must not correct.
     pub(crate) fn address(&self, value: &str) -> Markup {
-        self.around(|control| html! {
-            input id=(self.name) name=(self.name) value=(value) inputmode="email" autocapitalize="none" spellcheck="false"
-                aria-describedby=(control.described_by) aria-invalid=[control.invalid] autofocus[control.has_focus];
+        self.around(|control| {
+            html! {
+                input id=(self.name) name=(self.name) value=(value) inputmode="email"
+                    autocapitalize="none" spellcheck="false" aria-describedby=(control.described_by)
+                    aria-invalid=[control.invalid] autofocus[control.has_focus];
+            }
         })
     }
 
-    /// Several lines of prose.
+    /// Renders a text area for prose.
     pub(crate) fn text(&self, rows: usize, value: &str) -> Markup {
         self.area(rows, value, false)
     }
 
-    /// Several lines of addresses, which browsers must not correct.
+    /// Renders a text area for addresses, which browsers must not correct.
     pub(crate) fn addresses(&self, rows: usize, value: &str) -> Markup {
         self.area(rows, value, true)
     }
 
     fn area(&self, rows: usize, value: &str, is_literal: bool) -> Markup {
-        self.around(|control| html! {
-            textarea id=(self.name) name=(self.name) rows=(rows) aria-describedby=(control.described_by)
-                aria-invalid=[control.invalid] autofocus[control.has_focus] autocapitalize=[is_literal.then_some("none")]
-                spellcheck=[is_literal.then_some("false")] {
-                // Browsers drop the first line end.
-                "\n" (value)
+        self.around(|control| {
+            html! {
+                textarea id=(self.name) name=(self.name) rows=(rows)
+                    aria-describedby=(control.described_by) aria-invalid=[control.invalid]
+                    autofocus[control.has_focus] autocapitalize=[is_literal.then_some("none")]
+                    spellcheck=[is_literal.then_some("false")] {
+                    // Browsers drop the first line end.
+                    "\n" (value)
+                }
             }
         })
     }
 
-    /// One of these options, which have a meaning, a value and a text.
+    /// Renders a drop-down list. Each option has a meaning for the caller, a value and a label.
     pub(crate) fn choice<T>(&self, options: &[(T, &str, &str)], chosen: &str) -> Markup {
-        self.around(|control| html! {
-            select id=(self.name) name=(self.name) aria-describedby=(control.described_by) aria-invalid=[control.invalid]
-                autofocus[control.has_focus] {
-                @for (_, value, text) in options { option value=(value) selected[*value == chosen] { (text) } }
+        self.around(|control| {
+            html! {
+                select id=(self.name) name=(self.name) aria-describedby=(control.described_by)
+                    aria-invalid=[control.invalid] autofocus[control.has_focus] {
+                    @for (_, value, text) in options {
+                        option value=(value) selected[*value == chosen] { (text) }
+                    }
+                }
             }
         })
     }
 }
 
 pub(crate) fn checkbox(name: &str, value: &str, is_checked: bool, label: &str) -> Markup {
-    html! { div.check { label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) } } }
+    html! {
+        div.check {
+            label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) }
+        }
+    }
 }

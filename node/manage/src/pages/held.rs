@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{cluster::Held, rights::ManagedObject};
 
-/// Attachments of a message that are listed.
+/// The most attachments that are listed for one message.
 const ATTACHMENTS_MAX: usize = 20;
 
 /// The content of the page.
 pub(crate) struct HeldPage<'a> {
-    pub(crate) subject: &'a ManagedObject,
+    pub(crate) object: &'a ManagedObject,
     /// Moderators who are not managers cannot open the other pages of the list.
     pub(crate) is_manager: bool,
     pub(crate) posts: &'a [Post<'a>],
@@ -47,48 +47,54 @@ pub(crate) struct Post<'a> {
     pub(crate) may_have_more: bool,
 }
 
-pub(crate) fn held(visitor: &Visitor, what: &HeldPage<'_>) -> Response {
-    let path = format!("{}/held", what.subject.page());
+/// Renders the held posts, each with its buttons, and a form to moderate several at once.
+pub(crate) fn held(visitor: &Visitor, view: &HeldPage<'_>) -> Response {
+    let path = format!("{}/held", view.object.page());
     let hidden = html! {
         (visitor.key_field())
-        input type="hidden" name="q" value=(what.search);
-        input type="hidden" name="page" value=(what.paging.number);
+        input type="hidden" name="q" value=(view.search);
+        input type="hidden" name="page" value=(view.paging.number);
     };
-    let ids: Vec<&str> = what.posts.iter().map(|post| post.held.id.as_str()).collect();
+    let ids: Vec<&str> = view.posts.iter().map(|post| post.held.id.as_str()).collect();
     let body = html! {
-        @if what.is_manager {
-            (heading(what.subject, &what.subject.name, "Held messages"))
+        @if view.is_manager {
+            (heading(view.object, &view.object.name, "Held messages"))
         } @else {
-            h1 { bdi { (what.subject.name) } }
+            h1 { bdi { (view.object.name) } }
         }
-        @if let Some(done) = &what.done { div.notice.good role="status" { p { (done) } } }
-        @if let Some(problem) = what.problem { div.notice.bad role="alert" { p { (problem) } } }
-        @if !what.is_complete {
+        @if let Some(done) = &view.done { div.notice.good role="status" { p { (done) } } }
+        @if let Some(problem) = view.problem { div.notice.bad role="alert" { p { (problem) } } }
+        @if !view.is_complete {
             div.notice.warn role="alert" {
                 p { "A part of the queue cannot be searched at the moment, so messages may be missing here. Reload this page in a minute." }
             }
         }
-        @if !ids.is_empty() || !what.search.is_empty() {
-            (search(&path, what.search, "Sender or reason"))
+        @if !ids.is_empty() || !view.search.is_empty() {
+            (search(&path, view.search, "Sender or reason"))
             p {
-                (what.paging.caption("message")) ", the newest first."
-                @if what.has_more { " More are waiting, and will appear when these are moderated." }
+                (view.paging.caption("message")) ", the newest first."
+                @if view.has_more { " More are waiting, and will appear when these are moderated." }
             }
-        } @else if what.is_complete {
+        } @else if view.is_complete {
             p { "No messages are waiting for moderation." }
         }
-        (what.paging.links(&path, what.search))
+        (view.paging.links(&path, view.search))
         @if ids.len() > 1 {
             section {
                 h2 { "Selected messages" }
                 form #selected method="post" action=(path) {
                     (hidden)
-                    div.field { label { input type="checkbox" name="id" value=(ids.join(" ")); "All " (ids.len()) " messages on this page" } }
-                    (choices(what.reason, " selected"))
+                    div.field {
+                        label {
+                            input type="checkbox" name="id" value=(ids.join(" "));
+                            "All " (ids.len()) " messages on this page"
+                        }
+                    }
+                    (choices(view.reason, " selected"))
                 }
             }
         }
-        @for post in what.posts {
+        @for post in view.posts {
             section {
                 @let subject = if post.subject.is_empty() { "(no subject)" } else { post.subject.as_str() };
                 h2 {
@@ -102,21 +108,23 @@ pub(crate) fn held(visitor: &Visitor, what: &HeldPage<'_>) -> Response {
                 form method="post" action=(path) {
                     (hidden)
                     input type="hidden" name="id" value=(post.held.id);
-                    (choices(if ids.len() == 1 { what.reason } else { "" }, ""))
+                    (choices(if ids.len() == 1 { view.reason } else { "" }, ""))
                 }
             }
         }
-        (what.paging.links(&path, what.search))
+        (view.paging.links(&path, view.search))
     };
     page("Held messages", Some(visitor), body)
 }
 
+fn is_attachment(part: &Part) -> bool {
+    !part.names.is_empty() || !matches!(part.content_type.as_str(), "text/plain" | "text/html")
+}
+
+/// Renders the sender, the attachments, the text and the header of a post.
 fn details(post: &Post<'_>) -> Markup {
     let Held { sender, size, received_ms, reason, .. } = post.held;
-    let is_attached = |part: &&Part| {
-        !part.names.is_empty() || !matches!(part.content_type.as_str(), "text/plain" | "text/html")
-    };
-    let attachments: Vec<&Part> = post.parts.iter().filter(is_attached).collect();
+    let attachments: Vec<&Part> = post.parts.iter().filter(|part| is_attachment(part)).collect();
     html! {
         p.soft {
             "From " bdi { @if post.authors.is_empty() { (sender) } @else { (post.authors.join(", ")) } }
@@ -143,7 +151,8 @@ fn details(post: &Post<'_>) -> Markup {
     }
 }
 
-/// The buttons for a decision, and the reason for a rejection. It is no single line, in which Enter would approve.
+/// Renders the buttons for a decision, and the reason for a rejection. The reason is a text area,
+/// because pressing Enter in a one-line input would approve the message.
 fn choices(reason: &str, whom: &str) -> Markup {
     html! {
         div.field {

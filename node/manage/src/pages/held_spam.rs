@@ -10,7 +10,7 @@ use super::{
     outcome::{gaps, sender},
     paging::{self, Paging},
     quarantine::reason,
-    success, time,
+    success_if, time,
 };
 use crate::quarantine::Listing;
 
@@ -24,9 +24,9 @@ pub(crate) struct HeldSpamPage<'a> {
 }
 
 pub(crate) fn list(visitor: &Visitor, page: &HeldSpamPage<'_>) -> Response {
-    let shown = page.paging.of(&page.listing.messages);
+    let shown = page.paging.slice(&page.listing.messages);
     let body = html! {
-        (success(page.is_done.then_some("The message has been released.")))
+        (success_if(page.is_done, "The message has been released."))
         (gaps(page.listing.is_complete))
         section {
             h2 { "Held as spam" }

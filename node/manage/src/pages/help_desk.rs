@@ -9,18 +9,18 @@ use ppsw_search::{MessageHistory, State, story::timeline};
 use super::{
     Visitor,
     fields::Field,
-    outcome::{Fate, Row, gaps, sender},
-    page, success, tabs,
+    outcome::{DeliveryStatus, Row, gaps, sender},
+    page, success_if, tabs,
 };
 use crate::{entry::Problem, form::Form, organisation, search::time_ms};
 
-/// Events and recipients on the page of a message. A post to a list has thousands.
+/// The most events, and recipients, that are shown for a message. A post to a list has thousands.
 const LINES_MAX: usize = 300;
 
 /// The fields of the search that are folded away.
 const MORE: [&str; 3] = ["message_id", "since", "until"];
 
-/// `here` is the name of the page.
+/// Puts the help desk's tabs above some content. `here` is the name of the current tab.
 pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
     let links = [
         ("Find mail", ""),
@@ -39,12 +39,14 @@ pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response 
     )
 }
 
-/// A rule that has held or refused a message may quote its subject in the reason.
+/// Cuts a reason off after the word "subject". A rule that has held or refused a message may quote
+/// its subject, which the help desk must not see.
 pub(super) fn without_subject(text: &str) -> &str {
     const NAME: &str = "subject:";
     text.to_ascii_lowercase().find(NAME).map_or(text, |at| &text[..at + NAME.len() - 1])
 }
 
+/// One page of the mail that a search has found.
 pub(crate) struct Results<'a> {
     pub(crate) rows: &'a [Row],
     /// The query for the next page.
@@ -52,6 +54,7 @@ pub(crate) struct Results<'a> {
     pub(crate) is_complete: bool,
 }
 
+/// Renders the search form, followed by its results if there was a search.
 pub(crate) fn search(
     visitor: &Visitor,
     form: &Form,
@@ -59,19 +62,23 @@ pub(crate) fn search(
     results: Option<Results<'_>>,
 ) -> Response {
     let organisation = organisation::current();
-    // On a phone, the results need the room.
-    let has_results = results.is_some();
-    let hint = |text| if has_results { "" } else { text };
-    let address = |name, label, hint| Field { name, label, hint, problems }.address(form.get(name));
-    let time = |name, label, hint| {
-        Field { name, label, hint, problems }.input("datetime-local", form.get(name))
-    };
+    // The hints are left out beside results, which need the room on a phone.
+    let sender_hint = if results.is_some() { "" } else { "A name, an address or a domain" };
+    let recipient_hint = if results.is_some() { "" } else { "Also behind aliases and lists" };
+
+    let sender = Field { name: "sender", label: "Sender", hint: sender_hint, problems };
+    let recipient = Field { name: "recipient", label: "Recipient", hint: recipient_hint, problems };
+    let message_id =
+        Field { name: "message_id", label: "Message-ID", hint: "Or the id in our queue", problems };
+    let since = Field { name: "since", label: "From", hint: "If empty: seven days ago", problems };
+    let until = Field { name: "until", label: "Until", hint: "If empty: now", problems };
+
     let body = html! {
         section {
             form method="get" action="/manage/helpdesk" role="search" {
                 div.columns {
-                    (address("sender", "Sender", hint("A name, an address or a domain")))
-                    (address("recipient", "Recipient", hint("Also behind aliases and lists")))
+                    (sender.address(form.get(sender.name)))
+                    (recipient.address(form.get(recipient.name)))
                 }
                 details.more open[problems.iter().any(|problem| MORE.contains(&problem.field))] {
                     summary {
@@ -79,9 +86,9 @@ pub(crate) fn search(
                         @if MORE.iter().any(|name| !form.get(name).is_empty()) { strong { " (in use)" } }
                     }
                     div.columns {
-                        (address("message_id", "Message-ID", "Or the id in our queue"))
-                        (time("since", "From", "If empty: seven days ago"))
-                        (time("until", "Until", "If empty: now"))
+                        (message_id.address(form.get(message_id.name)))
+                        (since.input("datetime-local", form.get(since.name)))
+                        (until.input("datetime-local", form.get(until.name)))
                     }
                     p.soft { "The time zone is " (organisation.zone.iana_name().unwrap_or("UTC")) "." }
                 }
@@ -123,6 +130,11 @@ fn found(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
     }
 }
 
+fn link(id: &str) -> Markup {
+    html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } }
+}
+
+/// Renders the recipients and the timeline of one message.
 pub(crate) fn message(
     visitor: &Visitor,
     configuration: &Configuration,
@@ -130,13 +142,11 @@ pub(crate) fn message(
     is_done: bool,
     is_complete: bool,
 ) -> Response {
-    let has =
-        |state: State| history.recipients.iter().any(|recipient| recipient.end.state == state);
+    let is_held = history.recipients.iter().any(|recipient| recipient.end.state == State::Held);
     let organisation = organisation::current();
     let events = timeline(history, TRANSPORT);
-    let link = |id: &str| html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } };
     let body = html! {
-        (success(is_done.then_some("The message is being delivered. Reload this page to see the result.")))
+        (success_if(is_done, "The message is being delivered. Reload this page to see the result."))
         (gaps(is_complete))
         section {
             h2 { "Message " (history.id) }
@@ -149,7 +159,8 @@ pub(crate) fn message(
                 dd {
                     ul.outcomes {
                         @for recipient in history.recipients.iter().take(LINES_MAX) {
-                            li { (Fate::of_recipient(configuration, history, recipient).markup()) " " bdi { (recipient.address) } }
+                            @let status = DeliveryStatus::for_recipient(configuration, history, recipient);
+                            li { (status.markup()) " " bdi { (recipient.address) } }
                         }
                     }
                 }
@@ -157,7 +168,7 @@ pub(crate) fn message(
             @if !history.has_ended() && visitor.is_help_desk {
                 form method="post" action={ "/manage/helpdesk/messages/" (history.id) } {
                     (visitor.key_field())
-                    @if has(State::Held) { button name="action" value="release" { "Release to all recipients" } }
+                    @if is_held { button name="action" value="release" { "Release to all recipients" } }
                     @else { button name="action" value="retry" { "Retry now" } }
                 }
             }
@@ -167,7 +178,10 @@ pub(crate) fn message(
             ol.timeline {
                 @for (event, text) in events.iter().take(LINES_MAX) {
                     li {
-                        time.soft datetime=(event.time) { (organisation.local(time_ms(&event.time)).strftime("%Y-%m-%d %H:%M:%S %Z").to_string()) }
+                        @let local = organisation.local(time_ms(&event.time));
+                        time.soft datetime=(event.time) {
+                            (local.strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
+                        }
                         bdi { (without_subject(text)) }
                     }
                 }

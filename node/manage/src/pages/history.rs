@@ -9,12 +9,12 @@ use crate::{history::Record, rights::ManagedObject};
 /// `records` begin with the newest one. `older` is the number of the next page, if there is one.
 pub(crate) fn history(
     visitor: &Visitor,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     records: &[Record],
     older: Option<usize>,
 ) -> Response {
     let body = html! {
-        (heading(subject, &subject.name, "History"))
+        (heading(object, &object.name, "History"))
         @if records.is_empty() { p { "Nobody has changed anything on these pages yet." } }
         @for record in records {
             section {
@@ -31,7 +31,7 @@ pub(crate) fn history(
                 @if record.shortened {
                     p.soft { "This large change is too old to be undone. The details show only its first entries." }
                 } @else {
-                    form method="post" action={ (subject.page()) "/undo" } {
+                    form method="post" action={ (object.page()) "/undo" } {
                         (visitor.key_field())
                         input type="hidden" name="number" value=(record.number);
                         button.quiet aria-label={ "Undo: " (record.what) } { "Undo" }

@@ -6,13 +6,12 @@ use maud::html;
 use super::{Visitor, page};
 use crate::rights::{Kind, ManagedObject};
 
-/// `subjects`, and the lists that the user only moderates, with a few words about each.
+/// Lists what the user manages, and the lists that they only moderate. Each comes with a summary.
 pub(crate) fn home(
     visitor: &Visitor,
-    subjects: &[(ManagedObject, String)],
+    objects: &[(ManagedObject, String)],
     moderated: &[(ManagedObject, String)],
 ) -> Response {
-    let of = |kind: Kind| subjects.iter().filter(move |(subject, _)| subject.kind == kind);
     let body = html! {
         h1 { "Your mail domains and lists" }
         @if visitor.has_own_pages {
@@ -21,16 +20,19 @@ pub(crate) fn home(
                 ul.plain { li { a href="/manage/me" { "Your account" span.soft { "The settings for your own address" } } } }
             }
         }
-        @if subjects.is_empty() && moderated.is_empty() {
+        @if objects.is_empty() && moderated.is_empty() {
             p { "You are not a manager of any domain or list. Ask one of its managers, or an administrator, to add you." }
         }
         @for (kind, title) in [(Kind::Domain, "Domains"), (Kind::List, "Mailing lists")] {
-            @if of(kind).next().is_some() {
+            @let rows = Vec::from_iter(objects.iter().filter(|(object, _)| object.kind == kind));
+            @if !rows.is_empty() {
                 section {
                     h2 { (title) }
                     ul.plain {
-                        @for (subject, about) in of(kind) {
-                            li { a href=(subject.page()) { bdi { (subject.name) } span.soft { (about) } } }
+                        @for (object, about) in rows {
+                            li {
+                                a href=(object.page()) { bdi { (object.name) } span.soft { (about) } }
+                            }
                         }
                     }
                 }
@@ -41,7 +43,9 @@ pub(crate) fn home(
                 h2 { "Lists that you moderate" }
                 ul.plain {
                     @for (list, about) in moderated {
-                        li { a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { (about) } } }
+                        li {
+                            a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { (about) } }
+                        }
                     }
                 }
             }

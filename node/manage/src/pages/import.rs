@@ -1,4 +1,4 @@
-//! Many addresses at once.
+//! Renders the page on which the addresses of a domain are imported and exported.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -14,21 +14,21 @@ pub(crate) struct Pasted<'a> {
     pub(crate) problems: &'a [Problem],
 }
 
-pub(crate) fn import(visitor: &Visitor, subject: &ManagedObject, pasted: &Pasted<'_>) -> Response {
+pub(crate) fn import(visitor: &Visitor, object: &ManagedObject, pasted: &Pasted<'_>) -> Response {
     let hint = "Lines such as \"office: anna@example.org, ben@example.org\", or cells copied from a spreadsheet.";
     let modes = [("add", "Keep them"), ("replace", "Remove them")];
     let body = html! {
-        (heading(subject, &subject.name, "Import and export"))
+        (heading(object, &object.name, "Import and export"))
         section {
             h2 { "Export" }
             p {
-                a href={ (subject.page()) "/aliases.txt" } { "As text" } " or "
-                a href={ (subject.page()) "/aliases.csv" } { "for a spreadsheet (CSV)" }
+                a href={ (object.page()) "/aliases.txt" } { "As text" } " or "
+                a href={ (object.page()) "/aliases.csv" } { "for a spreadsheet (CSV)" }
             }
         }
         section {
             h2 { "Import" }
-            form method="post" action={ (subject.page()) "/import" } enctype="multipart/form-data" {
+            form method="post" action={ (object.page()) "/import" } enctype="multipart/form-data" {
                 (visitor.key_field())
                 (Field { name: "text", label: "Addresses", hint, problems: pasted.problems }.addresses(10, pasted.text))
                 (file("An Excel workbook, CSV or text. Name the columns alias, targets, note and until."))

@@ -10,7 +10,7 @@ use ppsw_policy::{Configuration, accounts::UserPage};
 use super::{
     Visitor,
     outcome::{Row, gaps, sender},
-    page, paging, quarantine, query, success, tabs,
+    page, paging, quarantine, query, success, success_if, tabs,
 };
 use crate::quarantine::Listing;
 
@@ -31,9 +31,9 @@ impl Frame<'_> {
         ];
         let offered = others.into_iter().filter(|(page, _)| self.configuration.offers(*page));
         let mut links = vec![("Settings", "")];
-        links.extend(
-            self.configuration.offers_quarantine().then_some(("Quarantine", "/quarantine")),
-        );
+        if self.configuration.offers_quarantine() {
+            links.push(("Quarantine", "/quarantine"));
+        }
         links.extend(offered.map(|(_, link)| link));
         let title = self.addresses.first().map_or("", String::as_str);
         page(
@@ -56,29 +56,31 @@ pub(crate) struct MailPage<'a> {
     pub(crate) subjects: &'a [String],
 }
 
-pub(crate) fn mail(frame: &Frame<'_>, what: &MailPage<'_>) -> Response {
+/// Renders the user's recent mail, below the newest messages in their quarantine.
+pub(crate) fn mail(frame: &Frame<'_>, view: &MailPage<'_>) -> Response {
     let body = html! {
-        (success(what.done))
-        (gaps(what.is_complete && what.held.is_complete))
-        @if !what.subjects.is_empty() {
+        (success(view.done))
+        (gaps(view.is_complete && view.held.is_complete))
+        @if !view.subjects.is_empty() {
             section {
                 h2 { "Held as spam" }
-                (quarantine::table(frame, "The newest", &what.held.messages, what.subjects, quarantine::Place::my_mail()))
-                p { a href=(quarantine::PATH) { (counted(what.held.messages.len(), "message")) " in your quarantine" } }
+                @let place = quarantine::Place::my_mail();
+                (quarantine::table(frame, "The newest", &view.held.messages, view.subjects, place))
+                p { a href=(quarantine::PATH) { (counted(view.held.messages.len(), "message")) " in your quarantine" } }
             }
         }
         section {
             h2 { "Mail of the last seven days" }
-            (paging::search("/manage/me/mail", what.search, "Sender or domain"))
-            @if what.rows.is_empty() && !what.search.is_empty() {
+            (paging::search("/manage/me/mail", view.search, "Sender or domain"))
+            @if view.rows.is_empty() && !view.search.is_empty() {
                 p { "No mail from this sender was found." }
-            } @else if what.rows.is_empty() {
+            } @else if view.rows.is_empty() {
                 p { "Nothing was sent to you or by you in this time." }
             } @else {
                 table {
                     thead { tr { th scope="col" { "Time" } th scope="col" { "From" } th scope="col" { "What became of it" } } }
                     tbody {
-                        @for row in what.rows {
+                        @for row in view.rows {
                             tr {
                                 td.when { (row.when()) }
                                 td data-label="From" { (origin(row)) }
@@ -88,13 +90,17 @@ pub(crate) fn mail(frame: &Frame<'_>, what: &MailPage<'_>) -> Response {
                     }
                 }
             }
-            @if let Some(ms) = what.older_ms { p.pages { a href={ "/manage/me/mail?" (query(&[("q", what.search), ("until", &ms.to_string())])) } { "Older mail" } } }
+            @if let Some(ms) = view.older_ms {
+                @let older = query(&[("q", view.search), ("until", &ms.to_string())]);
+                p.pages { a href={ "/manage/me/mail?" (older) } { "Older mail" } }
+            }
             p.soft { "Newsletters may appear under the name of the service that sends them." }
         }
     };
     frame.page("My mail", body)
 }
 
+/// Renders the sender of a row in a form that a user can recognise.
 fn origin(row: &Row) -> Markup {
     let (local, domain) = AddrSpec::new(&row.sender).parts_or("");
     // Return paths for VERP, SRS and BATV mean nothing to people.
@@ -112,14 +118,23 @@ fn origin(row: &Row) -> Markup {
 
 /// Returns the words of an SMTP reply, without the command before it and without its codes.
 fn without_codes(reply: &str) -> &str {
-    let is_reply = |text: &&str| {
-        matches!(text.as_bytes(), [b'4' | b'5', b'0'..=b'9', b'0'..=b'9', b' ' | b'-', ..])
-    };
-    let later = reply.match_indices(": ").map(|(at, _)| &reply[at + 2..]);
-    let Some(found) = [reply].into_iter().chain(later).find(is_reply) else { return reply };
-    let text = &found[4..];
-    let is_status = |word: &str| word.starts_with(['4', '5']) && word.split('.').count() == 3;
-    text.split_once(' ').filter(|(word, _)| is_status(word)).map_or(text, |(_, words)| words)
+    let after_colons = reply.match_indices(": ").map(|(at, colon)| &reply[at + colon.len()..]);
+    let mut candidates = [reply].into_iter().chain(after_colons);
+    let Some(found) = candidates.find(|text| starts_with_error_code(text)) else { return reply };
+
+    let text = &found["550 ".len()..];
+    match text.split_once(' ') {
+        Some((first, rest)) if is_enhanced_status(first) => rest,
+        _ => text,
+    }
+}
+
+fn starts_with_error_code(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'4' | b'5', b'0'..=b'9', b'0'..=b'9', b' ' | b'-', ..])
+}
+
+fn is_enhanced_status(word: &str) -> bool {
+    word.starts_with(['4', '5']) && word.split('.').count() == 3
 }
 
 pub(crate) struct Membership<'a> {
@@ -129,9 +144,10 @@ pub(crate) struct Membership<'a> {
     pub(crate) description: String,
 }
 
+/// Renders the user's lists, each with a button to leave it.
 pub(crate) fn lists(frame: &Frame<'_>, all: &[Membership<'_>], has_left: bool) -> Response {
     let body = html! {
-        (success(has_left.then_some("You have left the list.")))
+        (success_if(has_left, "You have left the list."))
         section {
             h2 { "Lists that you are a member of" }
             @if all.is_empty() {
@@ -142,7 +158,10 @@ pub(crate) fn lists(frame: &Frame<'_>, all: &[Membership<'_>], has_left: bool) -
                     tbody {
                         @for Membership { list, address, description } in all {
                             tr {
-                                td { strong { bdi { (list.address()) } } span.soft { bdi { (description) } } }
+                                td {
+                                    strong { bdi { (list.address()) } }
+                                    span.soft { bdi { (description) } }
+                                }
                                 td data-label="Your address" { bdi { (address) } }
                                 td {
                                     form method="post" action="/manage/me/lists" {

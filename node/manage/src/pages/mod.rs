@@ -51,14 +51,13 @@ const STYLE: &str = include_str!("style.css");
 /// Checks an address while it is typed. Everything works without it.
 const SCRIPT: &str = include_str!("check.js");
 
-/// `Content-Security-Policy`: nothing from elsewhere, and of ours only this style sheet and this script.
+/// The `Content-Security-Policy`, which allows only our own style sheet and script.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
-    let hash = |text: &str| BASE64_STANDARD.encode(Sha256::digest(text));
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; form-action 'self'; \
          base-uri 'none'; frame-ancestors 'none'",
-        hash(STYLE),
-        hash(SCRIPT)
+        BASE64_STANDARD.encode(Sha256::digest(STYLE)),
+        BASE64_STANDARD.encode(Sha256::digest(SCRIPT))
     );
     HeaderValue::try_from(policy).unwrap_or_else(|_| HeaderValue::from_static("default-src 'none'"))
 });
@@ -135,8 +134,8 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
 }
 
 /// The heading of a domain or list, with links to its pages. `here` is the name of this one.
-pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Markup {
-    let links: &[(&str, &str)] = match subject.kind {
+pub(crate) fn heading(object: &ManagedObject, title: &str, here: &str) -> Markup {
+    let links: &[(&str, &str)] = match object.kind {
         Kind::Domain => &[
             ("Addresses", ""),
             ("Import and export", "/import"),
@@ -156,7 +155,7 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
             ("API tokens", "/scripts"),
         ],
     };
-    tabs(title, &subject.page(), links, here)
+    tabs(title, &object.page(), links, here)
 }
 
 /// A heading, with links to the pages below `base`. `links` has their names and the rest of their paths.
@@ -166,7 +165,8 @@ fn tabs(title: &str, base: &str, links: &[(&str, &str)], here: &str) -> Markup {
         nav aria-label="Pages" {
             ul {
                 @for (name, path) in links {
-                    li { a href={ (base) (path) } aria-current=[(*name == here).then_some("page")] { (name) } }
+                    @let current = if *name == here { Some("page") } else { None };
+                    li { a href={ (base) (path) } aria-current=[current] { (name) } }
                 }
             }
         }
@@ -181,6 +181,10 @@ fn address(text: &str) -> Markup {
 /// Tells the user that something has worked.
 fn success(text: Option<&str>) -> Markup {
     html! { @if let Some(text) = text { div.notice.good role="status" { p { (text) } } } }
+}
+
+fn success_if(has_worked: bool, text: &str) -> Markup {
+    html! { @if has_worked { (success(Some(text))) } }
 }
 
 /// Formats the query of a URL, without the fields that are empty.

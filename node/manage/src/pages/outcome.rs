@@ -8,9 +8,10 @@ use ppsw_search::{End, Event, MessageHistory, Recipient, State};
 use super::time;
 use crate::search::time_ms;
 
-/// Recipients of one message that a table shows.
+/// The most recipients of one message that a table shows.
 const OUTCOMES_MAX: usize = 10;
 
+/// A message or a refusal in a table of mail.
 #[derive(Debug, Default)]
 pub(crate) struct Row {
     pub(crate) time_ms: u64,
@@ -20,20 +21,22 @@ pub(crate) struct Row {
     pub(crate) sender: String,
     /// The user has sent it.
     pub(crate) is_sent: bool,
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) outcomes: Vec<RecipientOutcome>,
 }
 
+/// What has become of a message for one recipient.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct RecipientOutcome {
     /// Empty if the client was refused before it named a recipient.
     pub(crate) address: String,
-    pub(crate) fate: Fate,
+    pub(crate) status: DeliveryStatus,
     /// The reply of a server, or a reason.
     pub(crate) detail: String,
 }
 
+/// The state of a delivery, in the terms in which users and the help desk see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum DeliveryStatus {
     Queued,
     Held,
     HeldAsSpam,
@@ -52,37 +55,40 @@ pub(crate) enum Fate {
     RejectedForNow,
 }
 
-impl Fate {
+impl DeliveryStatus {
     /// Describes how far a message has come on its way to one address.
-    pub(crate) fn of(history: &MessageHistory, end: &End) -> Self {
-        let has = |test: &dyn Fn(&Event) -> bool| history.events.iter().any(test);
-        let is_end = |event: &Event| event.time == end.time && event.text == end.reply;
+    pub(crate) fn at_end(history: &MessageHistory, end: &End) -> Self {
+        let events = &history.events;
+        let final_events = events.iter().filter(|it| it.time == end.time && it.text == end.reply);
         match end.state {
             State::New => Self::Queued,
-            State::Held if has(&|event| event.held_as_spam) => Self::HeldAsSpam,
+            State::Held if events.iter().any(|event| event.held_as_spam) => Self::HeldAsSpam,
             State::Held => Self::Held,
             State::Deferred => Self::Deferred,
             State::Bounced | State::Replaced => Self::Bounced,
-            State::Delivered if has(&|it| it.discarded && is_end(it)) => Self::Bounced,
-            State::Delivered if has(&|it| it.transport == TRANSPORT && is_end(it)) => Self::AtList,
+            State::Delivered if final_events.clone().any(|it| it.discarded) => Self::Bounced,
+            State::Delivered if final_events.clone().any(|it| it.transport == TRANSPORT) => {
+                Self::AtList
+            }
             State::Delivered => Self::Delivered,
         }
     }
 
-    /// Describes a recipient to the help desk, which must not hear "Delivered" of a person's mail
-    /// that has gone to somebody else.
-    pub(crate) fn of_recipient(
+    /// Describes a recipient to the help desk. A person's mail that has gone to somebody else must
+    /// not appear as delivered.
+    pub(crate) fn for_recipient(
         configuration: &Configuration,
         history: &MessageHistory,
         recipient: &Recipient,
     ) -> Self {
         let is_diverted = recipient.owner.account().is_some_and(|id| {
-            let is_own = |last: &String| configuration.is_same_mailbox(&id.address, last);
-            !recipient.led_to.is_empty() && !recipient.led_to.keys().any(is_own)
+            let mut targets = recipient.led_to.keys();
+            !recipient.led_to.is_empty()
+                && !targets.any(|target| configuration.is_same_mailbox(&id.address, target))
         });
-        match Self::of(history, &recipient.end) {
+        match Self::at_end(history, &recipient.end) {
             Self::Delivered if is_diverted || recipient.is_redirected => Self::Redirected,
-            fate => fate,
+            status => status,
         }
     }
 
@@ -107,18 +113,26 @@ impl Fate {
 }
 
 impl Row {
-    pub(crate) fn of_refusal(event: &Event) -> Self {
-        let fate = if event.permanent { Fate::Rejected } else { Fate::RejectedForNow };
+    pub(crate) fn from_refusal(event: &Event) -> Self {
+        let status =
+            if event.permanent { DeliveryStatus::Rejected } else { DeliveryStatus::RejectedForNow };
         let mut addresses: Vec<String> = event.all_addresses().cloned().collect();
         // A single recipient is logged in two fields.
         addresses.dedup();
-        addresses.extend(addresses.is_empty().then(String::new));
-        let outcome = |address| Outcome { address, fate, detail: event.text.clone() };
+        if addresses.is_empty() {
+            addresses.push(String::new());
+        }
+
+        let outcomes = addresses.into_iter().map(|address| RecipientOutcome {
+            address,
+            status,
+            detail: event.text.clone(),
+        });
         Self {
             time_ms: time_ms(&event.time),
             // Before `MAIL`, only the client is known.
             sender: event.sender.clone().unwrap_or_else(|| event.client.clone()),
-            outcomes: addresses.into_iter().map(outcome).collect(),
+            outcomes: outcomes.collect(),
             ..Self::default()
         }
     }
@@ -127,20 +141,26 @@ impl Row {
         time(self.time_ms)
     }
 
-    /// `shown` may shorten the details.
+    /// Lists the recipients. `shown` returns the part of a detail that the reader may see.
     pub(super) fn outcomes(&self, shown: fn(&str) -> &str) -> Markup {
         let more = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
         // Failures must not be among those that are left out.
-        let mut outcomes: Vec<&Outcome> = self.outcomes.iter().collect();
+        let mut outcomes: Vec<&RecipientOutcome> = self.outcomes.iter().collect();
         if let Some(others) = outcomes.get_mut(1..).filter(|_| more > 0) {
-            others.sort_by_key(|outcome| outcome.fate == Fate::Delivered);
+            others.sort_by_key(|outcome| outcome.status == DeliveryStatus::Delivered);
         }
         html! {
             ul.outcomes {
-                @for Outcome { address, fate, detail } in outcomes.into_iter().take(OUTCOMES_MAX) {
+                @for RecipientOutcome { address, status, detail } in outcomes.into_iter().take(OUTCOMES_MAX) {
                     li {
-                        (fate.markup()) " " bdi { (address) }
-                        @if !matches!(fate, Fate::Delivered | Fate::Redirected | Fate::AtList) && !detail.is_empty() { span.soft { bdi { (shown(detail)) } } }
+                        (status.markup()) " " bdi { (address) }
+                        @let has_arrived = matches!(
+                            status,
+                            DeliveryStatus::Delivered | DeliveryStatus::Redirected | DeliveryStatus::AtList
+                        );
+                        @if !has_arrived && !detail.is_empty() {
+                            span.soft { bdi { (shown(detail)) } }
+                        }
                     }
                 }
                 @if more > 0 { li.soft { "and " (counted(more, "more recipient")) } }
@@ -149,6 +169,7 @@ impl Row {
     }
 }
 
+/// Renders an envelope sender, and explains the empty one.
 pub(super) fn sender(address: &str) -> Markup {
     html! { @if address.is_empty() { "A mail system (bounce or notice)" } @else { bdi { (address) } } }
 }

@@ -11,7 +11,7 @@ const TABLE_ROWS: usize = 200;
 /// The part of a table that is shown.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Paging {
-    /// From 1.
+    /// The number of the page, counted from 1.
     pub(crate) number: usize,
     /// Entries on all pages.
     pub(crate) found: usize,
@@ -25,7 +25,7 @@ impl Paging {
         Self { number: asked.parse().unwrap_or(1).clamp(1, first.last()), ..first }
     }
 
-    pub(crate) fn of_table(asked: &str, found: usize) -> Self {
+    pub(crate) fn for_table(asked: &str, found: usize) -> Self {
         Self::new(asked, found, TABLE_ROWS)
     }
 
@@ -34,7 +34,7 @@ impl Paging {
     }
 
     /// Returns the entries of this page.
-    pub(crate) fn of<T>(self, all: &[T]) -> &[T] {
+    pub(crate) fn slice<T>(self, all: &[T]) -> &[T] {
         all.chunks(self.size).nth(self.number - 1).unwrap_or_default()
     }
 
@@ -50,19 +50,27 @@ impl Paging {
 
     /// Links to the other pages of the table at `path`.
     pub(crate) fn links(self, path: &str, search: &str) -> Markup {
-        let link = |number: usize, text: &str| {
-            html! { a href={ (path) "?" (query(&[("q", search), ("page", &number.to_string())])) } { (text) } }
-        };
         html! {
             @if self.last() > 1 {
                 p.row.pages {
-                    @if self.number > 1 { (link(1, "First")) (link(self.number - 1, "Previous")) }
+                    @if self.number > 1 {
+                        (link(path, search, 1, "First"))
+                        (link(path, search, self.number - 1, "Previous"))
+                    }
                     span.soft { "Page " (self.number) " of " (self.last()) }
-                    @if self.number < self.last() { (link(self.number + 1, "Next")) (link(self.last(), "Last")) }
+                    @if self.number < self.last() {
+                        (link(path, search, self.number + 1, "Next"))
+                        (link(path, search, self.last(), "Last"))
+                    }
                 }
             }
         }
     }
+}
+
+fn link(path: &str, search: &str, number: usize, label: &str) -> Markup {
+    let query = query(&[("q", search), ("page", &number.to_string())]);
+    html! { a href={ (path) "?" (query) } { (label) } }
 }
 
 /// The form that searches the table at `path`.

@@ -4,7 +4,7 @@ use axum::response::Response;
 use maud::html;
 use ppsw_policy::{Service, accounts::ApplicationPassword};
 
-use super::{fields::Field, me::Frame, success, time, validity};
+use super::{fields::Field, me::Frame, success_if, time, validity};
 use crate::{entry::Problem, form::Form, site::Site};
 
 /// The result of the last request.
@@ -22,7 +22,7 @@ pub(super) fn last_use(time_ms: Option<u64>) -> String {
     time_ms.map_or_else(|| "Never".to_owned(), time)
 }
 
-/// Each password comes with the time of its last use.
+/// Renders the page. In `all`, each password comes with the time of its last use.
 pub(crate) fn passwords(
     site: &Site,
     frame: &Frame<'_>,
@@ -33,8 +33,8 @@ pub(crate) fn passwords(
 ) -> Response {
     let servers = Vec::from_iter(frame.configuration.submission_names());
     let body = html! {
-        (success(has_revoked.then_some("The password has been revoked, and its connections have been closed.")))
-        (success(has_renewed.then_some("The password has been renewed.")))
+        (success_if(*has_revoked, "The password has been revoked, and its connections have been closed."))
+        (success_if(*has_renewed, "The password has been renewed."))
         @if let Some(secret) = secret {
             div.notice.good role="status" {
                 p { "Copy your new password now. It will not be shown again." }
@@ -74,9 +74,12 @@ pub(crate) fn passwords(
                                     form method="post" action="/manage/me/passwords" {
                                         (frame.visitor.key_field())
                                         @if password.validity.expiry.is_some() {
-                                            button.quiet name="renew" value=(password.id()) aria-label={ "Renew " (password.name) } { "Renew" } " "
+                                            button.quiet name="renew" value=(password.id())
+                                                aria-label={ "Renew " (password.name) } { "Renew" }
+                                            " "
                                         }
-                                        button.quiet name="revoke" value=(password.id()) aria-label={ "Revoke " (password.name) } { "Revoke" }
+                                        button.quiet name="revoke" value=(password.id())
+                                            aria-label={ "Revoke " (password.name) } { "Revoke" }
                                     }
                                 }
                             }

@@ -21,24 +21,25 @@ const SUSPENDED_SHOWN: usize = 100;
 
 /// The content of the page.
 pub(crate) struct People<'a> {
-    pub(crate) subject: &'a ManagedObject,
+    pub(crate) object: &'a ManagedObject,
     /// Name of the table, such as `members`.
     pub(crate) table: &'a str,
-    /// Those on this page.
+    /// The people on this page.
     pub(crate) entries: &'a [Person<'a>],
-    /// All that fit the search.
+    /// All suspended members who match the search.
     pub(crate) suspended: &'a [Suspended],
     pub(crate) paging: Paging,
     pub(crate) search: &'a str,
     pub(crate) saved: Option<&'a Record>,
     /// The domains in which users have the addresses by which they are recognized.
     pub(crate) user_domains: &'a [String],
-    /// The content of the form, if the user has to go on with it. It then comes first.
+    /// Input that the user still has to correct or submit. If there is any, the form comes first.
     pub(crate) pasted: Option<Pasted<'a>>,
 }
 
-pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
-    let (table, path) = (what.table, format!("{}/{}", what.subject.page(), what.table));
+pub(crate) fn people(visitor: &Visitor, view: &People<'_>) -> Response {
+    let table = view.table;
+    let path = format!("{}/{table}", view.object.page());
     let (title, about) = match table {
         MEMBERS => ("Members", "Mail to the list goes to these addresses."),
         BANS => ("Bans", "These addresses and domains can neither post nor subscribe."),
@@ -49,42 +50,48 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
         _ => ("Managers", "They can use these pages."),
     };
     let body = html! {
-        (heading(what.subject, &what.subject.name, title))
-        @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }
-        @if let Some(pasted) = &what.pasted { (form(visitor, what, &path, pasted)) }
+        (heading(view.object, &view.object.name, title))
+        @if let Some(record) = view.saved { (saved(visitor, view.object, record)) }
+        @if let Some(pasted) = &view.pasted { (form(visitor, view, &path, pasted)) }
         section {
             h2 { (title) }
             p.soft { (about) " " a href="#add" { "Add " (table) } }
-            (search(&path, what.search, "Address or name"))
-            @if !what.suspended.is_empty() { (suspended(visitor, what.suspended, &path)) }
+            (search(&path, view.search, "Address or name"))
+            @if !view.suspended.is_empty() { (suspended(visitor, view.suspended, &path)) }
             form method="post" action=(path) {
                 (visitor.key_field())
                 table {
                     caption {
-                        (what.paging.caption("address"))
+                        (view.paging.caption("address"))
                         ". " a href={ (path) ".txt" } { "Export as text" } " or " a href={ (path) ".csv" } { "CSV" }
                     }
                     tbody {
-                        @for person in what.entries {
+                        @for person in view.entries {
                             tr {
-                                td { label { input type="checkbox" name="remove" value=(person.key); bdi { (person.address) } } }
+                                td {
+                                    label {
+                                        input type="checkbox" name="remove" value=(person.key);
+                                        bdi { (person.address) }
+                                    }
+                                }
                                 td { bdi { (person.name) } }
                             }
                         }
                     }
                 }
-                (what.paging.links(&path, what.search))
-                @if !what.entries.is_empty() {
+                (view.paging.links(&path, view.search))
+                @if !view.entries.is_empty() {
                     p {}
                     button.quiet name="action" value="preview" { "Remove the selected " (table) }
                 }
             }
         }
-        @if what.pasted.is_none() { (form(visitor, what, &path, &Pasted::default())) }
+        @if view.pasted.is_none() { (form(visitor, view, &path, &Pasted::default())) }
     };
     page(title, Some(visitor), body)
 }
 
+/// Lists the suspended members, each with buttons to resume or remove them.
 fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
     html! {
         form.suspended method="post" action=(path) {
@@ -103,9 +110,11 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
                             th scope="row" { bdi { (member.address) } }
                             td { "since " (member.since) }
                             td {
-                                button.quiet name="resume" value=(member.address) aria-label={ "Resume " (member.address) } { "Resume" }
+                                button.quiet name="resume" value=(member.address)
+                                    aria-label={ "Resume " (member.address) } { "Resume" }
                                 " "
-                                button.quiet name="remove" value=(member.address) aria-label={ "Remove " (member.address) } { "Remove" }
+                                button.quiet name="remove" value=(member.address)
+                                    aria-label={ "Remove " (member.address) } { "Remove" }
                             }
                         }
                     }
@@ -115,8 +124,9 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
     }
 }
 
-fn form(visitor: &Visitor, what: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
-    let (label, hint) = match what.table {
+/// Renders the form that adds people. For members, it also takes a file, and can remove them.
+fn form(visitor: &Visitor, view: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
+    let (label, hint) = match view.table {
         MEMBERS => (
             "Mail addresses",
             "One on each line, a pasted To line, or cells copied from a spreadsheet.".to_owned(),
@@ -129,7 +139,7 @@ fn form(visitor: &Visitor, what: &People<'_>, path: &str, pasted: &Pasted<'_>) -
             "Mail addresses",
             format!(
                 "One on each line. Users are recognized by their address at {}.",
-                what.user_domains.join(" or ")
+                view.user_domains.join(" or ")
             ),
         ),
     };
@@ -140,11 +150,11 @@ fn form(visitor: &Visitor, what: &People<'_>, path: &str, pasted: &Pasted<'_>) -
     ];
     html! {
         section #add {
-            h2 { "Add " @if what.table == MEMBERS { "or remove " } (what.table) }
+            h2 { "Add " @if view.table == MEMBERS { "or remove " } (view.table) }
             form method="post" action=(path) enctype="multipart/form-data" {
                 (visitor.key_field())
                 (Field { name: "text", label, hint: &hint, problems: pasted.problems }.addresses(4, pasted.text))
-                @if what.table == MEMBERS {
+                @if view.table == MEMBERS {
                     (file("An Excel workbook, CSV or text, or an export of Outlook, Google Contacts, Mailman or Sympa."))
                     (mode("What should happen to these addresses?", &modes, pasted.mode))
                 }

@@ -6,12 +6,12 @@ use ppsw_base::units::counted;
 use ppsw_import::{Outcome, Report};
 
 use super::{Visitor, heading, page};
-use crate::{form::Form, history::Changed, rights::ManagedObject};
+use crate::{form::Form, history::EntryChange, rights::ManagedObject};
 
 /// Changed entries that the page lists.
-const SHOWN: usize = 500;
+const PAGE_SIZE: usize = 500;
 
-/// Remarks about rows that the page lists.
+/// The most remarks about input rows that the page lists.
 const REMARKS_SHOWN: usize = 200;
 
 /// Fields of a form that a preview does not repeat.
@@ -19,16 +19,16 @@ const OWN_FIELDS: [&str; 4] = ["key", "action", "seen", "confirm"];
 
 /// A change to preview.
 pub(crate) struct Preview<'a> {
-    pub(crate) subject: &'a ManagedObject,
-    pub(crate) changes: &'a [Changed],
+    pub(crate) object: &'a ManagedObject,
+    pub(crate) changes: &'a [EntryChange],
     /// Identifies the changes.
     pub(crate) seen: &'a str,
     /// Path to which the form is sent again.
     pub(crate) action: &'a str,
     pub(crate) form: &'a Form,
-    /// Why it was not saved, or what to know before.
+    /// The reasons why the change was not saved, or warnings to read before saving it.
     pub(crate) notices: &'a [String],
-    /// The account of the rows that were pasted or uploaded.
+    /// What has become of each row that was pasted or uploaded.
     pub(crate) report: &'a Report,
     /// New addresses of which it is not known whether mail would reach them.
     pub(crate) unchecked: usize,
@@ -36,29 +36,31 @@ pub(crate) struct Preview<'a> {
     pub(crate) removes_much: bool,
 }
 
-pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
-    let removed = what.changes.iter().filter(|changed| changed.after.is_none()).count();
-    let added = what.changes.iter().filter(|changed| changed.before.is_none()).count();
-    let skipped = what.report.count(Outcome::Invalid) + what.report.count(Outcome::Skipped);
+/// Renders the changes and their warnings. The submitted form is repeated in hidden fields, so that
+/// the server keeps no state between the preview and the save.
+pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
+    let removed = view.changes.iter().filter(|changed| changed.after.is_none()).count();
+    let added = view.changes.iter().filter(|changed| changed.before.is_none()).count();
+    let skipped = view.report.count(Outcome::Invalid) + view.report.count(Outcome::Skipped);
     let body = html! {
-        (heading(what.subject, &what.subject.name, ""))
+        (heading(view.object, &view.object.name, ""))
         h2 { "Preview" }
         p {
-            @if what.changes.is_empty() { "Nothing would change. " }
-            (added) " added, " (what.changes.len().saturating_sub(added + removed)) " changed, " (removed) " removed, "
+            @if view.changes.is_empty() { "Nothing would change. " }
+            (added) " added, " (view.changes.len().saturating_sub(added + removed)) " changed, " (removed) " removed, "
             (skipped) " skipped."
         }
-        @if !what.notices.is_empty() {
-            div.notice.warn role="status" { ul { @for notice in what.notices { li { (notice) } } } }
+        @if !view.notices.is_empty() {
+            div.notice.warn role="status" { ul { @for notice in view.notices { li { (notice) } } } }
         }
-        (remarks(what.report))
-        @if what.unchecked > 0 {
-            p.soft { "For " (counted(what.unchecked, "address")) ", it was not checked whether mail would arrive." }
+        (remarks(view.report))
+        @if view.unchecked > 0 {
+            p.soft { "For " (counted(view.unchecked, "address")) ", it was not checked whether mail would arrive." }
         }
         // Multipart, because percent-encoding could make a large import exceed the limit that its upload has met.
-        form method="post" action=(what.action) enctype="multipart/form-data" {
+        form method="post" action=(view.action) enctype="multipart/form-data" {
             (visitor.key_field())
-            @for (name, value) in what.form.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
+            @for (name, value) in view.form.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
                 @if value.contains(['\n', '\r']) {
                     // A hidden input would lose the line ends.
                     textarea name=(name) hidden { "\n" (value) }
@@ -66,7 +68,7 @@ pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
                     input type="hidden" name=(name) value=(value);
                 }
             }
-            @if what.removes_much {
+            @if view.removes_much {
                 div.field {
                     label {
                         input type="checkbox" name="confirm" value="yes" required;
@@ -75,14 +77,14 @@ pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
                 }
             }
             div.row {
-                @if !what.changes.is_empty() {
-                    input type="hidden" name="seen" value=(what.seen);
+                @if !view.changes.is_empty() {
+                    input type="hidden" name="seen" value=(view.seen);
                     button name="action" value="save" { "Save" }
                 }
                 button.quiet name="action" value="edit" formnovalidate { "Back without saving" }
             }
         }
-        @if !what.changes.is_empty() { (differences(what.changes)) }
+        @if !view.changes.is_empty() { (differences(view.changes)) }
     };
     page("Preview", Some(visitor), body)
 }
@@ -96,7 +98,8 @@ fn remarks(report: &Report) -> Markup {
             div.notice.warn role="status" {
                 ul.long tabindex="0" aria-label="Remarks about the input" {
                     @for remark in remarks.iter().take(REMARKS_SHOWN) {
-                        li { strong { @if remark.outcome == Outcome::Used { "Check" } @else { "Skipped" } } " – " (remark.to_string()) }
+                        @let label = if remark.outcome == Outcome::Used { "Check" } else { "Skipped" };
+                        li { strong { (label) } " – " (remark.to_string()) }
                     }
                     @if more > 0 { li { "and " (more) " more" } }
                 }
@@ -106,31 +109,39 @@ fn remarks(report: &Report) -> Markup {
 }
 
 /// A table of changed entries.
-pub(crate) fn differences(changes: &[Changed]) -> Markup {
+pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
     html! {
         table {
             caption { (counted(changes.len(), "change")) }
             thead { tr { th scope="col" { "Entry" } th scope="col" { "Before" } th scope="col" { "After" } } }
             tbody {
-                @for changed in changes.iter().take(SHOWN) {
+                @for changed in changes.iter().take(PAGE_SIZE) {
                     tr {
                         th scope="row" { bdi { (changed.key) } }
                         td data-label="Before" {
-                            @if let Some(text) = &changed.before { del { bdi { (content(changed, text)) } } } @else { span.soft { "none" } }
+                            @if let Some(text) = &changed.before {
+                                del { bdi { (content(changed, text)) } }
+                            } @else {
+                                span.soft { "none" }
+                            }
                         }
                         td data-label="After" {
-                            @if let Some(text) = &changed.after { ins { bdi { (content(changed, text)) } } } @else { span.soft { "removed" } }
+                            @if let Some(text) = &changed.after {
+                                ins { bdi { (content(changed, text)) } }
+                            } @else {
+                                span.soft { "removed" }
+                            }
                         }
                     }
                 }
             }
         }
-        @if changes.len() > SHOWN { p.soft { "and " (changes.len() - SHOWN) " more" } }
+        @if changes.len() > PAGE_SIZE { p.soft { "and " (changes.len() - PAGE_SIZE) " more" } }
     }
 }
 
 /// The line of an entry without its key, if that comes first.
-fn content<'a>(changed: &Changed, line: &'a str) -> &'a str {
+fn content<'a>(changed: &EntryChange, line: &'a str) -> &'a str {
     let begin =
         line.get(..changed.key.len()).filter(|begin| begin.eq_ignore_ascii_case(&changed.key));
     let rest = begin.and_then(|begin| line.get(begin.len()..)?.trim_start().strip_prefix(':'));

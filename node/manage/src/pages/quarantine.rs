@@ -21,7 +21,7 @@ use crate::{
 
 pub(crate) const PATH: &str = "/manage/me/quarantine";
 
-/// Attachments that a preview names, and the characters of each name.
+/// The most attachments that a preview names, and the longest name that it shows.
 const ATTACHMENTS_MAX: usize = 20;
 const NAME_CHARS_MAX: usize = 255;
 
@@ -79,7 +79,7 @@ pub(crate) struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    pub(crate) fn of(form: &'a Form) -> Self {
+    pub(crate) fn read(form: &'a Form) -> Self {
         Self {
             search: form.get("q"),
             page: form.get("page"),
@@ -99,7 +99,8 @@ impl<'a> Place<'a> {
     }
 
     fn fields(self) -> Markup {
-        html! { @for (name, value) in Form::parse(self.query().as_bytes()).fields() { input type="hidden" name=(name) value=(value); } }
+        let form = Form::parse(self.query().as_bytes());
+        html! { @for (name, value) in form.fields() { input type="hidden" name=(name) value=(value); } }
     }
 
     fn link(self, news: &[(&str, &str)]) -> String {
@@ -118,6 +119,7 @@ impl<'a> Place<'a> {
     }
 }
 
+/// The file names of the attachments of a held message.
 pub(crate) struct Attachments {
     pub(crate) names: Vec<String>,
     /// The whole message was read and understood.
@@ -137,35 +139,38 @@ pub(crate) struct QuarantinePage<'a> {
     pub(crate) wants_digest: bool,
 }
 
-pub(crate) fn list(frame: &Frame<'_>, what: &QuarantinePage<'_>) -> Response {
-    let shown = what.paging.of(&what.listing.messages);
-    let place = Place { row: 0, is_my_mail: false, ..what.place };
+/// Renders one page of the quarantine, and the switch for the daily digest.
+pub(crate) fn list(frame: &Frame<'_>, view: &QuarantinePage<'_>) -> Response {
+    let shown = view.paging.slice(&view.listing.messages);
+    let place = Place { row: 0, is_my_mail: false, ..view.place };
     let body = html! {
-        (success(what.done))
-        @if let Some(text) = what.problem { div.notice.warn role="alert" { p { (text) } } }
-        (gaps(what.listing.is_complete))
+        (success(view.done))
+        @if let Some(text) = view.problem { div.notice.warn role="alert" { p { (text) } } }
+        (gaps(view.listing.is_complete))
         section {
             h2 { "Held as spam" }
-            @if what.paging.found > 1 || !place.search.is_empty() { (paging::search(PATH, place.search, "Sender or subject")) }
+            @if view.paging.found > 1 || !place.search.is_empty() {
+                (paging::search(PATH, place.search, "Sender or subject"))
+            }
             @if !shown.is_empty() {
-                (table(frame, &what.paging.caption("message"), shown, what.subjects, place))
+                (table(frame, &view.paging.caption("message"), shown, view.subjects, place))
                 @if shown.len() > 1 { (selection(frame, place)) }
-                (what.paging.links(PATH, place.search))
-            } @else if place.search.is_empty() && what.listing.is_complete {
+                (view.paging.links(PATH, place.search))
+            } @else if place.search.is_empty() && view.listing.is_complete {
                 p { "No mail is held for you." }
             } @else {
                 p { "No held mail was found." }
             }
             @if shown.len() > 1 { (form(frame, Action::Delete, "Delete all on this page", place, shown)) }
-            @if what.listing.has_more { p.soft { "There is too much to list or search. Older mail appears when you delete some." } }
-            @if what.unsearched > 0 { p.soft { "The subjects of " (counted(what.unsearched, "message")) " could not be searched in time." } }
+            @if view.listing.has_more { p.soft { "There is too much to list or search. Older mail appears when you delete some." } }
+            @if view.unsearched > 0 { p.soft { "The subjects of " (counted(view.unsearched, "message")) " could not be searched in time." } }
         }
         section #digest {
             h2 { "Daily digest" }
             form method="post" action="/manage/me/digest" {
                 (frame.visitor.key_field())
                 (place.fields())
-                @if what.wants_digest {
+                @if view.wants_digest {
                     p { "Each morning, you get a list of the mail that is new here, if there is any." }
                     button.quiet { "Stop the digest" }
                 } @else {
@@ -198,10 +203,14 @@ pub(super) fn table(
                         td {
                             div {
                                 @if messages.len() > 1 && !place.is_my_mail {
-                                    label { input type="checkbox" form="selection" name="id" value=(message.id); (sender(author(message))) }
+                                    label {
+                                        input type="checkbox" form="selection" name="id" value=(message.id);
+                                        (sender(author(message)))
+                                    }
                                 } @else { strong { (sender(author(message))) } }
                             }
-                            a href=(format!("{PATH}/{}?{}", message.id, place.query()).trim_end_matches('?')) { "Subject: " bdi { (subject) } }
+                            @let link = format!("{PATH}/{}?{}", message.id, place.query());
+                            a href=(link.trim_end_matches('?')) { "Subject: " bdi { (subject) } }
                             span.soft { (time(message.received_ms)) " · " bdi { (reason(message)) } }
                         }
                         td { (actions(frame, message, place)) }
@@ -212,6 +221,7 @@ pub(super) fn table(
     }
 }
 
+/// Renders one held message as plain text, with the buttons to release or delete it.
 pub(crate) fn preview(
     frame: &Frame<'_>,
     message: &HeldSpam,
@@ -228,9 +238,13 @@ pub(crate) fn preview(
                 @if message.sender != author(message) { dt { "Sent by" } dd { (sender(&message.sender)) } }
                 dt { "To" } dd { bdi { (message.recipient) } }
                 dt { "Received" } dd { (time(message.received_ms)) }
-                @if let Some(expiry) = expiry { dt { "Kept until" } dd { (time(UnixMs(message.received_ms).plus(expiry).0)) } }
+                @if let Some(expiry) = expiry {
+                    dt { "Kept until" } dd { (time(UnixMs(message.received_ms).plus(expiry).0)) }
+                }
                 dt { "Reason" } dd { bdi { (reason(message)) } }
-                @if !attachments.names.is_empty() || !attachments.is_complete { dt { "Attachments" } dd { (names(attachments)) } }
+                @if !attachments.names.is_empty() || !attachments.is_complete {
+                    dt { "Attachments" } dd { (names(attachments)) }
+                }
             }
             (actions(frame, message, place))
             p.soft { "This is the beginning of its text, without pictures and attachments. The sender may be forged." }
@@ -248,11 +262,14 @@ fn names(Attachments { names, is_complete }: &Attachments) -> Markup {
     }
 }
 
+/// Whether a character is a control character, or changes the direction of the text.
+fn is_hidden(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Replaces the characters with which a sender could disguise the type of a file.
 fn visible(name: &str) -> String {
-    let is_hidden =
-        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    // The end of a name says most about it.
+    // A long name loses its beginning, because the extension matters most.
     let skipped = name.chars().count().saturating_sub(NAME_CHARS_MAX);
     name.chars().skip(skipped).map(|c| if is_hidden(c) { '\u{fffd}' } else { c }).collect()
 }
@@ -269,6 +286,7 @@ fn selection(frame: &Frame<'_>, place: Place<'_>) -> Markup {
     }
 }
 
+/// Returns why a message is held, without the prefix that marks it as unwanted.
 pub(super) fn reason(message: &HeldSpam) -> &str {
     message.reason.strip_prefix(Quarantine::UNWANTED).unwrap_or(&message.reason)
 }
@@ -287,6 +305,7 @@ fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
     }
 }
 
+/// Renders a button that applies an action to some messages.
 fn form(
     frame: &Frame<'_>,
     action: Action,

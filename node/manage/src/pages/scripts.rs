@@ -28,22 +28,23 @@ pub(crate) struct TokensPage {
     pub(crate) problems: Vec<Problem>,
 }
 
+/// Renders the tokens of a domain or list, how to use them, and the form for a new one.
 pub(crate) fn scripts(
     site: &Site,
     visitor: &Visitor,
-    subject: &ManagedObject,
+    object: &ManagedObject,
     tokens: &[Row],
     TokensPage { new, typed, problems }: &TokensPage,
 ) -> Response {
     let url = &site.settings.url;
     let longest = site.cluster.configuration().options().api_token_expiry;
-    let table = match subject.kind {
+    let table = match object.kind {
         Kind::Domain => "aliases",
         Kind::List => "members",
     };
-    let file = format!("{url}{}/{table}.txt", subject.page());
+    let file = format!("{url}{}/{table}.txt", object.page());
     let body = html! {
-        (heading(subject, &subject.name, "API tokens"))
+        (heading(object, &object.name, "API tokens"))
         @if let Some(token) = new {
             div.notice.good role="status" {
                 p { "Copy your new token now. It will not be shown again." }
@@ -52,7 +53,7 @@ pub(crate) fn scripts(
         }
         section {
             h2 { "How to use a token" }
-            p { "A program can read and replace the " (table) " of " bdi { (subject.name) } " with a token in place of a password:" }
+            p { "A program can read and replace the " (table) " of " bdi { (object.name) } " with a token in place of a password:" }
             pre { "curl -H 'Authorization: Bearer TOKEN' " (file) "\ncurl -H 'Authorization: Bearer TOKEN' -T " (table) ".txt " (file) }
             p { "A token works only while its creator is a manager and is not locked." }
         }
@@ -73,10 +74,15 @@ pub(crate) fn scripts(
                                 }
                             }
                             td {
-                                form method="post" action={ (subject.page()) "/scripts" } {
+                                form method="post" action={ (object.page()) "/scripts" } {
                                     (visitor.key_field())
-                                    @if *can_renew { button.quiet name="renew" value=(token.id) aria-label={ "Renew " (token.title) } { "Renew" } " " }
-                                    button.quiet name="revoke" value=(token.id) aria-label={ "Revoke " (token.title) } { "Revoke" }
+                                    @if *can_renew {
+                                        button.quiet name="renew" value=(token.id)
+                                            aria-label={ "Renew " (token.title) } { "Renew" }
+                                        " "
+                                    }
+                                    button.quiet name="revoke" value=(token.id)
+                                        aria-label={ "Revoke " (token.title) } { "Revoke" }
                                 }
                             }
                         }
@@ -86,7 +92,7 @@ pub(crate) fn scripts(
         }
         section {
             h2 { "Create a token" }
-            form method="post" action={ (subject.page()) "/scripts" } {
+            form method="post" action={ (object.page()) "/scripts" } {
                 (visitor.key_field())
                 (Field { name: "name", label: "Purpose", hint: "For example: Nightly export", problems }.input("text", typed.get("name")))
                 (validity::fields(typed, problems, longest))

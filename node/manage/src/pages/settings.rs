@@ -35,33 +35,87 @@ pub(crate) struct SettingsPage<'a> {
     pub(crate) delivery: Delivery,
     pub(crate) limits: SpamLimits,
     pub(crate) may_hold: bool,
-    /// Whether forged bounces are refused. `None`: the site cannot do that.
+    /// Whether forged bounces are refused, or `None` if the site cannot recognise them.
     pub(crate) tags: Option<bool>,
 }
 
-pub(crate) fn settings(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Response {
+impl SettingsPage<'_> {
+    /// Whether the spam form was submitted with problems, so that its input is shown again.
+    fn repeats_spam_form(&self) -> bool {
+        !self.problems.is_empty() && !self.typed.has("address")
+    }
+
+    /// Returns the value to show in a field of the spam form.
+    fn value(&self, name: &str, saved: String) -> String {
+        if self.repeats_spam_form() { self.typed.get(name).to_owned() } else { saved }
+    }
+
+    fn threshold(
+        &self,
+        name: &str,
+        label: &str,
+        hint: &str,
+        saved: Option<i32>,
+        default: SiteLimit,
+    ) -> Markup {
+        let mut thresholds = THRESHOLDS.to_vec();
+        if let Some(score) = saved
+            && THRESHOLDS.iter().all(|(known, _)| *known != score)
+        {
+            thresholds.push((score, "Your own limit"));
+        }
+
+        let mut options = vec![(String::new(), default_limit(default))];
+        for (score, text) in thresholds {
+            options.push((score.to_string(), format!("{text} (over {score} points)")));
+        }
+        let options: Vec<_> =
+            options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
+
+        let chosen = self.value(name, saved.map(|score| score.to_string()).unwrap_or_default());
+        Field { name, label, hint, problems: self.problems }.choice(&options, &chosen)
+    }
+
+    fn senders(&self, name: &str, label: &str, hint: &str, saved: &[String]) -> Markup {
+        let value = self.value(name, saved.join("\n"));
+        Field { name, label, hint, problems: self.problems }.addresses(4, &value)
+    }
+}
+
+pub(crate) fn settings(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Response {
     let body = html! {
-        (success(what.done))
+        (success(view.done))
         p { @if frame.addresses.len() > 1 { "Your addresses are " } @else { "Your address is " } bdi { (frame.addresses.join(", ")) } "." }
-        @if !what.aliases.is_empty() { p { "You also get the mail for " bdi { (what.aliases.join(", ")) } "." } }
-        @if frame.configuration.offers(UserPage::Forwarding) { (forwarding(frame, what)) } @else { (describe(&what.delivery)) }
-        @if frame.configuration.offers(UserPage::Spam) { (spam(frame, what)) }
+        @if !view.aliases.is_empty() { p { "You also get the mail for " bdi { (view.aliases.join(", ")) } "." } }
+        @if frame.configuration.offers(UserPage::Forwarding) {
+            (forwarding(frame, view))
+        } @else {
+            (describe(&view.delivery))
+        }
+        @if frame.configuration.offers(UserPage::Spam) { (spam(frame, view)) }
     };
     frame.page("Settings", body)
 }
 
 /// Explains why the route differs from the user's choice, if it does.
 fn difference(delivery: &Delivery, chosen: Option<&Forwarding>) -> Markup {
-    let forwarded = || delivery.routes.iter().flat_map(|route| &route.ordinary.forwarded);
-    let is_chosen =
-        |address: &String| chosen.is_some_and(|it| AddrSpec::new(address).is_same(&it.address));
+    let mut reaches_chosen = false;
+    let mut reaches_others = false;
+    for address in delivery.routes.iter().flat_map(|route| &route.ordinary.forwarded) {
+        if chosen.is_some_and(|it| AddrSpec::new(address).is_same(&it.address)) {
+            reaches_chosen = true;
+        } else {
+            reaches_others = true;
+        }
+    }
+
     html! {
-        @if let Some(chosen) = chosen.filter(|_| !forwarded().any(is_chosen)) {
+        @if let Some(chosen) = chosen.filter(|_| !reaches_chosen) {
             div.notice.warn {
                 p { "Your forwarding to " bdi { (chosen.address) } " has no effect at the moment. Choose another address, or ask your help desk." }
             }
         }
-        @if !forwarded().all(is_chosen) {
+        @if reaches_others {
             p.soft { "Ask your help desk to change a forwarding that was not set up on this page." }
         }
     }
@@ -76,14 +130,16 @@ fn default_limit(limit: SiteLimit) -> String {
     }
 }
 
+/// Renders where the user's mail goes now, and the form that changes it.
 fn forwarding(
     frame: &Frame<'_>,
     SettingsPage { record, typed, problems, delivery, .. }: &SettingsPage<'_>,
 ) -> Markup {
     let current = record.forwarding.as_ref();
-    let (address, keeps_copy) = match typed.has("address") {
-        true => (typed.get("address"), typed.has("keep")),
-        false => current.map_or(("", false), |it| (it.address.as_str(), it.keeps_copy)),
+    let (address, keeps_copy) = if typed.has("address") {
+        (typed.get("address"), typed.has("keep"))
+    } else {
+        current.map_or(("", false), |it| (it.address.as_str(), it.keeps_copy))
     };
     let hint = "An outside address first gets a mail with a link, with which you confirm it. If mail to it fails, a bounce from its provider may show it to the sender.";
     html! {
@@ -112,6 +168,7 @@ fn forwarding(
     }
 }
 
+/// Renders the page that a confirmation link opens.
 pub(crate) fn confirm(frame: &Frame<'_>, forwarding: &Forwarding, link: &str) -> Response {
     let body = html! {
         section {
@@ -131,8 +188,8 @@ pub(crate) fn confirm(frame: &Frame<'_>, forwarding: &Forwarding, link: &str) ->
 }
 
 /// Encodes the saved choices, by which the form can later tell what the user has changed in it.
-fn seen_choices(what: &SettingsPage<'_>) -> String {
-    let choices = &what.record.spam;
+fn seen_choices(view: &SettingsPage<'_>) -> String {
+    let choices = &view.record.spam;
     let [junk, hold, reject] = [choices.junk, choices.hold, choices.reject]
         .map(|score| score.map(|it| it.to_string()).unwrap_or_default());
     query(&[
@@ -141,11 +198,11 @@ fn seen_choices(what: &SettingsPage<'_>) -> String {
         ("reject", &reject),
         ("accept", &choices.accepted.join("\n")),
         ("refuse", &choices.refused.join("\n")),
-        ("tag", if what.tags == Some(true) { "yes" } else { "" }),
+        ("tag", if view.tags == Some(true) { "yes" } else { "" }),
     ])
 }
 
-/// Encodes the saved forwarding for the same purpose.
+/// Encodes the saved forwarding, so that a change since the form was opened is noticed.
 pub(crate) fn seen_forwarding(record: &Record) -> String {
     record
         .forwarding
@@ -154,29 +211,11 @@ pub(crate) fn seen_forwarding(record: &Record) -> String {
         .unwrap_or_default()
 }
 
-fn spam(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Markup {
-    let SettingsPage { record, typed, problems, limits, .. } = *what;
-    let (is_typed, choices) = (!problems.is_empty() && !typed.has("address"), &record.spam);
-    let value =
-        |name: &str, saved: String| if is_typed { typed.get(name).to_owned() } else { saved };
-    let threshold =
-        |name: &str, label: &str, hint: &str, saved: Option<i32>, default: SiteLimit| {
-            let mut options = vec![(String::new(), default_limit(default))];
-            let other = saved.filter(|score| THRESHOLDS.iter().all(|(known, _)| known != score));
-            let all = THRESHOLDS.into_iter().chain(other.map(|score| (score, "Your own limit")));
-            options.extend(
-                all.map(|(score, text)| {
-                    (score.to_string(), format!("{text} (over {score} points)"))
-                }),
-            );
-            let options: Vec<_> =
-                options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
-            let chosen = value(name, saved.map(|score| score.to_string()).unwrap_or_default());
-            Field { name, label, hint, problems }.choice(&options, &chosen)
-        };
-    let senders = |name: &str, label: &str, hint: &str, saved: &[String]| {
-        Field { name, label, hint, problems }.addresses(4, &value(name, saved.join("\n")))
-    };
+/// Renders the form with the spam thresholds and the lists of senders.
+fn spam(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
+    let SettingsPage { record, typed, limits, .. } = *view;
+    let is_typed = view.repeats_spam_form();
+    let choices = &record.spam;
     html! {
         section {
             h2 { "Spam" }
@@ -188,15 +227,15 @@ fn spam(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Markup {
             }
             form method="post" action="/manage/me/spam" {
                 (frame.visitor.key_field())
-                input type="hidden" name="seen" value=(value("seen", seen_choices(what)));
-                (threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
-                @if what.may_hold { (threshold("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
-                (threshold("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
+                input type="hidden" name="seen" value=(view.value("seen", seen_choices(view)));
+                (view.threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
+                @if view.may_hold { (view.threshold("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
+                (view.threshold("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
                 div.columns {
-                    (senders("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
-                    (senders("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
+                    (view.senders("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
+                    (view.senders("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
                 }
-                @if let Some(tags) = what.tags {
+                @if let Some(tags) = view.tags {
                     (checkbox("tag", "yes", if is_typed { typed.has("tag") } else { tags }, "Refuse bounces of mail that I have not sent"))
                     p.soft { "This takes full effect after 30 days. Use it only if you send all your mail through our servers." }
                 }

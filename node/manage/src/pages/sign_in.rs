@@ -29,7 +29,9 @@ pub(crate) fn sign_in(site: &Site, to: &str, user: &str, problem: Option<&str>) 
                 input type="hidden" name="to" value=(to);
                 div.field {
                     label for="user" { "User name" }
-                    input #user name="user" value=(user) aria-invalid=[problem.map(|_| "true")] autofocus[problem.is_some()] autocomplete="username" autocapitalize="none" spellcheck="false" required;
+                    input #user name="user" value=(user) aria-invalid=[problem.map(|_| "true")]
+                        autofocus[problem.is_some()] autocomplete="username" autocapitalize="none"
+                        spellcheck="false" required;
                 }
                 div.field {
                     label for="password" { "Password" }

@@ -10,14 +10,14 @@ use ppsw_proto::control::UserLock;
 
 use super::{
     Visitor, delivery, fields::Field, help_desk::frame, passwords::last_use, preview::differences,
-    query, success, time, validity,
+    query, success_if, time, validity,
 };
 use crate::{
     entry::Problem,
     error::PageError,
     form::Form,
     site::Site,
-    users::named::{Change, Named},
+    users::named::{Change, NamedUser},
 };
 
 pub(crate) const LOCKED_BY_ADMINISTRATOR: &str =
@@ -27,9 +27,9 @@ pub(crate) const LOCKED_BY_ADMINISTRATOR: &str =
 const CHANGES_SHOWN: usize = 50;
 
 /// The facts about a user.
-pub(crate) struct Known<'a> {
+pub(crate) struct UserDetails<'a> {
     pub(crate) site: &'a Site,
-    pub(crate) named: &'a Named,
+    pub(crate) named: &'a NamedUser,
     pub(crate) addresses: Vec<String>,
     pub(crate) delivery: Delivery,
     pub(crate) locks: Vec<UserLock>,
@@ -38,18 +38,19 @@ pub(crate) struct Known<'a> {
     pub(crate) changes: Option<Result<Vec<Change>, PageError>>,
 }
 
+/// Renders the user who was looked up, if any, and the form to look up another.
 pub(crate) fn users(
     visitor: &Visitor,
     form: &Form,
     problems: &[Problem],
-    known: Option<&Known<'_>>,
+    user_details: Option<&UserDetails<'_>>,
 ) -> Response {
     let body = html! {
-        (success(form.has("done").then_some("Done. The change applies on all servers.")))
-        @if let Some(known) = known {
-            (known.access(visitor, form, problems))
-            (known.settings(visitor))
-            (known.history(visitor))
+        (success_if(form.has("done"), "Done. The change applies on all servers."))
+        @if let Some(user_details) = user_details {
+            (user_details.access(visitor, form, problems))
+            (user_details.settings(visitor))
+            (user_details.history(visitor))
         }
         section {
             h2 { "Look up a user" }
@@ -62,7 +63,7 @@ pub(crate) fn users(
     frame(visitor, "Users", body)
 }
 
-impl Known<'_> {
+impl UserDetails<'_> {
     fn form(&self, visitor: &Visitor, content: &Markup) -> Markup {
         html! {
             form method="post" action="/manage/helpdesk/users" {
@@ -71,6 +72,10 @@ impl Known<'_> {
                 (content)
             }
         }
+    }
+
+    fn button(&self, visitor: &Visitor, action: &str, label: &str) -> Markup {
+        self.form(visitor, &html! { p { button.quiet name="action" value=(action) { (label) } } })
     }
 
     fn access(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
@@ -84,7 +89,12 @@ impl Known<'_> {
                     p { "Addresses: " bdi { (self.addresses.join(", ")) } }
                 }
                 @for lock in &self.locks {
-                    div.notice.bad { p { "Locked by " bdi { (lock.by) } " since " (time(lock.since_ms)) ": " bdi { (lock.reason) } } }
+                    div.notice.bad {
+                        p {
+                            "Locked by " bdi { (lock.by) } " since " (time(lock.since_ms)) ": "
+                            bdi { (lock.reason) }
+                        }
+                    }
                 }
                 @if self.locks.is_empty() {
                     (self.form(visitor, &html! {
@@ -107,23 +117,21 @@ impl Known<'_> {
         let cluster = &self.site.cluster;
         let has_forwarding = record.forwarding.is_some() || record.unconfirmed_forwarding.is_some();
         let has_secrets = !record.application_passwords.is_empty() || !tokens.is_empty();
-        let button = |action: &str, label: &str| {
-            self.form(
-                visitor,
-                &html! { p { button.quiet name="action" value=(action) { (label) } } },
-            )
-        };
         html! {
             section {
                 h2 { "Settings" }
                 h3 { "Forwarding" }
                 (delivery::describe(&self.delivery))
-                @if let Some(forwarding) = &record.forwarding { p { "The user has chosen the address " bdi { (forwarding.address) } "." } }
-                @if let Some(pending) = &record.unconfirmed_forwarding { p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." } }
-                @if has_forwarding { (button("reset-forwarding", "Remove the forwarding")) }
+                @if let Some(forwarding) = &record.forwarding {
+                    p { "The user has chosen the address " bdi { (forwarding.address) } "." }
+                }
+                @if let Some(pending) = &record.unconfirmed_forwarding {
+                    p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." }
+                }
+                @if has_forwarding { (self.button(visitor, "reset-forwarding", "Remove the forwarding")) }
                 h3 { "Spam" }
                 @for sentence in &spam { p { (sentence) } }
-                @if spam.is_empty() { p { "The user has made no choices." } } @else { (button("reset-spam", "Remove the spam choices")) }
+                @if spam.is_empty() { p { "The user has made no choices." } } @else { (self.button(visitor, "reset-spam", "Remove the spam choices")) }
                 h3 { "Application passwords and API tokens" }
                 @for password in &record.application_passwords {
                     p {
@@ -133,11 +141,13 @@ impl Known<'_> {
                         (validity::describe(&password.validity, cluster.now_ms()))
                     }
                 }
-                @for (subject, token) in &tokens { p { strong { bdi { (token.title) } } " is a token for " (subject.to_string()) "." } }
-                @if has_secrets { (button("reset-secrets", "Revoke the passwords and tokens")) } @else { p { "There are none." } }
+                @for (object, token) in &tokens {
+                    p { strong { bdi { (token.title) } } " is a token for " (object.to_string()) "." }
+                }
+                @if has_secrets { (self.button(visitor, "reset-secrets", "Revoke the passwords and tokens")) } @else { p { "There are none." } }
                 @if has_forwarding || has_secrets || !spam.is_empty() {
                     p.soft { "Remove these settings if somebody else has used the account. A new password does not end them." }
-                    (button("reset", "Remove all of these"))
+                    (self.button(visitor, "reset", "Remove all of these"))
                 }
             }
         }
@@ -153,20 +163,24 @@ impl Known<'_> {
                     Some(Err(error)) => { p { "The changes cannot be listed now: " (error.to_string()) } }
                     Some(Ok(changes)) => {
                         @if changes.is_empty() { p { "There are none." } }
-                        @for change in changes.iter().take(CHANGES_SHOWN) { (self.change(visitor, change)) }
-                        @if changes.len() > CHANGES_SHOWN { p { "These are the newest " (CHANGES_SHOWN) " of " (changes.len()) " changes." } }
+                        @for change in changes.iter().take(CHANGES_SHOWN) {
+                            (self.change(visitor, change))
+                        }
+                        @if changes.len() > CHANGES_SHOWN {
+                            p { "These are the newest " (CHANGES_SHOWN) " of " (changes.len()) " changes." }
+                        }
                     }
                 }
             }
         }
     }
 
-    fn change(&self, visitor: &Visitor, Change { subject, record, .. }: &Change) -> Markup {
+    fn change(&self, visitor: &Visitor, Change { object, record, .. }: &Change) -> Markup {
         html! {
-            h3 { "In " (subject.to_string()) ": " bdi { (record.what) } }
+            h3 { "In " (object.to_string()) ": " bdi { (record.what) } }
             details { summary { (time(record.at_ms)) } (differences(&record.entries)) }
             (self.form(visitor, &html! {
-                input type="hidden" name="page" value=(subject.page());
+                input type="hidden" name="page" value=(object.page());
                 input type="hidden" name="number" value=(record.number);
                 button.quiet name="action" value="undo" aria-label={ "Undo: " (record.what) } { "Undo" }
             }))

@@ -8,6 +8,7 @@ use ppsw_policy::accounts::CredentialValidity;
 use super::{fields::Field, time};
 use crate::{entry::Problem, form::Form, validity::days};
 
+/// Says when a password or token expires, and from where it works.
 pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
     let networks: Vec<String> = validity.networks.iter().map(ToString::to_string).collect();
     let verb = if validity.has_expired(now_ms) { "Expired" } else { "Expires" };
@@ -17,6 +18,7 @@ pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
     }
 }
 
+/// Renders the form fields for these limits. `longest` is the site's maximum lifetime.
 pub(super) fn fields(form: &Form, problems: &[Problem], longest: Option<Duration>) -> Markup {
     let if_empty = match longest {
         Some(longest) => format!("for the maximum, which is {}", days(longest)),

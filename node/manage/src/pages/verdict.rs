@@ -12,13 +12,15 @@ pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
     html! {
         div #health class={ "health " (flow.level) } {
             strong { (flow.sentence) }
-            @if let (Some(next_step), Some(entry)) = (&flow.next_step, &flow.runbook) {
+            @if let Some((next_step, entry)) = flow.next_step.as_ref().zip(flow.runbook.as_ref()) {
                 p { (with_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
             }
             @if !flow.others.is_empty() {
                 ul {
                     @for text in flow.others.iter().take(OTHERS_MAX) { li { (text) } }
-                    @if flow.others.len() > OTHERS_MAX { li { "and " (flow.others.len() - OTHERS_MAX) " more" } }
+                    @if flow.others.len() > OTHERS_MAX {
+                        li { "and " (flow.others.len() - OTHERS_MAX) " more" }
+                    }
                 }
             }
         }
@@ -27,5 +29,9 @@ pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
 
 /// Marks up what stands between backticks.
 fn with_code(text: &str) -> Markup {
-    html! { @for (place, part) in text.split('`').enumerate() { @if place % 2 == 1 { code { (part) } } @else { (part) } } }
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
 }

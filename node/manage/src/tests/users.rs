@@ -331,7 +331,7 @@ async fn list_that_was_joined_with_a_personal_alias_is_shown() {
 async fn only_mail_that_has_reached_a_person_is_called_delivered() {
     let world = World::with_users();
     let uma = world.visit("uma").await;
-    for (delivery, fate) in [
+    for (delivery, status) in [
         (json!({ "address": "uma@store.example", "parents": ["uma@u.example"] }), "Delivered"),
         (json!({ "address": "vic@u.example", "parents": ["uma@u.example"] }), "Sent to another"),
         (json!({ "address": "uma@u.example", "discarded": true }), "Not delivered"),
@@ -339,6 +339,6 @@ async fn only_mail_that_has_reached_a_person_is_called_delivered() {
         let arrival = json!({ "recipients": ["uma@u.example"], "accounts": ["uma@u.example"] });
         world.services().mail_log = logged("arrival", arrival) + &logged("delivery", delivery);
         let page = uma.get("/manage/me/mail").await.text;
-        assert!(page.contains(&format!("\">{fate}")), "{page}");
+        assert!(page.contains(&format!("\">{status}")), "{page}");
     }
 }

@@ -18,7 +18,7 @@ use ppsw_proto::control::{
 use super::{
     in_use::{self, Signs},
     mentions::{self, Mention, PASSWORDS},
-    named::{Named, is_erased},
+    named::{NamedUser, is_erased},
     places::{self, Role},
 };
 use crate::{cluster::Operation, error::PageError, services::Actor, session::User, site::Site};
@@ -31,7 +31,9 @@ const SENTENCES_MAX: usize = 5_000;
 pub fn abridged(mut sentences: Vec<String>) -> Vec<String> {
     let more = sentences.len().saturating_sub(SENTENCES_MAX);
     sentences.truncate(SENTENCES_MAX);
-    sentences.extend((more > 0).then(|| format!("There are {more} more.")));
+    if more > 0 {
+        sentences.push(format!("There are {more} more."));
+    }
     sentences
 }
 
@@ -55,6 +57,7 @@ pub async fn change_user(
             "this needs version 0.4.0 on all nodes: update them".to_owned(),
         ));
     }
+
     let mut job =
         Job { site, by, reason, is_dry_run: dry_run, changed: Vec::new(), remaining: Vec::new() };
     let result = match change {
@@ -78,8 +81,8 @@ pub async fn change_user(
 
 /// Finds a person by their own name. An alias may lead to somebody else than the administrator
 /// expects, such as a successor.
-fn by_own_name(site: &Site, typed: &str) -> Result<Named, PageError> {
-    let named = Named::of_argument(site, typed)?;
+fn by_own_name(site: &Site, typed: &str) -> Result<NamedUser, PageError> {
+    let named = NamedUser::from_argument(site, typed)?;
     match named.account.as_ref().map(Account::address) {
         Some(own) if AddrSpec::new(own).local() != AddrSpec::new(&named.typed).local() => {
             Err(PageError::Refused(format!(
@@ -90,8 +93,9 @@ fn by_own_name(site: &Site, typed: &str) -> Result<Named, PageError> {
     }
 }
 
-/// Whether this is only a record of an older version, whose name may be that of other people.
-fn is_unclaimed(named: &Named) -> bool {
+/// Whether the account is only a record that an older version stored under a bare name. Other
+/// people may have the same name.
+fn is_unclaimed(named: &NamedUser) -> bool {
     named.account.as_ref().is_some_and(|account| !account.address().contains('@'))
 }
 
@@ -103,6 +107,7 @@ fn check_owner(configuration: &Configuration, account: &Account) -> Result<(), S
     }
 }
 
+/// Returns the operation that renames a person, provided that neither name has changed hands.
 fn renaming(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
     let from = from.clone();
     let to = to.clone();
@@ -113,12 +118,15 @@ fn renaming(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
     })
 }
 
+/// One command while it is carried out, with the sentences for its reply.
 struct Job<'a> {
     site: &'a Site,
     by: &'a str,
     reason: String,
     is_dry_run: bool,
+    /// What the command has changed, or would change.
     changed: Vec<String>,
+    /// What is left for the administrator to do.
     remaining: Vec<String>,
 }
 
@@ -134,6 +142,7 @@ impl Job<'_> {
                 "there is no user {new}: add the name to your user tables first"
             ))
         })?;
+
         // Other objections come first, because `--force` does not overrule them.
         self.check(&renaming(&from, &to, PriorUse::default()))?;
         let undone = named.configuration.rename_to_undo(&from, &to);
@@ -141,7 +150,9 @@ impl Job<'_> {
             Some(prior_use) => prior_use,
             None => self.prior_use(&to, *force).await?,
         };
-        // A colleague who has been quiet shows no signs of use, and nothing else would show a typo.
+
+        // The forwarding is reported so that a mistyped new name gets noticed. If that name belongs
+        // to a colleague who has been inactive, nothing else would reveal the mistake.
         let record = from.record(named.configuration.tables());
         if let Some(forwarding) = record.and_then(|it| it.forwarding) {
             self.changed.push(format!(
@@ -150,6 +161,7 @@ impl Job<'_> {
                 forwarding.address
             ));
         }
+
         // The person moves last, because the old name no longer finds their entries after that.
         if !is_unclaimed(&named) {
             self.copy_lock(&named, &to).await?;
@@ -161,6 +173,7 @@ impl Job<'_> {
                 "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
             ));
         }
+
         let operation = renaming(&from, &to, prior_use);
         self.store("renamed a user", operation).await?;
         self.log(&named.name, &format!("renamed to {}", to.name()));
@@ -195,7 +208,7 @@ impl Job<'_> {
         Ok(prior_use)
     }
 
-    async fn copy_lock(&mut self, named: &Named, to: &Account) -> Result<(), PageError> {
+    async fn copy_lock(&mut self, named: &NamedUser, to: &Account) -> Result<(), PageError> {
         let cluster = &self.site.cluster;
         let Some(lock) = named.locks(self.site).pop() else { return Ok(()) };
         if !self.is_dry_run {
@@ -217,6 +230,7 @@ impl Job<'_> {
                 "{name} has no web sessions, application passwords, forwarding, choices or rights."
             ));
         }
+
         if is_unclaimed(&named) {
             self.remaining.push(format!(
                 "Only a record of an older version is erased. Check `ppswctl user show {name}`."
@@ -228,6 +242,7 @@ impl Job<'_> {
         if named.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
             return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
         }
+
         self.log(&named.name, "removed");
         if self.site.has_sign_on() || named.configuration.options().has_login_server() {
             self.remaining.push(format!("Disable {name} in your directory or single sign-on."));
@@ -267,6 +282,7 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Tries an operation on the current configuration, without storing its result.
     fn check(&self, operation: &Operation) -> Result<(), PageError> {
         let moment = Moment { now_ms: self.site.cluster.now_ms(), cause: Cause::Change };
         operation(&self.site.cluster.configuration(), moment).map(drop).map_err(PageError::Refused)
@@ -288,10 +304,10 @@ impl Job<'_> {
         }
     }
 
-    /// Leaves the tables in `kept` as they are.
+    /// Gives the person's entries to `new`, or else removes them, except in the tables `kept`.
     async fn edit_tables(
         &mut self,
-        named: &Named,
+        named: &NamedUser,
         new: Option<&Account>,
         kept: &[String],
     ) -> Result<(), PageError> {
@@ -304,7 +320,7 @@ impl Job<'_> {
             let mut draft = place.draft(self.site, named, new).await?;
             if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {
                 self.remaining
-                    .push(format!("Appoint a manager for {}, which has no other.", place.subject));
+                    .push(format!("Appoint a manager for {}, which has no other.", place.object));
             }
             let is_moved = draft.changes().iter().any(|changed| changed.after.is_some());
             if !self.is_dry_run {
@@ -324,7 +340,7 @@ impl Job<'_> {
     }
 
     /// Names what only the administrator or another user can change.
-    fn list_remains(&mut self, named: &Named) {
+    fn list_remains(&mut self, named: &NamedUser) {
         let name = &named.name;
         for Mention { table, key, .. } in mentions::in_tables(named) {
             self.remaining.push(match table.as_str() {

@@ -3,7 +3,7 @@
 use ppsw_policy::accounts::{Account, PriorUse};
 use ppsw_proto::control::MailLogQuery;
 
-use super::{named::Named, places};
+use super::{named::NamedUser, places};
 use crate::{error::PageError, search::time_ms, services::Searched, site::Site};
 
 /// The mail log is searched for this time, which is longer than most holidays.
@@ -18,8 +18,9 @@ pub(super) struct Signs {
     pub(super) is_complete: bool,
 }
 
+/// Checks the tables, the locks and the mail log for traces of an account.
 pub(super) async fn signs(site: &Site, account: &Account) -> Result<Signs, PageError> {
-    let named = Named::of_argument(site, account.address())?;
+    let named = NamedUser::from_argument(site, account.address())?;
     // These entries were meant for an earlier owner of the name.
     let void = named.void_grants();
     let mut tables: Vec<String> =
@@ -27,11 +28,13 @@ pub(super) async fn signs(site: &Site, account: &Account) -> Result<Signs, PageE
     tables.retain(|table| !void.contains(table));
     let mut grants = named.configuration.grants_of(account);
     grants.retain(|grant| !void.contains(grant));
+
     let first_table = tables.first().or_else(|| grants.first());
     let mut found = Vec::from_iter(first_table.map(|table| format!("is named in {table}")));
     if !named.locks(site).is_empty() {
         found.push("is locked".to_owned());
     }
+
     let since_ms = site.cluster.now_ms().saturating_sub(SEARCHED_MS);
     let since_ms = since_ms.max(named.configuration.first_day(account));
     let any = MailLogQuery { since_ms, limit: 1, ..MailLogQuery::default() };
@@ -47,6 +50,7 @@ pub(super) async fn signs(site: &Site, account: &Account) -> Result<Signs, PageE
             }
         }
     }
+
     let prior_use = PriorUse { is_in_use: !found.is_empty(), tables };
     Ok(Signs { found, prior_use, is_complete })
 }

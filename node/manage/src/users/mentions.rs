@@ -3,7 +3,7 @@
 use ppsw_policy::route::redirect::{Item, items};
 use serde::Serialize;
 
-use super::{named::Named, places::Role};
+use super::{named::NamedUser, places::Role};
 
 pub(super) const PASSWORDS: &str = "users/passwd";
 
@@ -16,9 +16,10 @@ pub(super) struct Mention {
     value: Option<String>,
 }
 
-pub(super) fn in_tables(named: &Named) -> Vec<Mention> {
+/// Returns the entries that have the person as their key or as a target. Account records and the
+/// tables of a [`Role`] are skipped, because the commands change those themselves.
+pub(super) fn in_tables(named: &NamedUser) -> Vec<Mention> {
     let tables = named.configuration.tables();
-    let is_target = |item: &Item<'_>| matches!(item, Item::Address(it) if named.is_called(it));
     let mut mentions = Vec::new();
     for table in tables.names() {
         let (path, domain) = match *table.split('/').collect::<Vec<_>>() {
@@ -28,15 +29,16 @@ pub(super) fn in_tables(named: &Named) -> Vec<Mention> {
             [name] if !tables.is_patterns(name) => (format!("tables/{name}"), None),
             _ => (table.to_owned(), None),
         };
+
         let lines = tables.lines(table).unwrap_or_default().iter().map(|it| (it.as_str(), "", 0));
         for (key, value, _) in tables.values(table).chain(lines) {
             let is_own = match domain {
                 Some(domain) => named.may_be_in(key) && named.is_called(&format!("{key}@{domain}")),
                 None => named.is_called(key),
             };
-            if is_own || (named.may_be_in(value) && items(value).iter().any(is_target)) {
-                let value =
-                    (is_own && table != PASSWORDS && !value.is_empty()).then(|| value.to_owned());
+            if is_own || is_target(named, value) {
+                let shows_value = is_own && table != PASSWORDS && !value.is_empty();
+                let value = if shows_value { Some(value.to_owned()) } else { None };
                 mentions.push(Mention { table: path.clone(), key: key.to_owned(), value });
             }
         }
@@ -45,8 +47,14 @@ pub(super) fn in_tables(named: &Named) -> Vec<Mention> {
     mentions
 }
 
+/// Whether the person is among the addresses in the value of an entry.
+fn is_target(named: &NamedUser, value: &str) -> bool {
+    named.may_be_in(value)
+        && items(value).iter().any(|item| matches!(item, Item::Address(it) if named.is_called(it)))
+}
+
 /// Returns the addresses of the users who forward their mail to a person.
-pub(super) fn forwarders(named: &Named) -> Vec<String> {
+pub(super) fn forwarders(named: &NamedUser) -> Vec<String> {
     let mut accounts = named.configuration.accounts_with("forward=");
     accounts.retain(|account| {
         let forwarding = account.record(named.configuration.tables()).and_then(|it| it.forwarding);

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A person whom an administrator or the help desk has named.
-pub(crate) struct Named {
+pub(crate) struct NamedUser {
     pub(crate) configuration: Arc<Configuration>,
     /// This is missing for a guest, who can sign in but has no mailbox here.
     pub(crate) account: Option<Account>,
@@ -32,7 +32,7 @@ pub(crate) struct Named {
 
 /// A change in the history of a domain or list.
 pub(crate) struct Change {
-    pub(crate) subject: ManagedObject,
+    pub(crate) object: ManagedObject,
     pub(crate) record: history::Record,
     pub(crate) is_undone: bool,
 }
@@ -46,6 +46,7 @@ pub(super) fn is_erased(account: &Account) -> bool {
     account.id().is_empty()
 }
 
+/// Whether two accounts are one person. Erased accounts have no id, so their addresses decide.
 fn is_same(one: &Account, other: &Account) -> bool {
     one.id() == other.id() && (!is_erased(one) || one.address() == other.address())
 }
@@ -57,25 +58,30 @@ fn holder(configuration: &Configuration, address: &str, person: &Account) -> Opt
 
 /// Returns the present or former account with a name, which may have a suffix.
 fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
-    configuration.account_on_file(name).or_else(|| {
-        let (local, domain) = AddrSpec::new(name).parts()?;
-        let owner = configuration.owner_of(name);
-        // A leaver's addresses lead nowhere, so only `+` is known to begin a suffix.
-        let delimiters = if owner.is_some() { configuration.delimiters() } else { "+" };
-        let (base, _) = local.split_once(|c| delimiters.contains(c))?;
-        let account = configuration.account_on_file(&format!("{base}@{domain}"))?;
-        owner.is_none_or(|owner| is_same(&owner, &account)).then_some(account)
-    })
+    if let Some(account) = configuration.account_on_file(name) {
+        return Some(account);
+    }
+
+    let (local, domain) = AddrSpec::new(name).parts()?;
+    let owner = configuration.owner_of(name);
+    // A leaver's addresses lead nowhere, so only `+` is known to begin a suffix.
+    let delimiters = if owner.is_some() { configuration.delimiters() } else { "+" };
+    let (base, _) = local.split_once(|c| delimiters.contains(c))?;
+    let account = configuration.account_on_file(&format!("{base}@{domain}"))?;
+    match owner {
+        Some(owner) if !is_same(&owner, &account) => None,
+        _ => Some(account),
+    }
 }
 
-/// Follows a change of name.
+/// Returns the account under its current name, if the person has been renamed.
 fn present(configuration: &Configuration, account: Account) -> Account {
     let mut addresses = vec![account.address().to_owned()];
     addresses.extend(configuration.former_addresses(&account));
     addresses.iter().find_map(|it| holder(configuration, it, &account)).unwrap_or(account)
 }
 
-impl Named {
+impl NamedUser {
     /// Returns `None` if the text cannot be the name or the address of one user.
     pub(crate) fn read(site: &Site, typed: &str) -> Option<Self> {
         let typed = canonical_user(&crate::typed::bare(typed));
@@ -85,6 +91,7 @@ impl Named {
         let configuration = site.cluster.configuration();
         let account = account_of(&configuration, &typed).map(|it| present(&configuration, it));
         let name = account.as_ref().map_or(typed.as_str(), Account::name).to_owned();
+
         let mut names = BTreeSet::new();
         if let Some(account) = &account {
             names.extend(configuration.login_names(account));
@@ -104,10 +111,12 @@ impl Named {
     }
 
     /// Reads an argument of `ppswctl user`.
-    pub(super) fn of_argument(site: &Site, typed: &str) -> Result<Self, PageError> {
-        let text =
-            || format!("expected the name or the address of one user, found \"{typed:.100}\"");
-        Self::read(site, typed).ok_or_else(|| PageError::Refused(text()))
+    pub(super) fn from_argument(site: &Site, typed: &str) -> Result<Self, PageError> {
+        Self::read(site, typed).ok_or_else(|| {
+            PageError::Refused(format!(
+                "expected the name or the address of one user, found \"{typed:.100}\""
+            ))
+        })
     }
 
     /// Whether the user tables have this person now.
@@ -135,10 +144,11 @@ impl Named {
             return false;
         }
         let name = canonical_user(name);
-        let is_owner = |own: &Account| {
-            account_of(&self.configuration, &name).is_some_and(|it| is_same(&it, own))
-        };
-        self.names.contains(&name) || self.account.as_ref().is_some_and(is_owner)
+        if self.names.contains(&name) {
+            return true;
+        }
+        let Some(own) = &self.account else { return false };
+        account_of(&self.configuration, &name).is_some_and(|it| is_same(&it, own))
     }
 
     pub(crate) fn record(&self) -> Record {
@@ -171,14 +181,14 @@ impl Named {
     pub(crate) async fn changes(
         &self,
         site: &Site,
-        subjects: BTreeSet<ManagedObject>,
+        objects: BTreeSet<ManagedObject>,
         since_ms: u64,
     ) -> Result<Vec<Change>, PageError> {
         let first_day = self.account.as_ref().map_or(0, |it| self.configuration.first_day(it));
         let since_ms = since_ms.max(first_day);
         let mut changes = Vec::new();
-        for subject in subjects {
-            let text = site.cluster.read(&subject.path(history::TABLE)).await;
+        for object in objects {
+            let text = site.cluster.read(&object.path(history::TABLE)).await;
             let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
             let mut undone = BTreeSet::new();
             for line in String::from_utf8_lossy(&text).lines().rev() {
@@ -187,10 +197,12 @@ impl Named {
                     break;
                 }
                 let is_undone = undone.contains(&record.number);
-                undone.extend(record.undid.filter(|_| !is_undone));
+                if !is_undone {
+                    undone.extend(record.undid);
+                }
                 let creator = record.by.strip_prefix(tokens::AS_AUTHOR).and_then(tokens::creator);
                 if self.is_called(creator.unwrap_or(&record.by)) {
-                    changes.push(Change { subject: subject.clone(), record, is_undone });
+                    changes.push(Change { object: object.clone(), record, is_undone });
                 }
             }
         }

@@ -7,7 +7,7 @@ use ppsw_policy::{
     tables::line::{self, Kind},
 };
 
-use super::named::Named;
+use super::named::NamedUser;
 use crate::{
     document::Document,
     draft::Draft,
@@ -42,7 +42,7 @@ impl Role {
 
 /// A table that names a person.
 pub(super) struct Place {
-    pub(super) subject: ManagedObject,
+    pub(super) object: ManagedObject,
     pub(super) role: Role,
 }
 
@@ -57,21 +57,20 @@ fn addresses(text: &str) -> Vec<String> {
 }
 
 /// Whether an entry means the person. In these tables, a bare name is in `qualify_domain`.
-fn is_entry_of(named: &Named, address: &str) -> bool {
-    match address.contains('@') {
-        true => named.is_called(address),
-        false => {
-            named.is_called(&format!("{address}@{}", named.configuration.options().qualify_domain))
-        }
+fn is_entry_of(named: &NamedUser, address: &str) -> bool {
+    if address.contains('@') {
+        return named.is_called(address);
     }
+    let domain = &named.configuration.options().qualify_domain;
+    named.is_called(&format!("{address}@{domain}"))
 }
 
 /// Returns the tables that name a person. It reads the files, as only they have suspended members.
-pub(super) async fn find(site: &Site, named: &Named) -> Result<Vec<Place>, PageError> {
+pub(super) async fn find(site: &Site, named: &NamedUser) -> Result<Vec<Place>, PageError> {
     let mut places = Vec::new();
-    for subject in ManagedObject::all(&named.configuration) {
+    for object in ManagedObject::all(&named.configuration) {
         for role in Role::ALL {
-            let place = Place { subject: subject.clone(), role };
+            let place = Place { object: object.clone(), role };
             let text = site.cluster.read(&place.path()).await.map_err(PageError::Unavailable)?;
             let text = text.unwrap_or_default();
             if String::from_utf8_lossy(&text).lines().any(|line| place.names(named, line)) {
@@ -84,15 +83,17 @@ pub(super) async fn find(site: &Site, named: &Named) -> Result<Vec<Place>, PageE
 
 impl Place {
     pub(super) fn path(&self) -> String {
-        self.subject.path(self.role.table())
+        self.object.path(self.role.table())
     }
 
-    fn names(&self, named: &Named, line: &str) -> bool {
-        named.may_be_in(line)
-            && match self.role {
-                Role::TokenOwner => named.has_created(&Token::of_line(line)),
-                _ => addresses(line).iter().any(|address| is_entry_of(named, address)),
-            }
+    fn names(&self, named: &NamedUser, line: &str) -> bool {
+        if !named.may_be_in(line) {
+            return false;
+        }
+        match self.role {
+            Role::TokenOwner => named.has_created(&Token::from_line(line)),
+            _ => addresses(line).iter().any(|address| is_entry_of(named, address)),
+        }
     }
 
     /// Prepares the change that gives the person's entries to `new`, or else removes them. Entries
@@ -100,12 +101,13 @@ impl Place {
     pub(super) async fn draft(
         &self,
         site: &Site,
-        named: &Named,
+        named: &NamedUser,
         new: Option<&Account>,
     ) -> Result<Draft, PageError> {
         let void = named.void_grants();
-        let mut draft = Draft::open(site, &self.subject, &[self.role.table()]).await?;
+        let mut draft = Draft::open(site, &self.object, &[self.role.table()]).await?;
         let document: &mut Document = draft.table(self.role.table()).ok_or(PageError::NotFound)?;
+
         let new = new.filter(|_| !void.contains(&self.path()));
         let mut missing = new.map(Account::address).filter(|it| document.get(it).is_none());
         document.rewrite(|line| {
@@ -115,21 +117,27 @@ impl Place {
             if self.role != Role::TokenOwner {
                 return replaced(line, named, missing.take());
             }
-            let token = Token::of_line(line);
-            token.line_of(new?.name()).filter(|_| !void.contains(&token.grant(&self.subject)))
+            let token = Token::from_line(line);
+            token
+                .line_with_creator(new?.name())
+                .filter(|_| !void.contains(&token.grant(&self.object)))
         });
         Ok(draft)
     }
 }
 
 /// Returns a line with another address for the person, or without them.
-fn replaced(text: &str, named: &Named, new: Option<&str>) -> Option<String> {
+fn replaced(text: &str, named: &NamedUser, new: Option<&str>) -> Option<String> {
     if Suspended::read(text).is_some() {
-        return Some(format!("{} {}", text.trim().rsplit_once(' ')?.0, new?));
+        let (remark, _address) = text.trim().rsplit_once(' ')?;
+        return Some(format!("{remark} {}", new?));
     }
     let mut all = addresses(text);
     all.retain(|address| !is_entry_of(named, address));
     all.extend(new.map(str::to_owned));
+    if all.is_empty() {
+        return None;
+    }
     let content = line::content(text, Kind::List).unwrap_or(text);
-    (!all.is_empty()).then(|| text.replacen(content, &all.join(", "), 1))
+    Some(text.replacen(content, &all.join(", "), 1))
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::{
     mentions,
-    named::{Change, Named, is_erased},
-    places::{self, Role},
+    named::{Change, NamedUser, is_erased},
+    places::{self, Place, Role},
 };
 use crate::{error::PageError, quarantine::Quarantine, rights::ManagedObject, site::Site};
 
@@ -23,8 +23,13 @@ struct Missing(Vec<String>);
 impl Missing {
     /// Returns as much of a list as the report can have.
     fn checked<T>(&mut self, what: &str, items: Result<Vec<T>, PageError>) -> Vec<T> {
-        let items = items.map_err(|error| self.0.push(format!("the {what}: {error}")));
-        let mut items = items.unwrap_or_default();
+        let mut items = match items {
+            Ok(items) => items,
+            Err(error) => {
+                self.0.push(format!("the {what}: {error}"));
+                return Vec::new();
+            }
+        };
         if items.len() > ITEMS_MAX {
             self.0.push(format!("{} more {what}", items.len() - ITEMS_MAX));
             items.truncate(ITEMS_MAX);
@@ -38,7 +43,7 @@ impl Missing {
 /// # Errors
 /// The text cannot be the name of a user.
 pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
-    let named = Named::of_argument(site, name)?;
+    let named = NamedUser::from_argument(site, name)?;
     let mut missing = Missing::default();
     let places = missing.checked("rights and lists", places::find(site, &named).await);
     let changes = named.changes(site, ManagedObject::all(&named.configuration), 0).await;
@@ -46,10 +51,7 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
     let held = quarantine(site, &named, &mut missing).await;
     let entries = missing.checked("table entries", Ok(mentions::in_tables(&named)));
     let void = named.void_grants();
-    let tables = |roles: &[Role]| -> Vec<String> {
-        let paths = places.iter().filter(|it| roles.contains(&it.role)).map(places::Place::path);
-        paths.filter(|path| !void.contains(path)).collect()
-    };
+
     let locks = named.locks(site).into_iter().map(|lock| {
         json!({
             "by": lock.by,
@@ -59,13 +61,14 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         })
     });
     let tokens =
-        named.tokens().into_iter().filter(|(subject, it)| !void.contains(&it.grant(subject)));
-    let tokens = tokens.map(|(subject, token)| {
+        named.tokens().into_iter().filter(|(object, it)| !void.contains(&it.grant(object)));
+    let tokens = tokens.map(|(object, token)| {
         let limits = token.validity.as_ref().map(limits);
-        json!({ "for": subject.to_string(), "name": token.title, "limits": limits })
+        json!({ "for": object.to_string(), "name": token.title, "limits": limits })
     });
     let record = named.record();
     let passwords = record.application_passwords.iter().map(|it| password(site, it));
+
     let report = json!({
         "account": identity(&named),
         "api_tokens": Value::from_iter(tokens),
@@ -73,22 +76,28 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         "changes": Value::from_iter(changes.iter().map(change)),
         "choices": choices(&record, named.configuration.wants_digest(&record)),
         "forwarded_from": mentions::forwarders(&named),
-        "lists": tables(&[Role::Member]),
+        "lists": tables_with_roles(&places, &[Role::Member], &void),
         "locks": Value::from_iter(locks),
         "missing": missing.0,
         "quarantine": held,
-        "rights": tables(&[Role::Manager, Role::Moderator]),
+        "rights": tables_with_roles(&places, &[Role::Manager, Role::Moderator], &void),
         "table_entries": entries,
     });
     Ok(report.to_string())
 }
 
-/// Stored times are 0 if they are unknown.
-fn time(unix_ms: u64) -> Option<String> {
-    (unix_ms > 0).then(|| rfc3339(UnixMs(unix_ms)))
+/// Returns the paths of the tables that give the person one of these roles, except `void` grants.
+fn tables_with_roles(places: &[Place], roles: &[Role], void: &[String]) -> Vec<String> {
+    let paths = places.iter().filter(|it| roles.contains(&it.role)).map(Place::path);
+    paths.filter(|path| !void.contains(path)).collect()
 }
 
-fn identity(named: &Named) -> Value {
+/// Formats a stored time, which is 0 if it is unknown.
+fn time(unix_ms: u64) -> Option<String> {
+    if unix_ms == 0 { None } else { Some(rfc3339(UnixMs(unix_ms))) }
+}
+
+fn identity(named: &NamedUser) -> Value {
     let account = named.account.as_ref();
     let state = match account {
         None => "unknown",
@@ -107,9 +116,11 @@ fn identity(named: &Named) -> Value {
     })
 }
 
+fn forwarding(forwarding: &Forwarding) -> Value {
+    json!({ "address": forwarding.address, "keeps_copy": forwarding.keeps_copy })
+}
+
 fn choices(record: &Record, wants_digest: bool) -> Value {
-    let forwarding =
-        |it: &Forwarding| json!({ "address": it.address, "keeps_copy": it.keeps_copy });
     json!({
         "accepted_senders": record.spam.accepted,
         "digest": wants_digest,
@@ -139,11 +150,12 @@ fn password(site: &Site, password: &ApplicationPassword) -> Value {
     })
 }
 
-fn change(Change { subject, record, .. }: &Change) -> Value {
-    json!({ "in": subject.to_string(), "time": time(record.at_ms), "what": record.what })
+fn change(Change { object, record, .. }: &Change) -> Value {
+    json!({ "in": object.to_string(), "time": time(record.at_ms), "what": record.what })
 }
 
-async fn quarantine(site: &Site, named: &Named, missing: &mut Missing) -> Vec<Value> {
+/// Lists the envelopes of the spam that is held for the person.
+async fn quarantine(site: &Site, named: &NamedUser, missing: &mut Missing) -> Vec<Value> {
     let Some(account) = named.account.as_ref().filter(|it| !is_erased(it)) else {
         return Vec::new();
     };

@@ -12,6 +12,7 @@ use crate::{
     selection::{Selection, shell_word},
 };
 
+/// Something that an operator can do to queued messages, with the texts that describe it.
 pub(crate) struct Action {
     pub(crate) verb: Verb,
     /// Its name in forms and in `ppswctl queue`.
@@ -58,7 +59,7 @@ impl Action {
         ACTIONS.iter().find(|action| action.word == word)
     }
 
-    /// Whether it gives up mail.
+    /// Whether the action abandons mail, which cannot be undone.
     pub(crate) const fn is_final(&self) -> bool {
         self.verb.is_about_recipients()
     }
@@ -82,6 +83,7 @@ impl Action {
     }
 }
 
+/// The content of the page that asks the operator to confirm an action.
 pub(crate) struct Confirmation<'a> {
     pub(crate) selection: Selection<'a>,
     pub(crate) action: &'static Action,
@@ -105,8 +107,8 @@ fn in_words(selection: Selection<'_>) -> Markup {
     }
 }
 
-pub(crate) fn page(frame: &Frame, what: &Confirmation<'_>) -> Response {
-    let Confirmation { selection, action, found, problems, .. } = *what;
+pub(crate) fn page(frame: &Frame, view: &Confirmation<'_>) -> Response {
+    let Confirmation { selection, action, found, problems, .. } = *view;
     let Selection(form) = selection;
     let hint = if action.is_final() {
         "It is logged with your name."
@@ -115,7 +117,7 @@ pub(crate) fn page(frame: &Frame, what: &Confirmation<'_>) -> Response {
     };
     let body = html! {
         (gaps(found))
-        @if what.has_grown { (warning("Nothing has been changed, because more messages match now. Check the new number.")) }
+        @if view.has_grown { (warning("Nothing has been changed, because more messages match now. Check the new number.")) }
         section {
             h2 { (action.label) " " (found.total()) "?" }
             @if !selection.arguments().is_empty() { p { "This covers the mail " (in_words(selection)) "." } }
@@ -125,17 +127,22 @@ pub(crate) fn page(frame: &Frame, what: &Confirmation<'_>) -> Response {
             form method="post" action=(QUEUE) {
                 (frame.visitor.key_field())
                 (place(selection))
-                @for name in ["id", "all"] { @for value in form.all(name) { input type="hidden" name=(name) value=(value); } }
+                @for name in ["id", "all"] {
+                    @for value in form.all(name) { input type="hidden" name=(name) value=(value); }
+                }
                 input type="hidden" name="verb" value=(action.word);
-                input type="hidden" name="counted" value=(what.counted_ms);
+                input type="hidden" name="counted" value=(view.counted_ms);
                 input type="hidden" name="count" value=(found.messages);
-                @if let Some(number) = what.remembered { input type="hidden" name="list" value=(number); }
+                @if let Some(number) = view.remembered { input type="hidden" name="list" value=(number); }
                 (Field { name: "reason", label: "Reason", hint, problems }.input("text", form.get("reason")))
-                @if let Some(user) = selection.lockable_user().filter(|_| action.is_final() || action.verb == Verb::Hold) {
+                @let stops_mail = action.is_final() || action.verb == Verb::Hold;
+                @if let Some(user) = selection.lockable_user().filter(|_| stops_mail) {
                     (checkbox("lock", "yes", form.has("lock"), &format!("Also lock {user}, so that nobody can log in as this user")))
                 }
                 div.row {
-                    button.danger[action.is_final()] { (action.label) " " (counted(found.messages, "message")) }
+                    button.danger[action.is_final()] {
+                        (action.label) " " (counted(found.messages, "message"))
+                    }
                     a href={ (QUEUE) "?" (selection.query(&[])) } { "Cancel" }
                 }
             }

@@ -37,9 +37,9 @@ pub(crate) struct DestinationsPage<'a> {
     pub(crate) suspensions: Vec<StandingRule>,
 }
 
-pub(crate) fn page(frame: &Frame, what: &DestinationsPage<'_>) -> Response {
-    let name = what.form.get("q").trim();
-    let done = match what.form.get("done") {
+pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
+    let name = view.form.get("q").trim();
+    let done = match view.form.get("done") {
         "suspended" => Some("Deliveries are suspended. The mail waits in the queue."),
         "resumed" => Some("The suspension has ended."),
         _ => None,
@@ -47,13 +47,26 @@ pub(crate) fn page(frame: &Frame, what: &DestinationsPage<'_>) -> Response {
     let body = html! {
         (success(done))
         (paging::search(DESTINATIONS, name, "Domain or host"))
-        @if let Some((found, items)) = &what.queue {
+        @if let Some((found, items)) = &view.queue {
             (gaps(found))
-            section { @if name.is_empty() { (all_waiting(frame, found)) } @else { (waiting(frame, name, found, items)) } }
+            section {
+                @if name.is_empty() { (all_waiting(frame, found)) }
+                @else { (waiting(frame, name, found, items)) }
+            }
         }
-        @if !what.slowed.is_empty() { section { h2 { "All slowed destinations" } (slowed(&what.slowed)) (command(&["queue summary"])) } }
-        section { h2 { "What the nodes have learned" } (known(frame, name, &what.known)) }
-        section { h2 { "Suspensions" } (suspensions(frame, name, &what.suspensions)) (suspend(frame, name, what)) }
+        @if !view.slowed.is_empty() {
+            section {
+                h2 { "All slowed destinations" }
+                (slowed(&view.slowed))
+                (command(&["queue summary"]))
+            }
+        }
+        section { h2 { "What the nodes have learned" } (known(frame, name, &view.known)) }
+        section {
+            h2 { "Suspensions" }
+            (suspensions(frame, name, &view.suspensions))
+            (suspend(frame, name, view))
+        }
     };
     frame.page("Destinations", body)
 }
@@ -71,25 +84,30 @@ fn all_waiting(frame: &Frame, found: &QueueGroups) -> Markup {
     }
 }
 
+/// Returns the link to the queued mail that waits for a domain for the reason of this group.
+fn queue_link(domain: &str, group: &QueueGroup) -> String {
+    let query = query(&[("domain", domain), ("cause", &group.value), ("by", "sender")]);
+    format!("{QUEUE}?{query}")
+}
+
+/// Renders why the mail for one destination waits, with a recent error from each node.
 fn waiting(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) -> Markup {
     let mut answers = BTreeMap::new();
     for item in items {
         let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
         answers.extend(deferred.map(|recipient| (item.node, &recipient.last_error)));
     }
-    let in_queue = |group: &QueueGroup| {
-        Some(format!(
-            "{QUEUE}?{}",
-            query(&[("domain", name), ("cause", &group.value), ("by", "sender")])
-        ))
-    };
     html! {
         h2 { (address(name)) ": " (found.total()) }
-        (frame.groups("Reason", &found.groups, &in_queue))
+        (frame.groups("Reason", &found.groups, &|group| Some(queue_link(name, group))))
         @if !answers.is_empty() {
             table.answers {
                 (head(&["Node", "The last error of one of its messages"]))
-                tbody { @for (node, answer) in answers { tr { th scope="row" { (frame.node(node)) } td { bdi { (answer) } } } } }
+                tbody {
+                    @for (node, answer) in answers {
+                        tr { th scope="row" { (frame.node(node)) } td { bdi { (answer) } } }
+                    }
+                }
             }
         }
         (command(&["queue groups --by reason --domain", &shell_word(name)]))
@@ -119,13 +137,14 @@ fn slowed(all: &[Slowed]) -> Markup {
     }
 }
 
-/// One answer, with all nodes that remember it and all that it concerns.
+/// One reply of a server, with the nodes that remember it and the destinations that it concerns.
 struct Finding<'a> {
     first: &'a Remembered,
     nodes: BTreeSet<NodeId>,
     subjects: BTreeSet<&'a str>,
 }
 
+/// Groups what the nodes remember by its kind and reason, in the order of first appearance.
 fn findings(known: &Destinations) -> Vec<Finding<'_>> {
     let mut all: Vec<Finding<'_>> = Vec::new();
     let mut places = BTreeMap::new();
@@ -140,6 +159,7 @@ fn findings(known: &Destinations) -> Vec<Finding<'_>> {
     all
 }
 
+/// Renders what the nodes have learned about servers that are down or throttle them.
 fn known(frame: &Frame, name: &str, known: &Destinations) -> Markup {
     let findings = findings(known);
     let omitted = known.omitted + findings.len().saturating_sub(ROWS_MAX) as u64;
@@ -200,6 +220,7 @@ fn suspensions(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
     }
 }
 
+/// Renders the form that suspends a destination.
 fn suspend(
     frame: &Frame,
     name: &str,

@@ -18,9 +18,10 @@ pub(crate) const PATH: &str = "/manage/console";
 pub(crate) const QUEUE: &str = "/manage/console/queue";
 pub(crate) const DESTINATIONS: &str = "/manage/console/destinations";
 
-/// Groups that are shown before the operator asks for more.
+/// How many groups are shown before the operator asks for more.
 const GROUPS_UNFOLDED: usize = 8;
 
+/// The facts that every page of the console needs.
 pub(crate) struct Frame {
     pub(crate) visitor: Visitor,
     pub(crate) members: Vec<Member>,
@@ -30,7 +31,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// `here` is the name of the page.
+    /// Puts the console's tabs above some content. `here` is the name of the current tab.
     pub(super) fn page(&self, here: &str, content: Markup) -> Response {
         let links = [
             ("Overview", ""),
@@ -62,7 +63,12 @@ impl Frame {
         let (first, rest) = all.split_at(all.len().min(GROUPS_UNFOLDED));
         html! {
             @if !first.is_empty() { (self.group_table(title, first, link)) }
-            @if !rest.is_empty() { details { summary { "The next " (rest.len()) } (self.group_table(title, rest, link)) } }
+            @if !rest.is_empty() {
+                details {
+                    summary { "The next " (rest.len()) }
+                    (self.group_table(title, rest, link))
+                }
+            }
         }
     }
 
@@ -81,13 +87,15 @@ impl Frame {
                             th scope="row" {
                                 @if group.condition == "user" { span.soft { "user " } }
                                 // As a condition, a name with a star would also select the mail of others.
-                                @match link(group).filter(|_| !group.value.is_empty() && !group.value.contains('*')) {
+                                @let is_exact = !group.value.is_empty() && !group.value.contains('*');
+                                @match link(group).filter(|_| is_exact) {
                                     Some(target) => { a href=(target) { (address(&group.value)) } }
                                     None => { (address(&group.value)) }
                                 }
                             }
                             td.brief data-label="Messages" { (group.messages) }
-                            td.brief data-label="Oldest" { (span(self.now_ms.saturating_sub(group.oldest.0))) }
+                            @let age_ms = self.now_ms.saturating_sub(group.oldest.0);
+                            td.brief data-label="Oldest" { (span(age_ms)) }
                             td.soft { bdi { (group.why) } }
                         }
                     }
@@ -97,6 +105,7 @@ impl Frame {
     }
 }
 
+/// Renders the head of a table.
 pub(super) fn head(columns: &[&str]) -> Markup {
     html! { thead { tr { @for column in columns { th scope="col" { (column) } } } } }
 }

@@ -1,4 +1,4 @@
-//! The verdict, the nodes, the busiest users and the locked ones.
+//! Renders the console's first page: the health banner, the nodes, and busy or locked users.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -7,7 +7,7 @@ use ppsw_control::state::Survival;
 use ppsw_proto::control::{NamedCount, StatusReply, UserLock};
 
 use super::frame::{Frame, PATH, QUEUE, command, head};
-use crate::pages::{address, query, success, time, verdict::verdict};
+use crate::pages::{address, query, success_if, time, verdict::verdict};
 
 pub(crate) fn page(
     frame: &Frame,
@@ -19,7 +19,7 @@ pub(crate) fn page(
     let messages: u64 = status.partitions.iter().map(|partition| partition.messages).sum();
     let body = html! {
         @if let Some(flow) = status.flow.clone() { (verdict(&flow.into(), "/manage/runbook")) }
-        (success(has_unlocked.then_some("The user is no longer locked.")))
+        (success_if(has_unlocked, "The user is no longer locked."))
         section {
             h2 { "The queue has " (counted(messages, "message")) }
             p.row {
@@ -33,15 +33,30 @@ pub(crate) fn page(
                 h2 { "Busiest users in this hour and the last" }
                 table {
                     (head(&["User", "Recipients"]))
-                    tbody { @for user in users { tr { th scope="row" { (mail_of(&user.name)) } td data-label="Recipients" { (user.count) } } } }
+                    tbody {
+                        @for user in users {
+                            tr {
+                                th scope="row" { (mail_of(&user.name)) }
+                                td data-label="Recipients" { (user.count) }
+                            }
+                        }
+                    }
                 }
             }
         }
-        @if !locks.is_empty() { section { h2 { "Locked users" } (locked(frame, locks)) (command(&["user list"])) (command(&["user unlock USER"])) } }
+        @if !locks.is_empty() {
+            section {
+                h2 { "Locked users" }
+                (locked(frame, locks))
+                (command(&["user list"]))
+                (command(&["user unlock USER"]))
+            }
+        }
     };
     frame.page("Overview", body)
 }
 
+/// Renders a user's name as a link to their queued mail.
 fn mail_of(user: &str) -> Markup {
     html! { a href={ (QUEUE) "?" (query(&[("user", user)])) } { (address(user)) } }
 }
@@ -53,8 +68,14 @@ fn nodes(frame: &Frame, status: &StatusReply) -> Markup {
             tbody {
                 @for node in &status.nodes {
                     tr {
-                        th scope="row" { (frame.node(node.member.as_ref().map_or(0, |member| member.id))) }
-                        td { (node.state) @for why in node.report.iter().flat_map(|it| &it.not_ready) { span.soft { (why) } } }
+                        @let id = node.member.as_ref().map_or(0, |member| member.id);
+                        th scope="row" { (frame.node(id)) }
+                        td {
+                            (node.state)
+                            @for why in node.report.iter().flat_map(|it| &it.not_ready) {
+                                span.soft { (why) }
+                            }
+                        }
                     }
                 }
             }
@@ -72,7 +93,10 @@ fn locked(frame: &Frame, locks: &[UserLock]) -> Markup {
                 @for lock in locks {
                     tr {
                         th scope="row" { (mail_of(&lock.user)) }
-                        td { bdi { (lock.reason) } span.soft { bdi { (lock.by) } ", " (time(lock.since_ms)) } }
+                        td {
+                            bdi { (lock.reason) }
+                            span.soft { bdi { (lock.by) } ", " (time(lock.since_ms)) }
+                        }
                         td {
                             form method="post" action={ (PATH) "/unlock" } {
                                 (frame.visitor.key_field())

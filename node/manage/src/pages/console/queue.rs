@@ -21,14 +21,23 @@ use crate::{
 };
 
 /// Messages on a page.
-pub(crate) const SHOWN: usize = 20;
+pub(crate) const PAGE_SIZE: usize = 20;
 
 const CONFIRM: &str = "/manage/console/queue/confirm";
 
-const GROUPINGS: [(Grouping, &str, &str); 3] = [
-    (Grouping::Destination, "destination", "Destination"),
-    (Grouping::Sender, "sender", "Sender"),
-    (Grouping::Reason, "reason", "Reason"),
+/// One way to group the queue.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupingTab {
+    pub(crate) grouping: Grouping,
+    /// Its name in URLs and in `ppswctl queue groups`.
+    word: &'static str,
+    title: &'static str,
+}
+
+const GROUPINGS: [GroupingTab; 3] = [
+    GroupingTab { grouping: Grouping::Destination, word: "destination", title: "Destination" },
+    GroupingTab { grouping: Grouping::Sender, word: "sender", title: "Sender" },
+    GroupingTab { grouping: Grouping::Reason, word: "reason", title: "Reason" },
 ];
 
 /// The name, the label and the hint of each text field of the filter.
@@ -51,20 +60,20 @@ pub(crate) struct QueuePage<'a> {
     pub(crate) found: Option<(QueueGroups, Vec<QueueItem>)>,
 }
 
-/// Returns the chosen grouping, with its word and its title.
-pub(crate) fn grouping(selection: Selection<'_>) -> (Grouping, &'static str, &'static str) {
-    GROUPINGS.into_iter().find(|(_, word, _)| *word == selection.get("by")).unwrap_or(GROUPINGS[0])
+/// Returns the chosen grouping, which is by destination unless another is named.
+pub(crate) fn chosen_tab(selection: Selection<'_>) -> GroupingTab {
+    GROUPINGS.into_iter().find(|tab| tab.word == selection.get("by")).unwrap_or(GROUPINGS[0])
 }
 
-pub(crate) fn page(frame: &Frame, what: &QueuePage<'_>) -> Response {
+pub(crate) fn page(frame: &Frame, view: &QueuePage<'_>) -> Response {
     let body = html! {
-        (success(result(what.selection).as_deref()))
-        @if let Some(text) = &what.warning { (warning(text)) }
-        (filter(frame, what))
-        @if let Some((found, items)) = &what.found {
+        (success(result(view.selection).as_deref()))
+        @if let Some(text) = &view.warning { (warning(text)) }
+        (filter(frame, view))
+        @if let Some((found, items)) = &view.found {
             (gaps(found))
-            (groups(frame, what.selection, found))
-            @if found.messages > 0 { (messages(frame, what.selection, items)) }
+            (groups(frame, view.selection, found))
+            @if found.messages > 0 { (messages(frame, view.selection, items)) }
             p.soft { "Mail that has left the queue is under " a href="/manage/helpdesk" { "Find mail" } "." }
         }
     };
@@ -88,6 +97,7 @@ fn link(selection: Selection<'_>, changes: &[(&str, &str)]) -> String {
     format!("{QUEUE}?{}", selection.query(changes))
 }
 
+/// Renders the form for the filter, which is folded away unless the filter is invalid.
 fn filter(frame: &Frame, QueuePage { selection, problems, found, .. }: &QueuePage<'_>) -> Markup {
     let states = [
         ((), "", "Any"),
@@ -103,13 +113,21 @@ fn filter(frame: &Frame, QueuePage { selection, problems, found, .. }: &QueuePag
     let conditions = selection.arguments();
     html! {
         details.filter open[found.is_none()] {
-            summary { "Filter: " @if conditions.is_empty() { "none" } @for it in &conditions { code { bdi { (it) } } " " } }
+            summary {
+                "Filter: "
+                @if conditions.is_empty() { "none" }
+                @for condition in &conditions { code { bdi { (condition) } } " " }
+            }
             form method="get" action=(QUEUE) role="search" {
-                input type="hidden" name="by" value=(grouping(*selection).1);
+                input type="hidden" name="by" value=(chosen_tab(*selection).word);
                 div.columns {
-                    @for (name, label, hint) in FIELDS { (Field { name, label, hint, problems }.address(selection.get(name))) }
-                    (Field { name: "state", label: "State", hint: "New mail has not been tried", problems }.choice(&states, selection.get("state")))
-                    (Field { name: "node", label: "Node", hint: "The one that delivers it", problems }.choice(&nodes, selection.get("node")))
+                    @for (name, label, hint) in FIELDS {
+                        (Field { name, label, hint, problems }.address(selection.get(name)))
+                    }
+                    (Field { name: "state", label: "State", hint: "New mail has not been tried", problems }
+                        .choice(&states, selection.get("state")))
+                    (Field { name: "node", label: "Node", hint: "The one that delivers it", problems }
+                        .choice(&nodes, selection.get("node")))
                 }
                 div.row { button { "Apply" } a href=(QUEUE) { "Show all" } }
             }
@@ -117,30 +135,40 @@ fn filter(frame: &Frame, QueuePage { selection, problems, found, .. }: &QueuePag
     }
 }
 
+/// Returns the link that narrows the selection to one group, and groups that in another way.
+fn group_link(frame: &Frame, selection: Selection<'_>, group: &QueueGroup) -> String {
+    let chosen = chosen_tab(selection).word;
+    let next = if chosen == "destination" { "reason" } else { "destination" };
+    let mut changes = vec![(group.condition, &*group.value), ("by", next), ("after", "")];
+    // Authenticated mail with the same sender is in the group of its user.
+    if group.condition == "sender" && frame.can_select_no_user {
+        changes.push(("user", Pattern::NOBODY));
+    }
+    link(selection, &changes)
+}
+
+/// Renders the groups of the selected messages, and the buttons that act on all of them.
 fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Markup {
-    let (_, chosen, title) = grouping(selection);
-    let narrowed = |group: &QueueGroup| {
-        let next = if chosen == "destination" { "reason" } else { "destination" };
-        let mut changes = vec![(group.condition, &*group.value), ("by", next), ("after", "")];
-        // Authenticated mail with the same sender is in the group of its user.
-        if group.condition == "sender" && frame.can_select_no_user {
-            changes.push(("user", Pattern::NOBODY));
-        }
-        Some(link(selection, &changes))
-    };
+    let GroupingTab { word: chosen, title, .. } = chosen_tab(selection);
     html! {
         section {
             h2 { (found.total()) }
             @if found.messages > 0 {
                 nav aria-label="Grouping" {
                     ul {
-                        @for (_, word, _) in GROUPINGS {
-                            li { a href=(link(selection, &[("by", word)])) aria-current=[(word == chosen).then_some("true")] { "By " (word) } }
+                        @for GroupingTab { word, .. } in GROUPINGS {
+                            @let target = link(selection, &[("by", word)]);
+                            @let current = if word == chosen { Some("true") } else { None };
+                            li { a href=(target) aria-current=[current] { "By " (word) } }
                         }
                     }
                 }
-                (frame.groups(title, &found.groups, &narrowed))
-                form method="get" action=(CONFIRM) { (place(selection)) input type="hidden" name="all" value="yes"; (buttons("all")) }
+                (frame.groups(title, &found.groups, &|group| Some(group_link(frame, selection, group))))
+                form method="get" action=(CONFIRM) {
+                    (place(selection))
+                    input type="hidden" name="all" value="yes";
+                    (buttons("all"))
+                }
             }
             (command(&[vec![format!("queue groups --by {chosen}")], selection.arguments()].concat()))
         }
@@ -148,9 +176,18 @@ fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Marku
 }
 
 fn buttons(scope: &str) -> Markup {
-    html! { div.row.actions { @for action in &ACTIONS { button.quiet.danger[action.is_final()] name="verb" value=(action.word) { (action.label) " " (scope) } } } }
+    html! {
+        div.row.actions {
+            @for action in &ACTIONS {
+                button.quiet.danger[action.is_final()] name="verb" value=(action.word) {
+                    (action.label) " " (scope)
+                }
+            }
+        }
+    }
 }
 
+/// Renders one page of messages. `items` has one more than is shown if there is a further page.
 fn messages(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Markup {
     html! {
         section #messages {
@@ -162,14 +199,19 @@ fn messages(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Mar
                     (place(selection))
                     table.messages {
                         (head(&["Message", "Recipients, and why they wait", "Next attempt", "Expires"]))
-                        tbody { @for item in items.iter().take(SHOWN) { (row(frame, item)) } }
+                        tbody { @for item in items.iter().take(PAGE_SIZE) { (row(frame, item)) } }
                     }
                     (buttons("selected"))
                 }
             }
             p.row.pages {
-                @if !selection.get("after").is_empty() { a href={ (link(selection, &[("after", "")])) "#messages" } { "Oldest messages" } }
-                @if items.len() > SHOWN { a href={ (link(selection, &[("after", &items[SHOWN - 1].id)])) "#messages" } { "Newer messages" } }
+                @if !selection.get("after").is_empty() {
+                    a href={ (link(selection, &[("after", "")])) "#messages" } { "Oldest messages" }
+                }
+                @if items.len() > PAGE_SIZE {
+                    @let next_page = link(selection, &[("after", &items[PAGE_SIZE - 1].id)]);
+                    a href={ (next_page) "#messages" } { "Newer messages" }
+                }
             }
             (command(&[vec!["queue list".to_owned()], selection.arguments()].concat()))
         }
@@ -191,7 +233,10 @@ fn row(frame: &Frame, item: &QueueItem) -> Markup {
                 @for recipient in &item.recipients {
                     div { "to " (address(&recipient.address)) }
                     @if !is_held {
-                        span.soft { @if recipient.last_error.is_empty() { "waiting for the first attempt" } @else { bdi { (recipient.last_error) } } }
+                        span.soft {
+                            @if recipient.last_error.is_empty() { "waiting for the first attempt" }
+                            @else { bdi { (recipient.last_error) } }
+                        }
                     }
                 }
                 @if item.omitted_recipients > 0 { div { "and " (counted(item.omitted_recipients, "other")) } }

@@ -11,11 +11,27 @@ use crate::{
     pages::{address, time},
 };
 
-/// Each period, with its word and the time for which a bar stands.
-pub(crate) const PERIODS: [(Period, &str, &str); 3] = [
-    (Period::Day, "day", "an hour"),
-    (Period::Week, "week", "six hours"),
-    (Period::Month, "month", "24 hours"),
+/// A period for which the page can show charts.
+#[derive(Clone, Copy)]
+pub(crate) struct PeriodTab {
+    pub(crate) period: Period,
+    /// Its name in URLs and in `ppswctl traffic`.
+    word: &'static str,
+    /// The time for which one bar stands.
+    bar: &'static str,
+}
+
+impl PeriodTab {
+    /// Returns the period with this name, or else the shortest.
+    pub(crate) fn named(word: &str) -> Self {
+        PERIODS.into_iter().find(|tab| tab.word == word).unwrap_or(PERIODS[0])
+    }
+}
+
+const PERIODS: [PeriodTab; 3] = [
+    PeriodTab { period: Period::Day, word: "day", bar: "an hour" },
+    PeriodTab { period: Period::Week, word: "week", bar: "six hours" },
+    PeriodTab { period: Period::Month, word: "month", bar: "24 hours" },
 ];
 
 /// The area of the bars, in the units of the drawing. The labels of the axes lie to its left and below it.
@@ -23,13 +39,18 @@ const WIDTH: f64 = 270.0;
 const HEIGHT: f64 = 90.0;
 const VIEW_BOX: &str = "-58 -10 336 124";
 
-pub(crate) fn page(frame: &Frame, chosen: &str, traffic: &Traffic) -> Response {
-    let bar = PERIODS.iter().find(|(_, word, _)| *word == chosen).map_or("", |(.., bar)| bar);
+pub(crate) fn page(frame: &Frame, tab: PeriodTab, traffic: &Traffic) -> Response {
+    let PeriodTab { word: chosen, bar, .. } = tab;
     let body = html! {
         nav aria-label="Period" {
             ul {
-                @for (_, word, _) in PERIODS {
-                    li { a href={ (PATH) "/traffic?period=" (word) } aria-current=[(word == chosen).then_some("true")] { "Last " (word) } }
+                @for PeriodTab { word, .. } in PERIODS {
+                    @let current = if word == chosen { Some("true") } else { None };
+                    li {
+                        a href={ (PATH) "/traffic?period=" (word) } aria-current=[current] {
+                            "Last " (word)
+                        }
+                    }
                 }
             }
         }
@@ -60,24 +81,37 @@ fn busiest(title: &str, counts: &[Count]) -> Markup {
         @if counts.is_empty() { p { "There was no mail." } } @else {
             table {
                 (head(&[title, "Recipients"]))
-                tbody { @for count in counts { tr { th scope="row" { (address(&count.name)) } td data-label="Recipients" { (count.recipients) } } } }
+                tbody {
+                    @for count in counts {
+                        tr {
+                            th scope="row" { (address(&count.name)) }
+                            td data-label="Recipients" { (count.recipients) }
+                        }
+                    }
+                }
             }
         }
     }
 }
 
+/// Returns the time at which the interval of a bar begins.
+fn start_ms(traffic: &Traffic, bar: usize) -> u64 {
+    traffic.start.0 + bar as u64 * traffic.interval_seconds * 1_000
+}
+
+/// Draws a bar chart as SVG: first the grid lines, then the time axis, then the bars.
 fn chart(traffic: &Traffic, series: &Series) -> Markup {
     let highest = series.counts.iter().copied().max().unwrap_or_default();
     let top = end_of_axis(highest);
     let bars = series.counts.len();
     let step = WIDTH / bars as f64;
-    let start_of = |bar: usize| traffic.start.0 + bar as u64 * traffic.interval_seconds * 1_000;
     let format = if traffic.interval_seconds > 3_600 { "%-d %b" } else { "%H:%M" };
     let peak = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
     html! {
         figure {
             figcaption { bdi { (series.name) } ": " strong { (series.total) } }
-            svg viewBox=(VIEW_BOX) role="img" aria-label={ "The highest bar is " (highest) ", at " (time(start_of(peak))) } {
+            @let peak_time = time(start_ms(traffic, peak));
+            svg viewBox=(VIEW_BOX) role="img" aria-label={ "The highest bar is " (highest) ", at " (peak_time) } {
                 @for (value, y) in [(top, 0.0), (top / 2, HEIGHT / 2.0), (0, HEIGHT)] {
                     line x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                     text x="-6" y=(y + 4.0) text-anchor="end" { (value) }
@@ -85,12 +119,14 @@ fn chart(traffic: &Traffic, series: &Series) -> Markup {
                 @for bar in (0..bars).step_by(bars.div_ceil(4).max(1)) {
                     @let x = (bar as f64 * step).round();
                     line x1=(x) x2=(x) y1=(HEIGHT) y2=(HEIGHT + 5.0) {}
-                    text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (organisation::current().local(start_of(bar)).strftime(format).to_string()) }
+                    @let start = organisation::current().local(start_ms(traffic, bar));
+                    text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (start.strftime(format).to_string()) }
                 }
                 @for (bar, count) in series.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
                     @let height = (*count as f64 * HEIGHT / top as f64).ceil();
-                    rect x=((bar as f64 * step).round()) y=(HEIGHT - height) width=(step.floor() - 1.0) height=(height) {
-                        title { (time(start_of(bar))) ": " (count) }
+                    @let x = f64::round(bar as f64 * step);
+                    rect x=(x) y=(HEIGHT - height) width=(step.floor() - 1.0) height=(height) {
+                        title { (time(start_ms(traffic, bar))) ": " (count) }
                     }
                 }
             }
