@@ -36,18 +36,19 @@ pub fn is_banned(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address).key();
     let (local, domain) = AddrSpec::new(&address).parts_or("");
     let local = unquoted(local);
-    let is_within = |inner: &str, outer: &str| {
-        inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    let covers = |ban: String| match AddrSpec::new(&ban).parts() {
-        Some((name, host)) => {
-            let tag = local.strip_prefix(&*unquoted(name));
-            host == domain && tag.is_some_and(|tag| tag.is_empty() || tag.starts_with('+'))
-        }
-        None => is_within(domain, &ban),
-    };
     let lines = tables.lines(&list.table(BANS)).unwrap_or_default();
-    lines.iter().filter_map(|line| ban(line)).any(covers)
+    lines.iter().filter_map(|line| ban(line)).any(|ban| covers(&ban, &local, domain))
+}
+
+/// Whether one ban covers the address with this unquoted local part and this domain.
+fn covers(ban: &str, local: &str, domain: &str) -> bool {
+    match AddrSpec::new(ban).parts() {
+        Some((banned_local, banned_domain)) => {
+            let tag = local.strip_prefix(&*unquoted(banned_local));
+            banned_domain == domain && tag.is_some_and(|tag| tag.is_empty() || tag.starts_with('+'))
+        }
+        None => domain.strip_suffix(ban).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
+    }
 }
 
 #[cfg(test)]

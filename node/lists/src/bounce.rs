@@ -9,10 +9,10 @@ use ppsw_mail::{
 
 use crate::automatic::has_responder_prefix;
 
-/// Members that one bounce can name: all recipients of a transaction.
+/// The most members that one bounce can name, which is all recipients of a transaction.
 const FAILED_MAX: usize = 100;
 
-/// Lines of a report in free text that are searched.
+/// How many lines of a report in free text are searched.
 const LINES_MAX: usize = 200;
 
 /// Local parts from which mail servers write, without punctuation.
@@ -57,6 +57,13 @@ const FAILURE_PHRASES: [&str; 20] = [
     "mailbox is full",
 ];
 
+/// One recipient in a delivery status notification.
+struct ReportedRecipient {
+    address: String,
+    /// The delivery has failed for good, and because of the address.
+    has_bounced: bool,
+}
+
 /// Checks if an address is one from which mail servers send their reports.
 #[must_use]
 pub fn is_from_mail_system(sender: &str) -> bool {
@@ -69,51 +76,65 @@ pub fn is_from_mail_system(sender: &str) -> bool {
 #[must_use]
 pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
     let (header, body) = header_and_body(content);
-    let reports = reported(header, body);
+    let reports = read_status_report(header, body);
     let mut failed = if reports.is_empty() {
-        let Some(named) = described(header, body) else { return Vec::new() };
+        let Some(named) = read_free_text(header, body) else { return Vec::new() };
         named
     } else {
-        let failed = reports.into_iter().filter_map(|(address, counts)| counts.then_some(address));
-        let failed: Vec<String> = failed.collect();
+        let bounced = reports.into_iter().filter(|report| report.has_bounced);
+        let failed: Vec<String> = bounced.map(|report| report.address).collect();
         if failed.is_empty() {
             return failed;
         }
         failed
     };
-    // The report may name an address to which the member forwards.
+
+    // The VERP address takes precedence, because the report may name an address to which the
+    // member forwards.
     if let Some((local, domain)) = extra.rsplit_once('=') {
-        return vec![normal(&format!("{local}@{domain}"))];
+        return vec![normalise(&format!("{local}@{domain}"))];
     }
     failed.truncate(FAILED_MAX);
     failed
 }
 
-/// Reads the recipients of a delivery status notification (RFC 3464), and whether each counts as a bounce.
-fn reported(header: &[u8], body: &[u8]) -> Vec<(String, bool)> {
+/// Reads the recipients of a delivery status notification (RFC 3464).
+fn read_status_report(header: &[u8], body: &[u8]) -> Vec<ReportedRecipient> {
     let text = delivery_status(header, body).unwrap_or_default().replace("\r\n", "\n");
     let mut found = Vec::new();
     for group in text.split("\n\n") {
         let group = group.replace("\n ", " ").replace("\n\t", " ");
-        let field = |name: &str| {
-            let mut lines = group.lines().filter_map(|line| line.split_once(':'));
-            lines
-                .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))
-                .map(|(_, value)| value.trim())
-        };
-        let word = |name: &str| field(name).and_then(|value| value.split([' ', '\t', '(']).next());
-        let address =
-            |value: &str| normal(value.rsplit_once(';').map_or(value, |(_, address)| address));
-        let recipient = field("Original-Recipient").or_else(|| field("Final-Recipient"));
-        // A server that gives up after temporary failures reports `failed` with a status of class 4.
-        let reply = field("Diagnostic-Code").unwrap_or_default();
-        // Many reports have a general status, and the precise one in the reply.
-        let status = Status::find(reply).or_else(|| word("Status").and_then(Status::parse));
-        let counts = word("Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"))
-            && blames_the_address(status, reply);
-        found.extend(recipient.map(|recipient| (address(recipient), counts)));
+        found.extend(reported_recipient(&group));
     }
     found
+}
+
+/// Reads one group of unfolded fields. Returns `None` if it is not about a recipient.
+fn reported_recipient(group: &str) -> Option<ReportedRecipient> {
+    let recipient =
+        field(group, "Original-Recipient").or_else(|| field(group, "Final-Recipient"))?;
+    let address = recipient.rsplit_once(';').map_or(recipient, |(_, address)| address);
+
+    // Many reports have a general status, and the precise one in the reply.
+    let reply = field(group, "Diagnostic-Code").unwrap_or_default();
+    let status =
+        Status::find(reply).or_else(|| first_word(group, "Status").and_then(Status::parse));
+
+    // A server that gives up after temporary failures reports `failed` with a status of class 4.
+    let has_failed =
+        first_word(group, "Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"));
+    let has_bounced = has_failed && blames_the_address(status, reply);
+    Some(ReportedRecipient { address: normalise(address), has_bounced })
+}
+
+fn field<'a>(group: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = group.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = fields.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+    Some(value.trim())
+}
+
+fn first_word<'a>(group: &'a str, name: &str) -> Option<&'a str> {
+    field(group, name)?.split([' ', '\t', '(']).next()
 }
 
 /// Checks if a failure is about the address, and not about the post, its author or our servers. Otherwise an author or a
@@ -124,17 +145,19 @@ fn blames_the_address(status: Option<Status>, reply: &str) -> bool {
 
 /// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it reports
 /// no failure.
-fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
+fn read_free_text(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
     let text = first_text(header, body).to_lowercase();
-    let is_own = |line: &&str| !line.starts_with("received:") && !line.starts_with("return-path:");
-    let lines: Vec<&str> = text.lines().take(LINES_MAX).map(str::trim).take_while(is_own).collect();
+    let lines = text.lines().take(LINES_MAX).map(str::trim);
+    let lines: Vec<&str> = lines.take_while(|line| !begins_returned_message(line)).collect();
     if quoted_reply(&lines).is_some_and(|reply| !blames_the_address(Status::find(&reply), &reply)) {
         return None;
     }
+
     let listed = field_texts(header, "X-Failed-Recipients");
     if !listed.is_empty() {
-        return Some(listed.iter().flat_map(|value| value.split(',')).map(normal).collect());
+        return Some(listed.iter().flat_map(|value| value.split(',')).map(normalise).collect());
     }
+
     let subject = field_texts(header, "Subject").pop().unwrap_or_default().to_lowercase();
     // The subject of the post may follow the colon.
     let title = subject.split(':').next().unwrap_or_default();
@@ -142,29 +165,45 @@ fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
     if is_person || has_responder_prefix(&subject) {
         return None;
     }
+
     let text = lines.join(" ");
-    let says = |text: &str, phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
-    let is_warning = says(title, &DELAY_TITLES) || says(&text, &DELAY_PHRASES);
-    let has_failed = says(title, &FAILURE_PHRASES) || says(&text, &FAILURE_PHRASES);
+    let is_warning = contains_any(title, &DELAY_TITLES) || contains_any(&text, &DELAY_PHRASES);
+    let has_failed = contains_any(title, &FAILURE_PHRASES) || contains_any(&text, &FAILURE_PHRASES);
+    if is_warning || !has_failed {
+        return None;
+    }
+
     // qmail and Postfix begin a line with each address.
     let named = lines.iter().filter_map(|line| line.strip_prefix('<')?.split_once(">:"));
-    (has_failed && !is_warning).then(|| named.map(|(address, _)| normal(address)).collect())
+    Some(named.map(|(address, _)| normalise(address)).collect())
+}
+
+fn begins_returned_message(line: &str) -> bool {
+    line.starts_with("received:") || line.starts_with("return-path:")
+}
+
+fn contains_any(text: &str, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| text.contains(phrase))
 }
 
 /// Finds the first SMTP reply in a text: from a code such as `550` to the end of its paragraph.
 fn quoted_reply(lines: &[&str]) -> Option<String> {
-    let is_code = |word: &str| {
-        let digits = word.split('-').next().unwrap_or_default();
-        digits.parse().is_ok_and(|code: u16| matches!(code, 421 | 450..=455 | 550..=557))
-    };
-    lines.split(|line| line.is_empty()).find_map(|paragraph| {
+    for paragraph in lines.split(|line| line.is_empty()) {
         let words = paragraph.iter().flat_map(|line| line.split(' '));
-        let reply: Vec<&str> = words.skip_while(|word| !is_code(word)).collect();
-        (!reply.is_empty()).then(|| reply.join(" ").replacen('-', " ", 1))
-    })
+        let reply: Vec<&str> = words.skip_while(|word| !is_failure_code(word)).collect();
+        if !reply.is_empty() {
+            return Some(reply.join(" ").replacen('-', " ", 1));
+        }
+    }
+    None
 }
 
-fn normal(address: &str) -> String {
+fn is_failure_code(word: &str) -> bool {
+    let digits = word.split('-').next().unwrap_or_default();
+    digits.parse().is_ok_and(|code: u16| matches!(code, 421 | 450..=455 | 550..=557))
+}
+
+fn normalise(address: &str) -> String {
     AddrSpec::new(address.trim().trim_matches(['<', '>'])).key()
 }
 

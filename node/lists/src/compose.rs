@@ -28,6 +28,7 @@ const REMOVED: [&str; 14] = [
 /// The address in the `From` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
+    /// The author's own address.
     Kept,
     /// The list's address (From munging), because of the author's DMARC policy.
     List,
@@ -43,7 +44,10 @@ pub fn compose(
     author: Author,
 ) -> Vec<u8> {
     let mut header = Header::new(old.to_vec());
-    REMOVED.iter().for_each(|name| header.remove(name, |_| true));
+    for name in REMOVED {
+        header.remove(name, |_| true);
+    }
+
     if !settings.prefix.is_empty() {
         tag_subject(&mut header, &settings.prefix, |subject| subject.contains(&settings.prefix));
     }
@@ -54,13 +58,15 @@ pub fn compose(
     if author == Author::List {
         replace_author(&mut header, NewAuthor { address: &list.address(), via: list.name, sender });
     }
+
     header.add(&own_fields(list, settings));
     header.into_bytes()
 }
 
 /// The fields of a list that are the same for all members (RFC 2369, RFC 2919).
 fn own_fields(list: &List<'_>, settings: &Settings) -> String {
-    let (request, address) = (list.other("request"), list.address());
+    let request = list.other("request");
+    let address = list.address();
     HeaderBuilder::default()
         .field(LOOP_FIELD, &address)
         .mailbox("List-Id", &settings.description, &format!("{}.{}", list.name, list.domain))
@@ -82,8 +88,8 @@ pub fn personal_fields(list: &List<'_>, url: Option<&str>) -> String {
             .items("List-Unsubscribe", &[&format!("<{url}>,"), &mail])
             .field("List-Unsubscribe-Post", "List-Unsubscribe=One-Click"),
         None => header.field("List-Unsubscribe", &mail),
-    }
-    .finish()
+    };
+    header.finish()
 }
 
 #[cfg(test)]

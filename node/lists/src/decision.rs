@@ -21,31 +21,45 @@ pub enum Instruction {
 }
 
 impl Instruction {
-    /// Reads the first word of a text. `None`: it is no decision. A reply that begins with a quotation
-    /// has none, because mail programs wrap quotations in ways that look like the moderator's own words.
-    /// Nor has one whose first line is a question.
+    /// Reads the decision in the first word of a reply, if there is one.
+    ///
+    /// A reply that begins with a quotation has none, because mail programs wrap quotations in ways
+    /// that look like the moderator's own words. Nor has a reply whose first line is a question,
+    /// unless the question is the reason for a rejection.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text =
             text.trim_start_matches(|c: char| !c.is_alphanumeric() && !matches!(c, '>' | '|'));
-        let (word, rest) =
-            text.split_at(text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len()));
-        let asks =
-            before_notice(rest).lines().next().is_some_and(|line| line.contains(QUESTION_MARKS));
-        let has_reason = rest.trim_start_matches([' ', '\t', '*', '"']).starts_with(REASON_MARKS)
-            && !rest
-                .trim_start_matches(|c: char| !c.is_alphanumeric() && !QUESTION_MARKS.contains(&c))
-                .starts_with(QUESTION_MARKS);
-        match word.to_lowercase() {
-            word if word.starts_with("reject") && (has_reason || !asks) => {
-                Some(Self::Reject(reason(rest)))
-            }
-            _ if asks => None,
-            word if word.starts_with("approve") => Some(Self::Approve),
-            word if word.starts_with("discard") => Some(Self::Discard),
-            _ => None,
+        let word_end = text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len());
+        let (word, rest) = text.split_at(word_end);
+        let word = word.to_lowercase();
+
+        let first_line = before_notice(rest).lines().next();
+        let is_question = first_line.is_some_and(|line| line.contains(QUESTION_MARKS));
+        if word.starts_with("reject") && (introduces_reason(rest) || !is_question) {
+            Some(Self::Reject(reason(rest)))
+        } else if is_question {
+            None
+        } else if word.starts_with("approve") {
+            Some(Self::Approve)
+        } else if word.starts_with("discard") {
+            Some(Self::Discard)
+        } else {
+            None
         }
     }
+}
+
+/// Whether the text after "reject" begins a reason, as in "reject: why here?" but not "reject!?".
+fn introduces_reason(text: &str) -> bool {
+    let punctuation = text.trim_start_matches([' ', '\t', '*', '"']);
+    let after_punctuation =
+        text.trim_start_matches(|c: char| !c.is_alphanumeric() && !QUESTION_MARKS.contains(&c));
+    punctuation.starts_with(REASON_MARKS) && !after_punctuation.starts_with(QUESTION_MARKS)
+}
+
+fn begins_signature_or_quotation(line: &str) -> bool {
+    line == "--" || ENDINGS.iter().any(|start| line.starts_with(start))
 }
 
 /// Cuts a text where the quoted notice begins. In HTML, nothing else may mark it.
@@ -58,14 +72,14 @@ fn before_notice(text: &str) -> &str {
 fn reason(text: &str) -> String {
     let own = before_notice(text);
     let is_cut = own.len() < text.len();
-    let all: Vec<&str> = own.lines().map(str::trim).collect();
-    let ends = |line: &&str| *line == "--" || ENDINGS.iter().any(|start| line.starts_with(start));
-    let end = all.iter().position(ends);
-    let is_quoted = end.map_or(is_cut, |end| all[end].starts_with('>'));
-    let own = all[..end.unwrap_or(all.len())].join("\n");
+    let lines: Vec<&str> = own.lines().map(str::trim).collect();
+    let end = lines.iter().position(|line| begins_signature_or_quotation(line));
+    let is_quoted = end.map_or(is_cut, |end| lines[end].starts_with('>'));
+
+    let own = lines[..end.unwrap_or(lines.len())].join("\n");
     let mut own = own.trim_end();
     if is_quoted && own.ends_with(':') {
-        // "On Friday, the list wrote:" may be wrapped.
+        // An attribution such as "On Friday, the list wrote:" is removed. It may span several lines.
         let before = own.rsplit_once("\n\n").or_else(|| own.rsplit_once('\n'));
         own = before.map_or("", |(before, _)| before);
     }

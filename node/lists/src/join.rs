@@ -13,40 +13,44 @@ const LINK_DAYS: u64 = 400;
 /// A request to subscribe or unsubscribe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
+    /// True for a request to subscribe, and false for one to unsubscribe.
     pub joins: bool,
     pub list: String,
-    /// In lower case.
+    /// The member's address in lower case.
     pub address: String,
 }
 
 impl Join {
-    fn text(&self, day: u64) -> String {
+    fn signed_text(&self, day: u64) -> String {
         let Self { joins, list, address } = self;
         format!("{joins} {list} {address} {day}")
     }
 
-    /// Returns the key that confirms this. It contains the day. `None`: this node does not know the keys yet.
+    /// Returns the key that confirms this request, in the form `ACTION.DAY.MAC`. Returns `None` if
+    /// this node does not know the signing keys yet.
     #[must_use]
     pub fn sign(&self, keys: &TokenKeys, now_ms: u64) -> Option<String> {
         let day = now_ms / DAY_MS;
-        let what = if self.joins { 'j' } else { 'l' };
-        Some(format!("{what}.{day:x}.{}", keys.truncated_mac("join", &self.text(day))?))
+        let action = if self.joins { 'j' } else { 'l' };
+        let mac = keys.truncated_mac("join", &self.signed_text(day))?;
+        Some(format!("{action}.{day:x}.{mac}"))
     }
 
-    /// Verifies a confirmation token for this request.
+    /// Whether a key was made for this request, and has not expired.
     #[must_use]
     pub fn is_signed(&self, keys: &TokenKeys, key: &str, now_ms: u64) -> bool {
         let days = if self.joins { ANSWER_DAYS } else { LINK_DAYS };
         let parts: Vec<&str> = key.split('.').collect();
-        let [what, day, short] = *parts.as_slice() else { return false };
+        let [action, day, mac] = *parts.as_slice() else { return false };
         let Ok(day) = u64::from_str_radix(day, 16) else { return false };
+
         let today = now_ms / DAY_MS;
-        what.eq_ignore_ascii_case(if self.joins { "j" } else { "l" })
+        action.eq_ignore_ascii_case(if self.joins { "j" } else { "l" })
             && (day..=day.saturating_add(days)).contains(&today)
-            && keys.verify_truncated("join", &self.text(day), short)
+            && keys.verify_truncated("join", &self.signed_text(day), mac)
     }
 
-    /// Returns whether a key is for joining. `None`: it is no such key.
+    /// Returns true for a key to join, false for a key to leave, and `None` for any other text.
     #[must_use]
     pub fn kind(key: &str) -> Option<bool> {
         match key.split('.').next()?.to_ascii_lowercase().as_str() {

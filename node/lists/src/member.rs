@@ -13,22 +13,22 @@ const SCORE_MAX: u32 = 5;
 /// Days without a bounce after which earlier ones are forgotten.
 const FORGOTTEN_DAYS: u64 = 14;
 
-/// Returns the VERP return path for a member. `None`: it does not fit into an address.
+/// Returns the VERP return path for a member, or `None` if it would not be a plain address.
 #[must_use]
 pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
     let (local, domain) = AddrSpec::new(member).parts()?;
     let path = format!("{}-bounces+{local}={domain}", list.name);
     let is_plain =
         path.len() <= LOCAL_PART_BYTES_MAX && !path.contains(['"', ' ']) && path.is_ascii();
-    is_plain.then(|| format!("{path}@{}", list.domain))
+    if is_plain { Some(format!("{path}@{}", list.domain)) } else { None }
 }
 
 /// The bounce score of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Score {
-    /// Days with a bounce.
+    /// The number of days on which mail has bounced.
     days: u32,
-    /// The last of them, since 1970.
+    /// The last of these days, counted from 1970.
     last: u64,
 }
 
@@ -37,7 +37,8 @@ impl Score {
     pub(crate) fn read(text: &str) -> Self {
         let mut words = text.split_whitespace();
         let days = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
-        Self { days, last: words.next().and_then(|word| word.parse().ok()).unwrap_or_default() }
+        let last = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
+        Self { days, last }
     }
 
     /// Returns the value for the table.

@@ -40,7 +40,7 @@ pub struct Suspended {
 }
 
 impl Suspended {
-    /// Reads a line of the table `members`. `None`: it is a member or an ordinary comment.
+    /// Reads a line of the table `members`. Returns `None` for an active member or another comment.
     #[must_use]
     pub fn read(line: &str) -> Option<Self> {
         let rest = line.trim().strip_prefix(SUSPENDED_SINCE)?;
@@ -72,10 +72,12 @@ fn receives_mail(tables: &impl Tables, key: &str) -> bool {
 /// Adds an address to the members, or removes it. The line of an existing member stays as it is.
 pub fn set_member(tables: &mut impl Tables, address: &str, is_member: bool) {
     let key = address.to_lowercase();
-    let is_done =
-        if is_member { receives_mail(tables, &key) } else { tables.line(MEMBERS, &key).is_none() };
-    if !is_done {
-        tables.set_line(MEMBERS, &key, is_member.then_some(address));
+    if is_member {
+        if !receives_mail(tables, &key) {
+            tables.set_line(MEMBERS, &key, Some(address));
+        }
+    } else if tables.line(MEMBERS, &key).is_some() {
+        tables.set_line(MEMBERS, &key, None);
     }
 }
 
@@ -91,12 +93,15 @@ pub fn count_bounces(tables: &mut impl Tables, addresses: &[String], now_ms: u64
         if score == before || !receives_mail(tables, address) {
             continue;
         }
-        let line = (!score.is_too_high()).then(|| format!("{address}: {}", score.to_text()));
-        tables.set_line(BOUNCES, address, line.as_deref());
+
         if score.is_too_high() {
+            tables.set_line(BOUNCES, address, None);
             let comment = format!("{SUSPENDED_SINCE}{date}{SUSPENDED_ADDRESS}{address}");
             tables.set_line(MEMBERS, address, Some(&comment));
             suspended.push(address.clone());
+        } else {
+            let line = format!("{address}: {}", score.to_text());
+            tables.set_line(BOUNCES, address, Some(&line));
         }
     }
     suspended

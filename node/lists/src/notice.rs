@@ -7,7 +7,7 @@ use ppsw_mail::message::{OwnMessage, bounce::wrap, plain};
 
 use crate::{List, Received};
 
-/// Lines of a held message that a moderator sees.
+/// How many lines of a held message are quoted to the moderators.
 const LINES_SHOWN: usize = 30;
 
 /// The first words of a notice about a held message. In a reply, they show where the quotation begins.
@@ -47,8 +47,8 @@ fn paragraph(text: &str) -> String {
     wrap(&plain(text), "", "") + "\r\n"
 }
 
-/// Refers to a post in a notice to its author. Without a subject, the author may be forged, and must
-/// not get words that a stranger has chosen.
+/// Refers to a post in a notice to its author. Callers leave out the subject if the author may be
+/// forged, so that a stranger cannot use the list to send text to somebody.
 fn your_message(subject: Option<&str>) -> String {
     subject.map_or_else(|| "message".to_owned(), |subject| format!("message \"{subject}\""))
 }
@@ -56,10 +56,8 @@ fn your_message(subject: Option<&str>) -> String {
 /// Names the authors of a post, or of the list's copy of it.
 fn authors(list: &List<'_>, message: &Received) -> String {
     let is_replaced = message.authors == [list.address()] && !message.original_authors.is_empty();
-    match if is_replaced { &message.original_authors } else { &message.authors } {
-        authors if authors.is_empty() => "an unknown author".to_owned(),
-        authors => plain(&authors.join(", ")),
-    }
+    let authors = if is_replaced { &message.original_authors } else { &message.authors };
+    if authors.is_empty() { "an unknown author".to_owned() } else { plain(&authors.join(", ")) }
 }
 
 impl Notice {
@@ -72,7 +70,8 @@ impl Notice {
         decide: String,
         page: Option<&str>,
     ) -> Self {
-        let (address, authors) = (list.address(), authors(list, message));
+        let address = list.address();
+        let authors = authors(list, message);
         let mut body =
             paragraph(&format!("{HELD_OPENING}{address} needs your approval, because {why}."));
         body += &paragraph(
@@ -82,21 +81,29 @@ impl Notice {
         if let Some(page) = page {
             let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
         }
+
         let _ = write!(body, "From: {authors}\r\n");
         body += &paragraph(&format!("Subject: {}", message.subject));
         for line in message.text.lines().take(LINES_SHOWN) {
             body += &wrap(&plain(line), "> ", "> ");
         }
+
         let subject = format!("{address}: post from {authors} needs approval");
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
     }
 
-    /// Like [`Self::held`], for the request of `who` to subscribe.
+    /// Like [`Self::held`], for the request of `subscriber` to subscribe.
     #[must_use]
-    pub fn requested(list: &List<'_>, who: &str, decide: String, page: Option<&str>) -> Self {
-        let (address, who) = (list.address(), plain(who));
+    pub fn requested(
+        list: &List<'_>,
+        subscriber: &str,
+        decide: String,
+        page: Option<&str>,
+    ) -> Self {
+        let address = list.address();
+        let subscriber = plain(subscriber);
         let mut body = paragraph(&format!(
-            "{REQUEST_OPENING}{address} needs your approval: {who} wants to subscribe."
+            "{REQUEST_OPENING}{address} needs your approval: {subscriber} wants to subscribe."
         ));
         body += &paragraph(
             "Reply with the first word \"approve\" to add this address to the list, \"reject\" to \
@@ -105,7 +112,7 @@ impl Notice {
         if let Some(page) = page {
             let _ = write!(body, "All held messages: {}\r\n", plain(page));
         }
-        let subject = format!("{address}: subscription of {who} needs approval");
+        let subject = format!("{address}: subscription of {subscriber} needs approval");
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
     }
 
@@ -121,6 +128,7 @@ impl Notice {
         if let Some(page) = page {
             let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
         }
+
         for Waiting { message, decide } in newest {
             body += &wrap(&authors(list, message), "From: ", "  ");
             body += &wrap(&plain(&message.subject), "Subject: ", "  ");
@@ -129,6 +137,7 @@ impl Notice {
         if newest.len() < count {
             body += &paragraph(&format!("This summary shows {} of {count}.", newest.len()));
         }
+
         let subject = format!("{address}: {count} {needs} approval");
         Self { to: list.other("moderators"), reply_to: list.other("owner"), subject, body }
     }
@@ -230,10 +239,18 @@ impl Notice {
     #[must_use]
     pub fn to_message(&self, list: &List<'_>, writer: &Writer<'_>) -> (Envelope, Vec<u8>) {
         let Writer { host_name, id, now } = *writer;
-        let (from, reply_to) = (list.other("request"), format!("<{}>", self.reply_to));
-        let (from, reply_to) = ((list.name, from.as_str()), Some(reply_to.as_str()));
-        OwnMessage { id, now, host_name, from, to: &self.to, reply_to, subject: &self.subject }
-            .with_text(&self.body)
+        let request_address = list.other("request");
+        let reply_to = format!("<{}>", self.reply_to);
+        let message = OwnMessage {
+            id,
+            now,
+            host_name,
+            from: (list.name, &request_address),
+            to: &self.to,
+            reply_to: Some(&reply_to),
+            subject: &self.subject,
+        };
+        message.with_text(&self.body)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The addresses of a list.
+//! Tells from an address which list it belongs to, and what it is for.
 
 use ppsw_policy::lists::SHORT_NAME_PREFIX;
 
@@ -9,7 +9,7 @@ use crate::{List, member::LOCAL_PART_BYTES_MAX};
 pub enum Purpose<'a> {
     /// `LIST@`: a message for the members.
     Post,
-    /// `LIST-request@`: asks for help, or for one of the next two.
+    /// `LIST-request@`: a command, which asks for help, to subscribe or to unsubscribe.
     Request,
     Subscribe,
     Unsubscribe,
@@ -17,7 +17,8 @@ pub enum Purpose<'a> {
     Confirm(&'a str),
     /// `LIST-moderate+KEY@`: a moderator decides about a held message.
     Moderate(&'a str),
-    /// `LIST-bounces+MEMBER=DOMAIN@`: mail to a member has failed. Empty: the bounce has to say which.
+    /// `LIST-bounces+MEMBER=DOMAIN@`: mail to a member has failed. If the address does not name the
+    /// member, the text is empty, and the bounce itself has to name them.
     Bounces(&'a str),
 }
 
@@ -41,7 +42,7 @@ pub fn purpose<'a>(
         "bounces" => Purpose::Bounces(extra),
         _ => return None,
     };
-    exists(name).then_some((name, purpose))
+    if exists(name) { Some((name, purpose)) } else { None }
 }
 
 /// Returns an address such as `LIST-confirm+KEY@DOMAIN`. If providers would refuse it as too long, a
@@ -54,20 +55,30 @@ pub fn short_reply_address(list: &List<'_>, ending: &str) -> String {
     List { name, ..*list }.other(ending)
 }
 
-/// Replaces the short name in a local part by that of one of these lists. `None`: it has no such name.
+/// Replaces the short name in a local part by the full name of its list. Returns `None` unless it
+/// has the short name of one of these lists.
 #[must_use]
 pub fn with_full_name<'a>(local: &str, mut lists: impl Iterator<Item = &'a str>) -> Option<String> {
     let (short, ending) = local.split_once('-')?;
-    let short =
-        Some(short.to_ascii_lowercase()).filter(|short| short.starts_with(SHORT_NAME_PREFIX))?;
-    lists.find(|name| short_name(name) == short).map(|name| format!("{name}-{ending}"))
+    let short = short.to_ascii_lowercase();
+    if !short.starts_with(SHORT_NAME_PREFIX) {
+        return None;
+    }
+    let name = lists.find(|name| short_name(name) == short)?;
+    Some(format!("{name}-{ending}"))
 }
 
 /// Hashes a name with FNV-1a. A collision gains nothing, because each key is valid for one list only.
 fn short_name(name: &str) -> String {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
-    format!("{SHORT_NAME_PREFIX}{:010x}", hash & 0xff_ffff_ffff)
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x100_0000_01b3;
+    const TEN_HEX_DIGITS: u64 = 0xff_ffff_ffff;
+
+    let mut hash = FNV_OFFSET_BASIS;
+    for byte in name.bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+    }
+    format!("{SHORT_NAME_PREFIX}{:010x}", hash & TEN_HEX_DIGITS)
 }
 
 #[cfg(test)]

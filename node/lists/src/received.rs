@@ -41,10 +41,10 @@ pub struct Received {
     pub size: usize,
 }
 
-/// Characters of the text that a moderator sees.
+/// The text is cut to this length, which is what a moderator sees.
 const TEXT_CHARS_MAX: usize = 2_000;
 
-/// Characters of a subject or a name. They are repeated in notices, on pages and in the queue.
+/// A subject or name is cut to this length, as it is repeated in notices, on pages and in the queue.
 const LINE_CHARS_MAX: usize = 998;
 
 impl Received {
@@ -52,18 +52,13 @@ impl Received {
     #[must_use]
     pub fn read(content: &[u8]) -> Self {
         let (header, body) = header_and_body(content);
-        let texts = |name: &str| field_texts(header, name);
-        let is = |name: &str, test: &dyn Fn(&str) -> bool| {
-            texts(name).iter().any(|text| test(text.trim()))
-        };
         let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
-        let authors = |header: &[u8]| -> Vec<String> {
-            Authors::of(header).addresses().iter().map(|one| AddrSpec::new(one).key()).collect()
-        };
         let original = field_values(header, ORIGINAL_FROM).next();
         let original = original.map(|value| copied_field("From", value)).unwrap_or_default();
-        let subject = one_line(&texts("Subject").pop().unwrap_or_default());
+        let subject = one_line(&field_texts(header, "Subject").pop().unwrap_or_default());
+        let lists = field_texts(header, LOOP_FIELD);
+
         Self {
             authors: authors(header),
             original_authors: authors(&original),
@@ -71,12 +66,11 @@ impl Received {
             is_on_behalf: false,
             name: one_line(name),
             automatic: Automatic::of(header, &subject),
-            asks_to_leave: is("X-Apple-Unsubscribe", &|text| text.eq_ignore_ascii_case("true"))
+            asks_to_leave: has_field(header, "X-Apple-Unsubscribe", "true")
                 || subject.eq_ignore_ascii_case("unsubscribe"),
             subject,
-            is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
-                || is("X-Spam-Flag", &|text| text.eq_ignore_ascii_case("yes")),
-            lists: texts(LOOP_FIELD).iter().map(|text| AddrSpec::new(text.trim()).key()).collect(),
+            is_spam: has_field(header, "X-Spam", "yes") || has_field(header, "X-Spam-Flag", "yes"),
+            lists: lists.iter().map(|text| AddrSpec::new(text.trim()).key()).collect(),
             text: first_text(header, body).chars().take(TEXT_CHARS_MAX).collect(),
             size: content.len(),
         }
@@ -94,6 +88,15 @@ impl Received {
         let word = self.text.split(|c: char| !c.is_alphanumeric()).find(|word| !word.is_empty());
         word.unwrap_or_default().to_lowercase()
     }
+}
+
+fn authors(header: &[u8]) -> Vec<String> {
+    Authors::of(header).addresses().iter().map(|address| AddrSpec::new(address).key()).collect()
+}
+
+/// Whether a header has a field with this value, in any case.
+fn has_field(header: &[u8], name: &str, value: &str) -> bool {
+    field_texts(header, name).iter().any(|text| text.trim().eq_ignore_ascii_case(value))
 }
 
 /// Makes a decoded text safe for other fields. An encoded word can contain line ends.

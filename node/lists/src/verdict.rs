@@ -1,7 +1,6 @@
 //! Decides whether a post is distributed, held, refused or discarded.
 
-use ppsw_policy::Configuration;
-use ppsw_policy::lists::AutomaticPosts;
+use ppsw_policy::{Configuration, lists::AutomaticPosts, tables::Tables};
 
 use crate::{Automatic, List, Posting, Received, SETTINGS, Settings, is_banned};
 
@@ -23,8 +22,8 @@ pub enum Verdict {
     Discard(&'static str),
 }
 
-/// Decides about a message by its envelope sender and its size, before any of it is parsed. `None`:
-/// its content decides.
+/// Decides about a message by its envelope sender and its size, before any of it is parsed.
+/// Returns `None` if the decision depends on its content.
 #[must_use]
 pub fn judge_envelope(
     list: &List<'_>,
@@ -35,13 +34,14 @@ pub fn judge_envelope(
     if sender.is_empty() {
         return Some(Verdict::Discard("it is a bounce or an automatic reply"));
     }
-    (size > settings.size_kib << 10).then(|| {
+    let limit_kib = settings.size_kib;
+    if size > limit_kib << 10 {
         let list = list.address();
-        let size = settings.size_kib;
-        Verdict::Refuse(format!(
-            "5.3.4 {list} accepts messages of at most {size} KiB; send a link instead of a large attachment"
-        ))
-    })
+        return Some(Verdict::Refuse(format!(
+            "5.3.4 {list} accepts messages of at most {limit_kib} KiB; send a link instead of a large attachment"
+        )));
+    }
+    None
 }
 
 /// Decides about a message. `sender` is the envelope sender, and empty for a bounce.
@@ -70,39 +70,14 @@ pub fn judge(
     if let Some(verdict) = judge_envelope(list, settings, sender, message.size as u64) {
         return verdict;
     }
+
     if let Some(invalid) = Settings::invalid(tables, &list.table(SETTINGS)).first() {
         return Verdict::Moderate(format!(
             "the settings of the list have an error in line {}",
             invalid.line
         ));
     }
-    let is_allowed = |author: &String| {
-        let is_in = |table: &str| {
-            tables.find(&list.table(table), author).is_some_and(|found| !found.is_empty())
-        };
-        let is_owner = || is_in("managers") || is_in("moderators");
-        match settings.posting {
-            Posting::Everybody => true,
-            Posting::Members => is_in("members") || is_owner(),
-            Posting::Staff => configuration.is_staff(author) || is_owner(),
-            Posting::Owners => is_owner(),
-            Posting::Moderated => false,
-        }
-    };
-    // Anybody can add a second author, and only one of them may have been authenticated.
-    let may_post = match message.authors.as_slice() {
-        _ if message.is_on_behalf => settings.posting == Posting::Everybody,
-        [author] if is_allowed(author) => true,
-        // Spammers forge aliases such as `webmaster`, which often lead to a manager.
-        [author] if message.is_from_site => {
-            let addresses = configuration.addresses_of_author(author);
-            addresses.iter().any(is_allowed)
-                && !addresses.iter().any(|address| is_banned(tables, list, address))
-        }
-        [_] => false,
-        _ => settings.posting == Posting::Everybody,
-    };
-    if !may_post {
+    if !may_post(configuration, list, settings, message) {
         return Verdict::Moderate(match settings.posting {
             Posting::Moderated => "this list is moderated".to_owned(),
             _ if message.is_on_behalf => format!("{sender} has sent it for somebody else"),
@@ -111,6 +86,7 @@ pub fn judge(
             _ => format!("{} may not post without approval", message.authors.join(", ")),
         });
     }
+
     if message.is_spam {
         return Verdict::Moderate("it looks like spam".to_owned());
     }
@@ -124,11 +100,65 @@ pub fn judge(
     if message.automatic == Automatic::Generated && settings.automatic == AutomaticPosts::Hold {
         return Verdict::Moderate("a program has written it".to_owned());
     }
+
     match tables.len(&list.table("members")) {
         ..=LARGE_LIST => Verdict::Distribute,
         members if message.authors.len() == 1 => Verdict::Confirm(members),
         _ => Verdict::Moderate("it has no single author who could confirm it".to_owned()),
     }
+}
+
+/// Whether the posting policy of a list lets a message through without a moderator.
+fn may_post(
+    configuration: &Configuration,
+    list: &List<'_>,
+    settings: &Settings,
+    message: &Received,
+) -> bool {
+    // Anybody can add a second author, and only one of them may have been authenticated.
+    let author = match message.authors.as_slice() {
+        [author] if !message.is_on_behalf => author,
+        _ => return settings.posting == Posting::Everybody,
+    };
+    if is_allowed(configuration, list, settings, author) {
+        return true;
+    }
+
+    // The author's other addresses count only for mail from this site, because spammers forge
+    // aliases such as `webmaster`, which often lead to a manager.
+    if !message.is_from_site {
+        return false;
+    }
+    let addresses = configuration.addresses_of_author(author);
+    addresses.iter().any(|address| is_allowed(configuration, list, settings, address))
+        && !addresses.iter().any(|address| is_banned(configuration.tables(), list, address))
+}
+
+/// Whether the posting policy of a list covers one address.
+fn is_allowed(
+    configuration: &Configuration,
+    list: &List<'_>,
+    settings: &Settings,
+    author: &str,
+) -> bool {
+    let tables = configuration.tables();
+    match settings.posting {
+        Posting::Everybody => true,
+        Posting::Members => {
+            is_in(tables, list, "members", author) || is_owner(tables, list, author)
+        }
+        Posting::Staff => configuration.is_staff(author) || is_owner(tables, list, author),
+        Posting::Owners => is_owner(tables, list, author),
+        Posting::Moderated => false,
+    }
+}
+
+fn is_owner(tables: &Tables, list: &List<'_>, address: &str) -> bool {
+    is_in(tables, list, "managers", address) || is_in(tables, list, "moderators", address)
+}
+
+fn is_in(tables: &Tables, list: &List<'_>, table: &str, address: &str) -> bool {
+    tables.find(&list.table(table), address).is_some_and(|found| !found.is_empty())
 }
 
 #[cfg(test)]
