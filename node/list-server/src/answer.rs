@@ -9,7 +9,7 @@ use ppsw_lists::{Automatic, Instruction, Notice};
 use ppsw_manage::Decision;
 use ppsw_spool::queue::BodyReader;
 
-use super::{Job, discarded, done};
+use super::{Job, ListError, discarded, done, held::past_tense};
 
 pub(super) const AUTOMATIC: &str = "it is automatic mail";
 
@@ -21,16 +21,16 @@ impl Job<'_> {
     }
 
     /// Answers a command, or passes the mail on to the managers.
-    pub(super) async fn request(&mut self) -> Result<RecipientResult, String> {
+    pub(super) async fn request(&mut self) -> Result<RecipientResult, ListError> {
         let command = match self.received.subject.trim() {
             "" => self.received.first_word(),
             subject => subject.to_lowercase(),
         };
-        match (command.as_str(), self.received.authors.first()) {
-            ("subscribe" | "join", _) => self.join_or_leave(true).await,
-            ("unsubscribe" | "leave", _) => self.join_or_leave(false).await,
-            ("help", _) if self.is_automatic() => Ok(discarded(AUTOMATIC)),
-            ("help", Some(author)) => {
+        match command.as_str() {
+            "subscribe" | "join" => self.join_or_leave(true).await,
+            "unsubscribe" | "leave" => self.join_or_leave(false).await,
+            "help" if self.is_automatic() => Ok(discarded(AUTOMATIC)),
+            "help" if let Some(author) = self.received.authors.first() => {
                 let notice = Notice::help(&self.list, author);
                 self.reply(&notice).await
             }
@@ -40,28 +40,32 @@ impl Job<'_> {
         }
     }
 
-    pub(super) async fn pass_to_managers(&mut self) -> Result<RecipientResult, String> {
-        let (id, envelope) = (self.parts().new_id()?, self.envelope_to("owner"));
+    /// Forwards the message unchanged to `LIST-owner`.
+    pub(super) async fn pass_to_managers(&mut self) -> Result<RecipientResult, ListError> {
+        let id = self.deps().new_id()?;
+        let envelope = self.envelope_to("owner");
         let mut content = BodyReader::new(Arc::clone(self.replica), self.message);
-        self.made.push(derive(self.replica, id, envelope, &mut content).await?);
+        let created = derive(self.replica, id, envelope, &mut content).await;
+        self.created.push(created.map_err(ListError::Queue)?);
         Ok(done(format!("passed to the managers as {id}")))
     }
 
     /// Handles a moderator's reply.
-    pub(super) async fn moderate(&mut self, key: &str) -> Result<RecipientResult, String> {
+    pub(super) async fn moderate(&mut self, key: &str) -> Result<RecipientResult, ListError> {
         if let Some(due) = self.summary_time(key) {
             return self.summarise(due).await;
         }
         if self.is_automatic() {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(id) = self.decided(key) else {
+        let Some(id) = self.moderated_message(key) else {
             return Ok(self.refuse("5.7.1 invalid moderation address").await);
         };
-        let (decision, verb, reason) = match Instruction::read(&self.received.text) {
-            Some(Instruction::Approve) => (Decision::Approve, "approved", String::new()),
-            Some(Instruction::Reject(reason)) => (Decision::Reject, "rejected", reason),
-            Some(Instruction::Discard) => (Decision::Discard, "discarded", String::new()),
+
+        let (decision, reason) = match Instruction::read(&self.received.text) {
+            Some(Instruction::Approve) => (Decision::Approve, String::new()),
+            Some(Instruction::Reject(reason)) => (Decision::Reject, reason),
+            Some(Instruction::Discard) => (Decision::Discard, String::new()),
             None => {
                 let text = "the first word of your reply must be approve, reject or discard, \
                             above any quotation and in a line without a question mark";
@@ -69,9 +73,10 @@ impl Job<'_> {
             }
         };
         let by = self.received.authors.first().unwrap_or(&self.message.envelope.sender).clone();
-        if self.parts().decide(&self.list, id, decision, &by, &reason).await? {
-            return Ok(done(format!("{verb} {id}")));
+        if self.deps().decide(&self.list, id, decision, &by, &reason).await? {
+            return Ok(done(format!("{} {id}", past_tense(decision))));
         }
+
         let text =
             "This message is no longer held: it has already been moderated, or it has expired.";
         let notice = Notice::note(&self.list, &by, "message no longer held", text);

@@ -10,12 +10,12 @@ use ppsw_client::envelope::RecipientResult;
 use ppsw_lists::{Notice, failed_members, is_from_mail_system};
 use ppsw_manage::count_bounces;
 
-use super::{Job, discarded, done};
+use super::{Job, ListError, discarded, done};
 
 /// Bounces that are not counted yet.
 #[derive(Default)]
 pub(super) struct Bounces {
-    /// Members by list.
+    /// The members whose mail has bounced, by the name of their list.
     waiting: Mutex<BTreeMap<String, BTreeSet<String>>>,
     /// Held by the writer. Meanwhile, new bounces accumulate for the next batch.
     writing: tokio::sync::Mutex<()>,
@@ -34,9 +34,10 @@ impl Bounces {
 }
 
 impl Job<'_> {
-    /// Counts a bounce. Answers when it is stored.
-    pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, String> {
-        let (program, list) = (self.program, self.list.name);
+    /// Handles mail to a return path. Returns only once the bounce is stored in the list's tables.
+    pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, ListError> {
+        let program = self.program;
+        let list = self.list.name;
         let member = member.to_owned();
         if !is_from_mail_system(&self.message.envelope.sender) && !self.is_automatic() {
             // Some mail programs send a person's reply to the return path.
@@ -46,23 +47,28 @@ impl Job<'_> {
         if failed.is_empty() {
             return Ok(discarded("it reports no failure of a member's address"));
         }
+
         let counted = done(format!("counted as a bounce of {}", failed.join(", ")));
         program.bounces.add(list, failed);
         let _turn = program.bounces.writing.lock().await;
         let members = program.bounces.take(list);
-        // Empty: another bounce was written together with this one.
+        // Another task may have stored this bounce together with its own.
         if members.is_empty() {
             return Ok(counted);
         }
-        let (site, name, failed) = (program.parts.site.clone(), list.to_owned(), members.clone());
+
+        let site = program.deps.site.clone();
+        let name = list.to_owned();
+        let failed = members.clone();
         let count = async move { count_bounces(&site, &name, &failed).await };
         let suspended = match ppsw_sys::blocking::drive(count).await {
             Ok(suspended) => suspended,
             Err(why) => {
                 program.bounces.add(list, members);
-                return Err(why);
+                return Err(ListError::Tables(why));
             }
         };
+
         if !suspended.is_empty() {
             let text = format!(
                 "Delivery to these members has been suspended, because their mail keeps bouncing:\n\n{}\n\nYou can resume \

@@ -26,7 +26,8 @@ impl Head {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
     ) -> Result<Self, LogError> {
-        let (mut reader, mut bytes) = (BodyReader::new(Arc::clone(replica), message), Vec::new());
+        let mut reader = BodyReader::new(Arc::clone(replica), message);
+        let mut bytes = Vec::new();
         while bytes.len() < HEAD_BYTES_MAX
             && let Some(chunk) = reader.next().await?
         {
@@ -50,6 +51,7 @@ impl Head {
         blocking::run(move || parser(&bytes)).await
     }
 
+    /// Extracts the facts that a list needs about the message.
     pub(super) async fn received(&self) -> Received {
         let size = usize::try_from(self.size).unwrap_or(usize::MAX);
         Received { size, ..self.parse(Received::read).await }

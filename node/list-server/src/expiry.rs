@@ -21,9 +21,10 @@ use crate::is_held_by_list;
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(600);
 
-/// Messages that are returned in parallel, so that their log entries share syncs.
+/// How many messages are returned in parallel, so that their log entries share syncs.
 const RETURNED_AT_ONCE: usize = 16;
 
+/// The background task that ends expired holds, and keeps the gauge of held messages up to date.
 pub struct Expiry {
     pub plane: Plane,
     pub deliverer: Deliverer,
@@ -32,7 +33,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Never returns.
+    /// Searches for expired holds periodically, and never returns.
     pub async fn run(self) {
         describe_gauge!(
             "ppsw_queue_awaiting_review",
@@ -41,10 +42,11 @@ impl Expiry {
         let awaiting = gauge!("ppsw_queue_awaiting_review");
         let mut searched = self.clock.instant();
         loop {
-            // In short steps, because a new policy may shorten the period.
+            // The wait is split into short steps, because a new policy may shorten the period.
             ticks::pause(PERIOD_MIN).await;
             let configuration = Arc::clone(&self.configuration.borrow());
             awaiting.set(self.awaiting_review(&configuration) as f64);
+
             let Options { hold_expiry, lists_hold_expiry, .. } = configuration.options();
             let tenths = hold_expiry.iter().chain(lists_hold_expiry).map(|expiry| *expiry / 10);
             let period = tenths.fold(PERIOD_MAX, Duration::min);
@@ -57,6 +59,7 @@ impl Expiry {
             {
                 continue;
             }
+
             for partition in self.plane.spool().partitions() {
                 if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
                     self.round(&partition, Arc::clone(&configuration)).await;
@@ -75,6 +78,7 @@ impl Expiry {
         summaries.map(|it| if has_quarantine { it.for_review } else { it.held }).sum()
     }
 
+    /// Ends the expired holds in one partition.
     async fn round(&self, partition: &Partition, configuration: Arc<Configuration>) {
         let held = partition.held();
         let now = self.clock.now();
@@ -82,39 +86,49 @@ impl Expiry {
             held.filter_map(|it| Some((it.id, expiry(&it, &configuration, now)?))).collect()
         })
         .await;
-        let expire = async |(id, wanted): (MessageId, Wanted)| {
-            let Some(message) = partition.get(id) else { return };
-            let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
-            if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
-                // The message stays, and the next round finds it again.
-                tracing::warn!(%id, "cannot remove a message whose hold has expired: {why}");
-            }
-        };
-        stream::iter(expired).for_each_concurrent(RETURNED_AT_ONCE, expire).await;
+
+        stream::iter(expired)
+            .for_each_concurrent(RETURNED_AT_ONCE, |(id, wanted)| {
+                self.expire(partition, id, wanted)
+            })
+            .await;
+    }
+
+    async fn expire(&self, partition: &Partition, id: MessageId, wanted: Wanted) {
+        let Some(message) = partition.get(id) else { return };
+        let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
+        if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
+            // The message stays, and the next round finds it again.
+            tracing::warn!(%id, "cannot remove a message whose hold has expired: {why}");
+        }
     }
 }
 
-/// Returns how long a held message is kept, and the option that says so. `None`: it is kept until somebody acts.
+/// Returns how long a held message is kept, and the name of the option that says so. Returns `None`
+/// if it is kept until somebody acts.
 pub fn hold_limit(
     message: &QueuedMessage,
     configuration: &Configuration,
 ) -> Option<(Duration, &'static str)> {
     let reason = message.envelope.quarantine.as_ref().map_or("", |hold| &hold.reason);
-    Some(match is_held_by_list(message) {
-        true => (configuration.options().lists_hold_expiry?, "lists_hold_expiry"),
-        false => (configuration.hold_expiry(reason)?, "hold_expiry"),
-    })
+    if is_held_by_list(message) {
+        Some((configuration.options().lists_hold_expiry?, "lists_hold_expiry"))
+    } else {
+        Some((configuration.hold_expiry(reason)?, "hold_expiry"))
+    }
 }
 
-/// Returns the end of a held message, if it has expired.
+/// Returns the operation that removes a held message, if its hold has expired.
 fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
     let (expiry, option) = hold_limit(message, configuration)?;
-    (now.since(message.envelope.received) >= expiry).then(|| Wanted {
-        verb: if is_backscatter(message, configuration) {
-            Verb::ExpireSilently
-        } else {
-            Verb::Expire
-        },
+    if now.since(message.envelope.received) < expiry {
+        return None;
+    }
+
+    let verb =
+        if is_backscatter(message, configuration) { Verb::ExpireSilently } else { Verb::Expire };
+    Some(Wanted {
+        verb,
         by: "ppswd".to_owned(),
         reason: format!("held for longer than {option} allows"),
     })
@@ -130,13 +144,20 @@ fn is_backscatter(message: &QueuedMessage, configuration: &Configuration) -> boo
             envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
         return hold.is_spam || is_bad || hold.reason.starts_with(Quarantine::UNWANTED);
     }
+
     let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    let has_owner = |recipient: &Recipient| match recipient.owner {
+    hold.is_spam
+        && configuration.offers_quarantine()
+        && open.all(|it| has_owner(&it.recipient, configuration))
+}
+
+/// Whether a recipient is a user, who can see the message in their quarantine.
+fn has_owner(recipient: &Recipient, configuration: &Configuration) -> bool {
+    match recipient.owner {
         Owner::Account(_) => true,
         Owner::Nobody => false,
         Owner::Unrecorded | Owner::Redirected => {
             configuration.owner_of(&recipient.address).is_some()
         }
-    };
-    hold.is_spam && configuration.offers_quarantine() && open.all(|it| has_owner(&it.recipient))
+    }
 }

@@ -7,11 +7,10 @@ use ppsw_control::{Verb, Wanted};
 use ppsw_lists::{List, Notice};
 use ppsw_mail::AddrSpec;
 use ppsw_manage::Decision;
-use ppsw_signing::provenance::is_verified_post;
-use ppsw_signing::provenance::kind_of;
+use ppsw_signing::provenance::{is_verified_post, kind_of};
 use ppsw_spool::queue::{Created, QueuedMessage, Replica};
 
-use super::{Job, ListDeps, content::Head};
+use super::{Job, ListDeps, ListError, content::Head};
 
 /// Purpose of the tokens in moderation addresses.
 const MODERATE: &str = "moderate";
@@ -23,9 +22,10 @@ pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
 
 /// Returns the list that has made and holds a message, and its reason.
 fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
-    let envelope =
-        Some(&message.envelope).filter(|envelope| kind_of(envelope) == SenderKind::ListPost)?;
-    holder_in(&envelope.quarantine.as_ref()?.reason)
+    if kind_of(&message.envelope) != SenderKind::ListPost {
+        return None;
+    }
+    holder_in(&message.envelope.quarantine.as_ref()?.reason)
 }
 
 /// Splits the reason of [`quarantine`] into the list and its own reason.
@@ -45,26 +45,37 @@ pub fn is_held_by_list(message: &QueuedMessage) -> bool {
     holder(message).is_some()
 }
 
+pub(super) const fn past_tense(decision: Decision) -> &'static str {
+    match decision {
+        Decision::Approve => "approved",
+        Decision::Reject => "rejected",
+        Decision::Discard => "discarded",
+    }
+}
+
 impl Job<'_> {
     /// Returns the moderation address of a held message. It contains a secret token.
-    pub(super) fn decision_address(&self, id: MessageId) -> Result<String, String> {
+    pub(super) fn decision_address(&self, id: MessageId) -> Result<String, ListError> {
         let number = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
         let key =
-            self.parts().site.keys.truncated_mac(MODERATE, &format!("{} {number}", self.list.name));
-        let key = key.ok_or("this node has not loaded the cluster's secrets yet")?;
-        Ok(self.parts().reply_address(&self.list, &format!("moderate+{number}.{key}")))
+            self.deps().site.keys.truncated_mac(MODERATE, &format!("{} {number}", self.list.name));
+        let key = key.ok_or(ListError::NoSecrets)?;
+        Ok(self.deps().reply_address(&self.list, &format!("moderate+{number}.{key}")))
     }
 
-    /// Returns the message that a key is about. `None`: the key is not ours.
-    pub(super) fn decided(&self, key: &str) -> Option<MessageId> {
-        let (number, short) = key.rsplit_once('.')?;
+    /// Returns the message that the key in a moderation address is about, if the key is genuine.
+    pub(super) fn moderated_message(&self, key: &str) -> Option<MessageId> {
+        let (number, mac) = key.rsplit_once('.')?;
         let number = number.to_ascii_lowercase();
         let text = format!("{} {number}", self.list.name);
-        if !self.parts().site.keys.verify_truncated(MODERATE, &text, short) {
+        if !self.deps().site.keys.verify_truncated(MODERATE, &text, mac) {
             return None;
         }
+
         let mut parts = number.split('.').map(|part| u64::from_str_radix(part, 16).ok());
-        let (second, counter, node) = (parts.next()??, parts.next()??, parts.next()??);
+        let second = parts.next()??;
+        let counter = parts.next()??;
+        let node = parts.next()??;
         Some(MessageId { second, counter, node: node.try_into().ok()? })
     }
 }
@@ -78,37 +89,42 @@ impl ListDeps {
         decision: Decision,
         by: &str,
         explanation: &str,
-    ) -> Result<bool, String> {
-        let (verb, done) = match decision {
-            Decision::Approve => (Verb::ReleaseQuarantined, "approved"),
-            Decision::Discard => (Verb::Drop, "discarded"),
-            Decision::Reject => (Verb::Reject { explanation: explanation.to_owned() }, "rejected"),
+    ) -> Result<bool, ListError> {
+        let verb = match decision {
+            Decision::Approve => Verb::ReleaseQuarantined,
+            Decision::Discard => Verb::Drop,
+            Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
         };
-        let reason = format!("{done} by a moderator of {}", list.address());
+        let reason = format!("{} by a moderator of {}", past_tense(decision), list.address());
         let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
+
         for recipient in held_recipients(list) {
-            if self.plane.decide(id.to_string(), recipient, &wanted).await? {
+            let was_held = self.plane.decide(id.to_string(), recipient, &wanted).await;
+            if was_held.map_err(ListError::Queue)? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Writes the notice that takes the place of a rejected or expired message.
+    /// Writes the notice that takes the place of a rejected or expired message. Returns `None` if
+    /// no list holds the message, and no messages if its author is not to be told.
     pub(super) async fn notice(
         &self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         verb: &Verb,
-    ) -> Result<Option<Vec<Created>>, String> {
+    ) -> Result<Option<Vec<Created>>, ListError> {
         let Some((list, why)) = holder(message) else { return Ok(None) };
-        let head = Head::read(replica, message).await.map_err(|error| error.to_string())?;
+        let head = Head::read(replica, message).await.map_err(ListError::content)?;
         let post = head.received().await;
+
         // Because of DMARC, the copy may name the list instead of its author.
-        let is_list = |author: &str| AddrSpec::new(author).is_same(&list.address());
-        let author = post.authors.first().filter(|author| !is_list(author));
+        let author =
+            post.authors.first().filter(|author| !AddrSpec::new(author).is_same(&list.address()));
         let to = author.unwrap_or(&message.envelope.sender);
-        let subject = is_verified_post(&message.envelope).then_some(post.subject.as_str());
+        let subject =
+            if is_verified_post(&message.envelope) { Some(post.subject.as_str()) } else { None };
         let notice = match verb {
             Verb::Reject { explanation } => Notice::rejected(&list, to, subject, explanation),
             // Most posts that expire are spam with a forged author.

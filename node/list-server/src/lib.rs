@@ -1,11 +1,14 @@
-//! The node's program for mailing lists (see [`ppsw_lists`]): gets the messages for all addresses of lists from the deliverer.
+//! Runs the mailing lists of a node. The deliverer passes it the messages for all addresses of
+//! lists, and it carries out what [`ppsw_lists`] decides about them.
 //!
-//! New messages become part of the outcome that ends the old one. So members get each message once, even if this node dies.
-//! Only the beginning of a message is ever in memory (`content`).
+//! The messages that a list creates are stored in the same outcome that finishes the incoming one.
+//! So members get each post once, even if this node dies. Only the beginning of a message is ever
+//! in memory (see `content`).
 
 mod answer;
 mod bounces;
 mod content;
+mod error;
 pub mod expiry;
 mod held;
 mod limits;
@@ -22,6 +25,7 @@ use async_trait::async_trait;
 use bounces::Bounces;
 use bytes::Bytes;
 use content::Head;
+use error::ListError;
 pub use held::{held_recipients, holder_in, is_held_by_list};
 use ppsw_base::{
     Clock, Envelope, FilterVerdict, MessageId, Origin, Provenance, Recipient, SenderKind,
@@ -53,12 +57,12 @@ use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 pub use subscribe::Asked;
 use tokio::sync::watch;
 
-/// Retry delays for a message that could not be handled: at first, and later.
+/// The bounds of the delay before a message is handled again after a temporary failure.
 const RETRY_MIN: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// Message age up to which the shorter delay applies.
-const SOON_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Messages older than this follow the ordinary retry rules instead.
+const QUICK_RETRY_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 const TOO_MANY_REPLIES: &str = "its sender has had too many automatic replies today";
 
@@ -83,7 +87,7 @@ pub struct ListDeps {
 pub struct Lists(Arc<OnceLock<Program>>);
 
 struct Program {
-    parts: ListDeps,
+    deps: ListDeps,
     bounces: Bounces,
 }
 
@@ -98,12 +102,14 @@ struct Job<'a> {
     message: &'a QueuedMessage,
     head: Head,
     received: Arc<Received>,
-    made: Vec<Created>,
+    /// The messages that are queued if the job succeeds.
+    created: Vec<Created>,
 }
 
 impl Lists {
-    pub fn start(&self, parts: ListDeps) {
-        let program = Program { parts, bounces: Bounces::default() };
+    /// Lets the program begin to handle messages.
+    pub fn start(&self, deps: ListDeps) {
+        let program = Program { deps, bounces: Bounces::default() };
         // Called once, when the node starts.
         let _ = self.0.set(program);
     }
@@ -122,7 +128,8 @@ impl Lists {
         reason: &str,
     ) -> Result<bool, String> {
         let program = self.0.get().ok_or("this node is starting")?;
-        program.parts.decide(list, id, decision, by, reason).await
+        let decided = program.deps.decide(list, id, decision, by, reason).await;
+        decided.map_err(|error| error.to_string())
     }
 }
 
@@ -136,9 +143,10 @@ impl ListProgram for Lists {
     ) -> ListResult {
         let Some(program) = self.0.get() else {
             let text = "this node is starting".to_owned();
-            return ListResult::from(later(message, SystemClock.now(), text));
+            return ListResult::from(retry_later(message, SystemClock.now(), text));
         };
-        let configuration = program.parts.configuration.borrow().clone();
+
+        let configuration = program.deps.configuration.borrow().clone();
         let address = AddrSpec::new(address).meaning();
         let address = canonical_address(&address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
@@ -147,8 +155,9 @@ impl ListProgram for Lists {
             tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
         let full = with_full_name(local, lists);
         let local = full.as_deref().unwrap_or(local);
-        let exists = |name: &str| configuration.tables().has(&format!("lists/{name}/members"));
-        let Some((name, purpose)) = purpose(local, exists) else {
+        let found =
+            purpose(local, |name| configuration.tables().has(&format!("lists/{name}/members")));
+        let Some((name, purpose)) = found else {
             let why = Diagnostic::local(
                 ppsw_base::Status::UNKNOWN_USER,
                 &format!("there is no list {local}"),
@@ -157,36 +166,30 @@ impl ListProgram for Lists {
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
-        // A banned sender gets no bounce, whatever the size of the post.
         if purpose == Purpose::Post
-            && !is_banned(configuration.tables(), &list, &message.envelope.sender)
+            && let Some(answer) = refusal_by_envelope(&configuration, &list, message)
         {
-            let settings = Settings::of(configuration.tables(), &list);
-            let verdict = judge_envelope(&list, &settings, &message.envelope.sender, message.size);
-            if let Some(answer) = verdict.as_ref().and_then(post::refusal) {
-                return ListResult::from(answer);
-            }
+            return ListResult::from(answer);
         }
+
         let head = match Head::read(replica, message).await {
             Ok(head) => head,
             Err(error) => return ListResult::from(RecipientResult::Unread(error.to_string())),
         };
         let mut received = head.received().await;
-        let filters = message.envelope.provenance.as_ref().map(|known| known.filters);
-        received.is_spam |= filters >= Some(FilterVerdict::Spam);
-        let kind = kind_of(&message.envelope);
-        received.is_from_site = matches!(kind, SenderKind::User | SenderKind::RelayHost);
-        if let Some(known) = message.envelope.provenance.as_ref().filter(|it| !it.signs) {
-            let domain = AddrSpec::new(&known.author).domain();
-            received.is_on_behalf = kind == SenderKind::User
-                && !configuration.knows_domain(domain)
-                && configuration.allows_on_behalf();
-        }
-        let received = Arc::new(received);
-        let (configuration, made) = (Arc::clone(&configuration), Vec::new());
-        let address = &*address;
-        let mut job =
-            Job { program, configuration, list, address, replica, message, head, received, made };
+        add_provenance(&mut received, &message.envelope, &configuration);
+
+        let mut job = Job {
+            program,
+            configuration: Arc::clone(&configuration),
+            list,
+            address: &address,
+            replica,
+            message,
+            head,
+            received: Arc::new(received),
+            created: Vec::new(),
+        };
         let answer = match purpose {
             Purpose::Post => job.post().await,
             Purpose::Request => job.request().await,
@@ -197,9 +200,11 @@ impl ListProgram for Lists {
             Purpose::Bounces(member) => job.bounced(member).await,
         };
         match answer {
-            Ok(answer) => ListResult { answer, new_messages: job.made },
-            // What was made so far would be made again.
-            Err(why) => ListResult::from(later(message, program.parts.clock.now(), why)),
+            Ok(answer) => ListResult { answer, new_messages: job.created },
+            // The messages created so far are dropped, because the next attempt creates them again.
+            Err(why) => {
+                ListResult::from(retry_later(message, program.deps.clock.now(), why.to_string()))
+            }
         }
     }
 
@@ -213,35 +218,70 @@ impl ListProgram for Lists {
             return Ok(None);
         }
         let program = self.0.get().ok_or("this node is starting")?;
-        program.parts.notice(replica, message, verb).await
+        program.deps.notice(replica, message, verb).await.map_err(|error| error.to_string())
     }
 
     fn member_fields(&self, return_path: &str, member: Option<&str>) -> String {
-        let Some(Program { parts, .. }) = self.0.get() else { return String::new() };
-        let configuration = parts.configuration.borrow().clone();
+        let Some(Program { deps, .. }) = self.0.get() else { return String::new() };
+        let configuration = deps.configuration.borrow().clone();
         let Some(name) = configuration.list_of_bounces(return_path) else { return String::new() };
         let domain = AddrSpec::new(return_path).domain();
         let url = member.and_then(|member| {
             let address = AddrSpec::new(member).key();
             let leave = Join { joins: false, list: name.to_lowercase(), address };
-            parts.link(&leave)
+            deps.link(&leave)
         });
         personal_fields(&List { name, domain }, url.as_deref())
     }
 }
 
+/// Refuses or discards a post without reading it, if its envelope is enough to decide.
+fn refusal_by_envelope(
+    configuration: &Configuration,
+    list: &List<'_>,
+    message: &QueuedMessage,
+) -> Option<RecipientResult> {
+    // A banned sender gets no bounce, whatever the size of the post.
+    if is_banned(configuration.tables(), list, &message.envelope.sender) {
+        return None;
+    }
+    let settings = Settings::of(configuration.tables(), list);
+    let verdict = judge_envelope(list, &settings, &message.envelope.sender, message.size)?;
+    post::refusal(&verdict)
+}
+
+/// Adds what was established about a message and its sender when it was accepted.
+fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &Configuration) {
+    let kind = kind_of(envelope);
+    received.is_from_site = matches!(kind, SenderKind::User | SenderKind::RelayHost);
+
+    let Some(provenance) = &envelope.provenance else { return };
+    received.is_spam |= provenance.filters >= FilterVerdict::Spam;
+    if !provenance.signs {
+        let domain = AddrSpec::new(&provenance.author).domain();
+        received.is_on_behalf = kind == SenderKind::User
+            && !configuration.knows_domain(domain)
+            && configuration.allows_on_behalf();
+    }
+}
+
 impl ListDeps {
-    /// Returns the page on which somebody joins or leaves. `None`: nobody can reach these pages.
+    /// Returns the signed link with which somebody joins or leaves, if the site has web pages.
     fn link(&self, join: &Join) -> Option<String> {
-        let url = Some(self.site.settings.url.as_str()).filter(|url| !url.is_empty())?;
-        Some(join.url(url, &join.sign(&self.site.keys, self.clock.now().0)?))
+        let url = &self.site.settings.url;
+        if url.is_empty() {
+            return None;
+        }
+        let key = join.sign(&self.site.keys, self.clock.now().0)?;
+        Some(join.url(url, &key))
     }
 
     /// Returns the address at which a list takes the reply to a notice.
     fn reply_address(&self, list: &List<'_>, ending: &str) -> String {
-        match self.plane.supports(SUMMARY_LEVEL) {
-            true => short_reply_address(list, ending),
-            false => list.other(ending),
+        if self.plane.supports(SUMMARY_LEVEL) {
+            short_reply_address(list, ending)
+        } else {
+            list.other(ending)
         }
     }
 
@@ -249,8 +289,8 @@ impl ListDeps {
         Origin { protocol: PROTOCOL.into(), ..local_origin(&self.host_name) }
     }
 
-    fn new_id(&self) -> Result<MessageId, String> {
-        self.spool.new_id().ok_or_else(|| "this node cannot create messages".to_owned())
+    fn new_id(&self) -> Result<MessageId, ListError> {
+        self.spool.new_id().ok_or(ListError::NoMessageId)
     }
 
     /// Writes a notice that an outcome in the partition of `replica` will create.
@@ -260,11 +300,13 @@ impl ListDeps {
         list: &List<'_>,
         notice: &Notice,
         about: &QueuedMessage,
-    ) -> Result<Created, String> {
+    ) -> Result<Created, ListError> {
         let id = self.new_id()?;
         let (mut envelope, content) = self.message(list, notice, id, self.clock.now());
         about.envelope.address_to_sender(&mut envelope);
-        derive(replica, id, envelope, &mut InMemoryBody(Some(content))).await
+        derive(replica, id, envelope, &mut InMemoryBody(Some(content)))
+            .await
+            .map_err(ListError::Queue)
     }
 
     fn message(
@@ -282,9 +324,9 @@ impl ListDeps {
 
 /// The result of a temporary failure. Most such faults end with an election, so the next try comes soon. After a day,
 /// the retry rules decide.
-fn later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
+fn retry_later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
     let age = now.since(message.envelope.received);
-    if age > SOON_MAX {
+    if age > QUICK_RETRY_AGE_MAX {
         return RecipientResult::deferred(text);
     }
     let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
@@ -301,17 +343,17 @@ fn discarded(why: &str) -> RecipientResult {
 }
 
 impl Job<'_> {
-    fn parts(&self) -> &ListDeps {
-        &self.program.parts
+    fn deps(&self) -> &ListDeps {
+        &self.program.deps
     }
 
-    /// Checks if the list itself has queued the message for this address. The post of another list can
-    /// come here too, as to a member.
+    /// Whether the list itself has queued the message for this address. A post of another list can
+    /// arrive here too, if this address is among its members.
     fn is_own(&self) -> bool {
         let envelope = &self.message.envelope;
-        let is_here = |first: &Recipient| AddrSpec::new(&first.address).is_same(self.address);
+        let first = envelope.recipients.first();
         kind_of(envelope) == SenderKind::ListPost
-            && envelope.recipients.first().is_some_and(is_here)
+            && first.is_some_and(|first| AddrSpec::new(&first.address).is_same(self.address))
     }
 
     /// Queues a message without a body for another address of the list. It comes back to this program.
@@ -320,20 +362,20 @@ impl Job<'_> {
         envelope: Envelope,
         from: &str,
         subject: &str,
-    ) -> Result<MessageId, String> {
-        let id = self.parts().new_id()?;
+    ) -> Result<MessageId, ListError> {
+        let id = self.deps().new_id()?;
         let content =
             HeaderBuilder::default().field("From", from).text("Subject", subject).body("");
-        self.made.push(
-            derive(self.replica, id, envelope, &mut InMemoryBody(Some(content.into()))).await?,
-        );
+        let created =
+            derive(self.replica, id, envelope, &mut InMemoryBody(Some(content.into()))).await;
+        self.created.push(created.map_err(ListError::Queue)?);
         Ok(id)
     }
 
     /// Returns the envelope with which this message goes on to another address of the list.
     fn envelope_to(&self, ending: &str) -> Envelope {
         let old = &self.message.envelope;
-        // A transport adds the disclaimer of one of our own authors, and signs for them again.
+        // If the author is one of ours, a transport will add their disclaimer and sign for them again.
         let own = old.provenance.as_ref().filter(|_| self.received.is_from_site);
         Envelope {
             sender: old.sender.clone(),
@@ -342,8 +384,8 @@ impl Job<'_> {
                 address: self.list.other(ending),
                 ..Recipient::default()
             }],
-            origin: self.parts().origin(),
-            received: self.parts().clock.now(),
+            origin: self.deps().origin(),
+            received: self.deps().clock.now(),
             eight_bit: old.eight_bit,
             smtputf8: old.smtputf8,
             nul_count: old.nul_count,
@@ -361,20 +403,20 @@ impl Job<'_> {
         }
     }
 
-    async fn send(&mut self, notice: &Notice) -> Result<(), String> {
-        let created = self.parts().write(self.replica, &self.list, notice, self.message).await?;
-        self.made.push(created);
+    async fn send(&mut self, notice: &Notice) -> Result<(), ListError> {
+        let created = self.deps().write(self.replica, &self.list, notice, self.message).await?;
+        self.created.push(created);
         Ok(())
     }
 
-    /// Counts an automatic reply to an address that anybody could have written.
+    /// Counts an automatic reply to an address that may be forged. Returns whether it may be sent.
     async fn may_reply_to(&self, to: &str) -> bool {
-        let parts = self.parts();
-        parts.is_repeated(self.message.id, self.address).await || parts.may_reply_to(to).await
+        let deps = self.deps();
+        deps.is_repeated(self.message.id, self.address).await || deps.may_reply_to(to).await
     }
 
     /// Sends an automatic reply, unless its recipient has had too many.
-    async fn reply(&mut self, notice: &Notice) -> Result<RecipientResult, String> {
+    async fn reply(&mut self, notice: &Notice) -> Result<RecipientResult, ListError> {
         if !self.may_reply_to(&notice.to).await {
             return Ok(discarded(TOO_MANY_REPLIES));
         }
@@ -384,9 +426,9 @@ impl Job<'_> {
 
     /// Refuses a command. The bounce is an automatic reply, too.
     async fn refuse(&self, text: &str) -> RecipientResult {
-        match self.may_reply_to(&AddrSpec::new(&self.message.envelope.sender).key()).await {
-            true => RecipientResult::Failed(Diagnostic::from_coded_text(text)),
-            false => discarded(TOO_MANY_REPLIES),
+        if !self.may_reply_to(&AddrSpec::new(&self.message.envelope.sender).key()).await {
+            return discarded(TOO_MANY_REPLIES);
         }
+        RecipientResult::Failed(Diagnostic::from_coded_text(text))
     }
 }

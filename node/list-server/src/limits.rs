@@ -21,11 +21,13 @@ const REPLIES_MAX: u32 = 8;
 /// each hour.
 const NOTICES_MAX: u32 = 10;
 
-/// Summaries that they then get within a minute. Further ones come on the hour.
+/// After those notices, this many summaries are sent at the end of the minute. Further ones wait
+/// for the end of the hour.
 const PROMPT_SUMMARIES_MAX: u32 = 2;
 
 impl ListDeps {
-    /// Counts an event. `burst` of them are allowed at once, and then one in each `pause`.
+    /// Counts an event, and returns whether it is within its limit. `burst` events are allowed at
+    /// once, and then one in each `pause`.
     async fn allows(&self, burst: u32, pause: Duration, key: &str) -> bool {
         let Some(rate) = Rate::new(burst, pause * burst) else { return true };
         !self.rates.is_over(rate, &format!("\0lists {key}")).await
@@ -43,7 +45,7 @@ impl ListDeps {
         self.allows(REPLIES_MAX, DAY, &format!("reply {day} {address}")).await
     }
 
-    /// Counts a request for confirmation. The earlier one is still valid when this refuses another.
+    /// Allows one request for confirmation a day. When another is refused, the first is still valid.
     pub(super) async fn may_ask(&self, Join { joins, list, address }: &Join) -> bool {
         self.allows(1, DAY, &format!("question {joins} {list} {address}")).await
     }
@@ -53,17 +55,27 @@ impl ListDeps {
         self.allows(NOTICES_MAX, HOUR, &format!("notice {}", list.name)).await
     }
 
-    /// Returns the time for a new summary. `None`: one that is queued will cover what is held now.
+    /// Returns the time for a new summary, or `None` if a queued one will cover what is held now.
     pub(super) async fn next_summary(&self, list: &List<'_>) -> Option<UnixMs> {
-        let (now, name) = (self.clock.now().0, list.name);
-        let end_of = |period: Duration| (now + 1).next_multiple_of(period.as_secs() * 1_000);
-        let (minute, hour) = (end_of(MINUTE), end_of(HOUR));
+        let now = self.clock.now().0;
+        let name = list.name;
+        let minute = end_of_period(now, MINUTE);
+        let hour = end_of_period(now, HOUR);
+
         if !self.allows(1, HOUR, &format!("minute {minute} {name}")).await {
             return None;
         }
         if self.allows(PROMPT_SUMMARIES_MAX, 6 * HOUR, &format!("summary {name}")).await {
             return Some(UnixMs(minute));
         }
-        self.allows(1, HOUR, &format!("hour {hour} {name}")).await.then_some(UnixMs(hour))
+        if self.allows(1, HOUR, &format!("hour {hour} {name}")).await {
+            return Some(UnixMs(hour));
+        }
+        None
     }
+}
+
+/// Returns the first multiple of `period` after `now_ms`.
+fn end_of_period(now_ms: u64, period: Duration) -> u64 {
+    u64::next_multiple_of(now_ms + 1, period.as_secs() * 1_000)
 }

@@ -1,7 +1,8 @@
 //! Tells moderators about held messages: about each one, or in summaries when there are many.
 //!
-//! A summary is due when a message to `LIST-moderate+summary.TIME` is. The list queues that message
-//! together with a held one and defers it, so the summary survives the failure of a node.
+//! A summary is triggered by a message to `LIST-moderate+summary.TIME`. The list queues that message
+//! together with a held one, and defers it until `TIME`. So the summary survives the failure of a
+//! node.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -12,9 +13,9 @@ use ppsw_policy::route::{MessageContext, RouteResult, route};
 use ppsw_sys::blocking;
 use tokio::time::timeout;
 
-use super::{Job, done, held::held_recipients};
+use super::{Job, ListError, done, held::held_recipients};
 
-/// Begins the key in the address of a summary. Its time follows, in seconds.
+/// The prefix of the key in the address of a summary. The time follows it, in seconds since 1970.
 const SUMMARY: &str = "summary.";
 
 /// Time for the last messages of a period to be stored.
@@ -24,21 +25,21 @@ const GRACE: Duration = Duration::from_secs(5);
 const COUNTED_MAX: usize = 10_000;
 const SHOWN_MAX: usize = 200;
 
-/// Bytes that are read of each, for its author and subject.
+/// How much of each held message is read to find its author and subject.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
-/// Time to find out whether any moderator can be reached. After it, they are assumed to be.
+/// How long routing may take to find a moderator. After that, one is assumed to be reachable.
 const ROUTING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The kinds of message that wait for a moderator.
 #[derive(Clone, Copy)]
-pub(super) enum Held<'a> {
+pub(super) enum HeldKind<'a> {
     Post {
         why: &'a str,
     },
     /// A request to subscribe.
     Request {
-        who: &'a str,
+        subscriber: &'a str,
     },
 }
 
@@ -47,23 +48,28 @@ impl Job<'_> {
     pub(super) async fn tell_moderators(
         &mut self,
         id: MessageId,
-        held: Held<'_>,
-    ) -> Result<(), String> {
-        let (parts, decide) = (self.parts(), self.decision_address(id)?);
+        held: HeldKind<'_>,
+    ) -> Result<(), ListError> {
+        let deps = self.deps();
+        let decide = self.decision_address(id)?;
         if !Settings::of(self.configuration.tables(), &self.list).batches_notices
-            || !parts.plane.supports(SUMMARY_LEVEL)
-            || parts.is_repeated(self.message.id, &self.list.other("moderators")).await
-            || parts.may_notify(&self.list).await
+            || !deps.plane.supports(SUMMARY_LEVEL)
+            || deps.is_repeated(self.message.id, &self.list.other("moderators")).await
+            || deps.may_notify(&self.list).await
         {
             let page = self.held_page();
-            let (list, page) = (&self.list, page.as_deref());
+            let list = &self.list;
+            let page = page.as_deref();
             let notice = match held {
-                Held::Post { why } => Notice::held(list, &self.received, why, decide, page),
-                Held::Request { who } => Notice::requested(list, who, decide, page),
+                HeldKind::Post { why } => Notice::held(list, &self.received, why, decide, page),
+                HeldKind::Request { subscriber } => {
+                    Notice::requested(list, subscriber, decide, page)
+                }
             };
             return self.send_to_moderators(notice).await;
         }
-        let Some(due) = parts.next_summary(&self.list).await else { return Ok(()) };
+
+        let Some(due) = deps.next_summary(&self.list).await else { return Ok(()) };
         let ending = format!("moderate+{SUMMARY}{}", due.plus(GRACE).0 / 1_000);
         let envelope = Envelope {
             sender: String::new(),
@@ -80,18 +86,22 @@ impl Job<'_> {
         Some(UnixMs(seconds.saturating_mul(1_000)))
     }
 
-    pub(super) async fn summarise(&mut self, due: UnixMs) -> Result<RecipientResult, String> {
-        if self.parts().clock.now() < due {
+    /// Sends the summary of all held messages, or defers its trigger until it is `due`.
+    pub(super) async fn summarise(&mut self, due: UnixMs) -> Result<RecipientResult, ListError> {
+        if self.deps().clock.now() < due {
             let text = "the next summary for the moderators is not due yet".to_owned();
             return Ok(RecipientResult::Suspended { text, rule: None, until: due });
         }
-        let (plane, mut held) = (&self.parts().plane, Vec::new());
+
+        let plane = &self.deps().plane;
+        let mut held = Vec::new();
         for recipient in held_recipients(&self.list) {
             held.extend(plane.held(recipient, COUNTED_MAX).await);
         }
         if held.is_empty() {
             return Ok(done("no summary is needed, because nothing is held"));
         }
+
         held.sort_by_key(|item| Reverse(item.received_ms));
         let mut newest = Vec::new();
         for id in held.iter().take(SHOWN_MAX).filter_map(|item| item.id.parse::<MessageId>().ok()) {
@@ -101,21 +111,23 @@ impl Job<'_> {
             let message = blocking::run(move || Received::read(&head)).await;
             newest.push(Waiting { message, decide: self.decision_address(id)? });
         }
+
         let notice = Notice::summary(&self.list, held.len(), &newest, self.held_page().as_deref());
         self.send_to_moderators(notice).await?;
         Ok(done("sent a summary to the moderators"))
     }
 
     /// Sends a notice to the moderators, or to the managers if routing fails for every moderator.
-    async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), String> {
+    async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), ListError> {
         if self.configuration.tables().len(&self.list.table("moderators")) > 0 {
-            let origin = self.parts().origin();
+            let origin = self.deps().origin();
             let context = MessageContext {
                 personality: &origin.personality,
                 kind: Some(SenderKind::Notice),
                 ..MessageContext::default()
             };
-            let (routes, dns) = (self.configuration.routes(), &*self.parts().dns);
+            let routes = self.configuration.routes();
+            let dns = &*self.deps().dns;
             let targets =
                 timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
             let all_fail = targets.is_ok_and(|targets| {
@@ -129,8 +141,12 @@ impl Job<'_> {
         self.send(&notice).await
     }
 
+    /// Returns the URL of the page with the list's held messages, if the site has web pages.
     fn held_page(&self) -> Option<String> {
-        let url = &self.parts().site.settings.url;
-        (!url.is_empty()).then(|| format!("{url}/manage/lists/{}/held", self.list.name))
+        let url = &self.deps().site.settings.url;
+        if url.is_empty() {
+            return None;
+        }
+        Some(format!("{url}/manage/lists/{}/held", self.list.name))
     }
 }

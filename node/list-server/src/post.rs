@@ -1,4 +1,4 @@
-//! Posts: messages for the members of a list.
+//! Turns a post into the copy for the members of a list, and holds that if it needs approval.
 
 use ppsw_base::{Envelope, MessageId, Provenance, SenderKind, Status, levels::HOLD_LEVEL};
 use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult};
@@ -18,7 +18,7 @@ use ppsw_signing::{
     sign::{Form, SharedHash, Signer, sign},
 };
 
-use super::{Job, discarded, done, held::quarantine, moderators::Held};
+use super::{Job, ListError, discarded, done, held::quarantine, moderators::HeldKind};
 
 /// Returns the answer for a post that reaches neither members nor moderators.
 pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
@@ -31,13 +31,14 @@ pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
 
 impl Job<'_> {
     /// Makes the copy for the members, which is held if somebody has to approve it.
-    pub(super) async fn post(&mut self) -> Result<RecipientResult, String> {
+    pub(super) async fn post(&mut self) -> Result<RecipientResult, ListError> {
         let settings = Settings::of(self.configuration.tables(), &self.list);
         let sender = &self.message.envelope.sender;
         let verdict = judge(&self.configuration, &self.list, &settings, sender, &self.received);
         if let Some(answer) = refusal(&verdict) {
             return Ok(answer);
         }
+
         let why = match &verdict {
             Verdict::Moderate(why) => Some(why.clone()),
             Verdict::Confirm(members) => {
@@ -45,45 +46,50 @@ impl Job<'_> {
             }
             _ => None,
         };
-        if why.is_some() && !self.parts().plane.supports(HOLD_LEVEL) {
-            return Err("held messages need a newer ppswd on every node".to_owned());
+        if why.is_some() && !self.deps().plane.supports(HOLD_LEVEL) {
+            return Err(ListError::HoldUnsupported);
         }
+
         let provenance = self.provenance().await;
         if header_and_body(&self.head.bytes).1.is_empty() && !self.head.is_whole() {
             let text = "the header is too long, or no empty line separates it from the body";
             return Ok(RecipientResult::Failed(Diagnostic::local(Status::TOO_LARGE, text)));
         }
         let copy = Box::pin(self.copy_for_members(&settings, &provenance)).await?;
-        let id = self.parts().new_id()?;
+        let id = self.deps().new_id()?;
         if let Some(why) = &why {
             self.ask_about(id, &verdict, why).await?;
         }
+
         let text = match &why {
             Some(why) => format!("held for approval as {id}, because {why}"),
             None => format!("queued for the members as {id}"),
         };
-        // A footer or description may add 8-bit characters.
         let quarantine = why.map(|why| quarantine(&self.list, &why));
+        // A footer or description may add 8-bit characters.
         let envelope = Envelope { eight_bit: true, quarantine, ..self.envelope_to("outgoing") };
         let mut copy = copy.reader(self.replica, self.message);
-        self.made.push(derive(self.replica, id, envelope, &mut copy).await?);
+        let created = derive(self.replica, id, envelope, &mut copy).await;
+        self.created.push(created.map_err(ListError::Queue)?);
         Ok(done(text))
     }
 
+    /// Gives the post the list's header and footer, and signs it for its author if possible.
     async fn copy_for_members(
         &self,
         settings: &Settings,
         provenance: &Provenance,
-    ) -> Result<MessageCopy, String> {
+    ) -> Result<MessageCopy, ListError> {
         let mut copy = self.compose(settings.clone(), Author::Kept).await;
         let author = self.author(settings, provenance, &copy).await?;
         if author == Author::List {
             copy = self.compose(settings.clone(), author).await;
         }
+
         if !settings.footer.is_empty() {
             let footer = Addition { purpose: Purpose::Footer, plain: &settings.footer, html: None };
             let added = copy.add_to_body(self.replica, self.message, footer).await;
-            let omission = match added.map_err(|error| error.to_string())? {
+            let omission = match added.map_err(ListError::content)? {
                 Ok(None) => None,
                 Ok(Some(obstacle)) => {
                     Some(format!("adds no footer to one alternative: {obstacle}"))
@@ -91,11 +97,12 @@ impl Job<'_> {
                 Err(obstacle) => Some(format!("adds no footer: {obstacle}")),
             };
             if let Some(omission) = omission {
-                self.parts()
+                self.deps()
                     .log
                     .change(self.message.id, format!("list {} {omission}", self.list.name));
             }
         }
+
         match author {
             Author::Kept => self.sign(copy, provenance).await,
             Author::List => Ok(copy),
@@ -108,20 +115,22 @@ impl Job<'_> {
         copy: MessageId,
         verdict: &Verdict,
         why: &str,
-    ) -> Result<(), String> {
-        if let (Verdict::Confirm(members), Some(author)) = (verdict, self.received.authors.first())
+    ) -> Result<(), ListError> {
+        if let Verdict::Confirm(members) = verdict
+            && let Some(author) = self.received.authors.first()
             && !self.is_automatic()
             && self.may_reply_to(author).await
         {
             let decide = self.decision_address(copy)?;
             let is_verified = is_verified_post(&self.message.envelope);
-            let subject = is_verified.then_some(self.received.subject.as_str());
+            let subject = if is_verified { Some(self.received.subject.as_str()) } else { None };
             let notice = Notice::large(&self.list, author, *members, subject, decide);
             return self.send(&notice).await;
         }
-        self.tell_moderators(copy, Held::Post { why }).await
+        self.tell_moderators(copy, HeldKind::Post { why }).await
     }
 
+    /// Returns what is known about the origin of the post, or infers it if nothing was recorded.
     async fn provenance(&self) -> Provenance {
         let envelope = &self.message.envelope;
         if let Some(known) = &envelope.provenance {
@@ -133,14 +142,16 @@ impl Job<'_> {
         Box::pin(inferred(&self.configuration, envelope, authors)).await
     }
 
-    /// Decides whose address is in `From` of the members' copy. `kept` is the copy with the author's.
+    /// Decides whose address goes into `From`. The list takes the author's place if `with_author`, the copy
+    /// that still names the author, would fail DMARC or would pass it undeservedly.
     async fn author(
         &self,
         settings: &Settings,
         provenance: &Provenance,
-        kept: &MessageCopy,
-    ) -> Result<Author, String> {
-        let (dns, ring) = (&*self.parts().dns, self.parts().keys.current().await);
+        with_author: &MessageCopy,
+    ) -> Result<Author, ListError> {
+        let dns = &*self.deps().dns;
+        let ring = self.deps().keys.current().await;
         let is_proven = alignment::is_proven(provenance);
         // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
         let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
@@ -148,6 +159,7 @@ impl Job<'_> {
         if authors.addresses().is_empty() && (settings.changes_messages() || signer.is_some()) {
             return Ok(Author::List);
         }
+
         let mut strict = Vec::new();
         for domain in authors.domains() {
             let domain = canonical(domain).into_owned();
@@ -166,16 +178,20 @@ impl Job<'_> {
         if settings.changes_messages() {
             return Ok(Author::List);
         }
+
         // The author's SPF never covers a list, and a signature may cover fields that the list adds.
         let added = personal_fields(&self.list, Some("https://list.invalid/"));
-        let mut copy = kept.reader(self.replica, self.message);
-        let now = self.parts().clock.now();
+        let mut copy = with_author.reader(self.replica, self.message);
+        let now = self.deps().clock.now();
         let signers =
-            alignment::valid_signers(&self.parts().dns, &mut copy, &added, strict.clone(), now);
-        let mut confirmed = signers.await.map_err(|error| error.to_string())?;
+            alignment::valid_signers(&self.deps().dns, &mut copy, &added, strict.clone(), now);
+        let mut confirmed = signers.await.map_err(ListError::content)?;
         let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
         confirmed.extend(own.map(|key| key.domain.to_string()));
-        confirmed.extend(is_proven.then(|| self.list.domain.to_owned()));
+        if is_proven {
+            confirmed.push(self.list.domain.to_owned());
+        }
+
         for domain in &strict {
             if !alignment::passes(dns, domain, &confirmed).await {
                 return Ok(Author::List);
@@ -193,13 +209,14 @@ impl Job<'_> {
         let name = self.list.name.to_owned();
         let domain = self.list.domain.to_owned();
         let sender = self.message.envelope.sender.clone();
-        let work = move |head: &[u8]| {
-            let list = List { name: &name, domain: &domain };
-            let (old, body) = header_and_body(head);
-            let new = compose(old, &sender, &list, &settings, author);
-            MessageCopy::with_header(new, head.len() - body.len())
-        };
-        self.head.parse(work).await
+        self.head
+            .parse(move |head| {
+                let list = List { name: &name, domain: &domain };
+                let (old, body) = header_and_body(head);
+                let new = compose(old, &sender, &list, &settings, author);
+                MessageCopy::with_header(new, head.len() - body.len())
+            })
+            .await
     }
 
     /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it could fail DMARC.
@@ -207,14 +224,14 @@ impl Job<'_> {
         &self,
         copy: MessageCopy,
         provenance: &Provenance,
-    ) -> Result<MessageCopy, String> {
+    ) -> Result<MessageCopy, ListError> {
         let Some(domain) = self.signing_domain(provenance) else { return Ok(copy) };
-        let ring = self.parts().keys.current().await;
-        let now = self.parts().clock.now();
+        let ring = self.deps().keys.current().await;
+        let now = self.deps().clock.now();
         let mut reader = copy.reader(self.replica, self.message);
         let hash = SharedHash::default();
         let signer = Signer::Dkim(domain, &self.configuration.options().dkim_sign_headers);
         let signature = sign(&ring, signer, &mut reader, Form::default(), &hash, now).await;
-        Ok(copy.with_fields_before(signature.map_err(|error| error.to_string())?))
+        Ok(copy.with_fields_before(signature.map_err(ListError::content)?))
     }
 }

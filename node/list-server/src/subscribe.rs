@@ -9,8 +9,8 @@ use ppsw_policy::tables::Tables;
 use ppsw_signing::alignment::is_proven;
 
 use super::{
-    Job, ListDeps, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, discarded, done, held::quarantine,
-    moderators::Held,
+    Job, ListDeps, ListError, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, discarded, done,
+    held::quarantine, moderators::HeldKind,
 };
 
 const BANNED: &str = "its sender is banned from the list";
@@ -26,7 +26,7 @@ pub enum Asked {
 }
 
 /// The list's answer to a request.
-enum Answer {
+enum JoinResponse {
     Send(Notice),
     /// The text says why, for the log.
     Withhold(&'static str),
@@ -36,10 +36,10 @@ fn is_member(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     tables.find(&list.table(MEMBERS), address).is_some_and(|found| !found.is_empty())
 }
 
-fn closed(list: &List<'_>, who: &str) -> Notice {
+fn closed(list: &List<'_>, subscriber: &str) -> Notice {
     let text =
         format!("This list is closed. To subscribe, ask its managers at {}.", list.other("owner"));
-    Notice::note(list, who, "subscription is closed", &text)
+    Notice::note(list, subscriber, "subscription is closed", &text)
 }
 
 fn unchanged(list: &List<'_>, Join { joins, address, .. }: &Join) -> Notice {
@@ -53,70 +53,84 @@ impl Lists {
     /// # Errors
     /// Why nothing could be sent.
     pub async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<Asked, String> {
-        let parts = &self.0.get().ok_or("this node is starting")?.parts;
-        // The reply can confirm only an address that `From` gives back unchanged.
+        let deps = &self.0.get().ok_or("this node is starting")?.deps;
+
+        // A reply is matched by its `From` field, so the address must survive being written there.
         let address = AddrSpec::new(address.trim()).key();
         let request = HeaderBuilder::default().field("From", &address).body("");
         if Received::read(request.as_bytes()).authors != [address.as_str()] {
             return Ok(Asked::InvalidAddress);
         }
+
         let join = Join { joins: true, list: list.name.to_owned(), address };
-        let Answer::Send(notice) = parts.answer(list, &join, false).await? else {
+        let answer = deps.answer(list, &join, false).await.map_err(|error| error.to_string())?;
+        let JoinResponse::Send(notice) = answer else {
             return Ok(Asked::Withheld);
         };
-        parts.own_mail.send(|id, now| parts.message(list, &notice, id, now)).await?;
+        deps.own_mail.send(|id, now| deps.message(list, &notice, id, now)).await?;
         Ok(Asked::Sent)
     }
 }
 
 impl ListDeps {
-    /// Writes the request for confirmation, or the reason why there is none. `is_counted`: the limits
-    /// have been applied before.
+    /// Writes the request for confirmation, or the reason why there is none. `is_counted` means
+    /// that an earlier attempt has already counted this request against the limits.
     async fn answer(
         &self,
         list: &List<'_>,
         join: &Join,
         is_counted: bool,
-    ) -> Result<Answer, String> {
+    ) -> Result<JoinResponse, ListError> {
         let configuration = self.configuration.borrow().clone();
-        let (tables, who) = (configuration.tables(), join.address.as_str());
-        let admission = if join.joins { admission(tables, list, who) } else { Admission::Open };
+        let tables = configuration.tables();
+        let subscriber = join.address.as_str();
+        let admission =
+            if join.joins { admission(tables, list, subscriber) } else { Admission::Open };
         let notice = match admission {
-            Admission::Banned => return Ok(Answer::Withhold(BANNED)),
-            _ if join.joins == is_member(tables, list, who) => unchanged(list, join),
-            Admission::Closed => closed(list, who),
+            Admission::Banned => return Ok(JoinResponse::Withhold(BANNED)),
+            _ if join.joins == is_member(tables, list, subscriber) => unchanged(list, join),
+            Admission::Closed => closed(list, subscriber),
             Admission::Open | Admission::NeedsApproval => {
                 let key = join.sign(&self.site.keys, self.clock.now().0);
-                let key = key.ok_or("this node has not loaded the cluster's secrets yet")?;
+                let key = key.ok_or(ListError::NoSecrets)?;
                 if !is_counted && !self.may_ask(join).await {
-                    return Ok(Answer::Withhold("its sender has already been asked to confirm"));
+                    return Ok(JoinResponse::Withhold(
+                        "its sender has already been asked to confirm",
+                    ));
                 }
                 let url = self.link(join).filter(|_| admission == Admission::Open);
                 let reply_to = self.reply_address(list, &format!("confirm+{key}"));
-                Notice::confirm(list, who, join.joins, reply_to, url.as_deref())
+                Notice::confirm(list, subscriber, join.joins, reply_to, url.as_deref())
             }
         };
-        Ok(match is_counted || self.may_reply_to(who).await {
-            true => Answer::Send(notice),
-            false => Answer::Withhold(TOO_MANY_REPLIES),
-        })
+
+        if is_counted || self.may_reply_to(subscriber).await {
+            Ok(JoinResponse::Send(notice))
+        } else {
+            Ok(JoinResponse::Withhold(TOO_MANY_REPLIES))
+        }
     }
 }
 
 impl Job<'_> {
-    fn author_joins(&self, joins: bool) -> Option<Join> {
+    /// Returns the request of the message's author to join or leave, if it has an author.
+    fn author_request(&self, joins: bool) -> Option<Join> {
         let address = self.received.authors.first()?.clone();
         Some(Join { joins, list: self.list.name.to_owned(), address })
     }
 
     /// Asks the sender to confirm a subscription change.
-    pub(super) async fn join_or_leave(&mut self, joins: bool) -> Result<RecipientResult, String> {
-        let is_button =
+    pub(super) async fn join_or_leave(
+        &mut self,
+        joins: bool,
+    ) -> Result<RecipientResult, ListError> {
+        let is_unsubscribe_button =
             !joins && self.received.asks_to_leave && !self.message.envelope.sender.is_empty();
-        if self.is_automatic() && !is_button {
+        if self.is_automatic() && !is_unsubscribe_button {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(join) = self.author_joins(joins) else { return Ok(discarded(NO_AUTHOR)) };
+        let Some(join) = self.author_request(joins) else { return Ok(discarded(NO_AUTHOR)) };
+
         // The mail program has asked its user already, who will not expect another question.
         if self.is_automatic()
             && self.received.authors.len() == 1
@@ -125,48 +139,57 @@ impl Job<'_> {
         {
             return self.change(join).await;
         }
-        let is_counted = self.parts().is_repeated(self.message.id, self.address).await;
-        match self.parts().answer(&self.list, &join, is_counted).await? {
-            Answer::Send(notice) => self.send(&notice).await.map(|()| done("answered")),
-            Answer::Withhold(why) => Ok(discarded(why)),
+
+        let is_counted = self.deps().is_repeated(self.message.id, self.address).await;
+        match self.deps().answer(&self.list, &join, is_counted).await? {
+            JoinResponse::Send(notice) => self.send(&notice).await.map(|()| done("answered")),
+            JoinResponse::Withhold(why) => Ok(discarded(why)),
         }
     }
 
     /// Handles the reply to a request for confirmation, by the settings that apply now.
-    pub(super) async fn confirm(&mut self, key: &str) -> Result<RecipientResult, String> {
+    pub(super) async fn confirm(&mut self, key: &str) -> Result<RecipientResult, ListError> {
         if self.is_automatic() {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(join) = self.author_joins(Join::kind(key).unwrap_or_default()) else {
+        let Some(join) = self.author_request(Join::kind(key).unwrap_or_default()) else {
             return Ok(discarded(NO_AUTHOR));
         };
-        // The key was checked before the request was held, and may have expired since.
+
+        // An approved request needs no valid key. That was checked before the request was held, and
+        // may have expired since.
         let is_approved = self.is_own();
-        if !is_approved && !join.is_signed(&self.parts().site.keys, key, self.parts().clock.now().0)
-        {
+        if !is_approved && !join.is_signed(&self.deps().site.keys, key, self.deps().clock.now().0) {
             let text = "5.7.1 invalid or expired confirmation; reply within seven days, from the \
                         address that received the request";
             return Ok(self.refuse(text).await);
         }
-        let (tables, list, who) = (self.configuration.tables(), self.list, join.address.as_str());
-        let admission = if join.joins { admission(tables, &list, who) } else { Admission::Open };
+
+        let tables = self.configuration.tables();
+        let list = self.list;
+        let subscriber = join.address.as_str();
+        let admission =
+            if join.joins { admission(tables, &list, subscriber) } else { Admission::Open };
         match admission {
             Admission::Banned => Ok(discarded(BANNED)),
             Admission::Open => self.change(join).await,
             _ if is_approved => self.change(join).await,
-            _ if is_member(tables, &list, who) => self.reply(&unchanged(&list, &join)).await,
-            Admission::Closed => self.reply(&closed(&list, who)).await,
-            Admission::NeedsApproval => self.hold_request(who, key).await,
+            _ if is_member(tables, &list, subscriber) => self.reply(&unchanged(&list, &join)).await,
+            Admission::Closed => self.reply(&closed(&list, subscriber)).await,
+            Admission::NeedsApproval => self.hold_request(subscriber, key).await,
         }
     }
 
+    /// Adds or removes the member, and tells them.
     async fn change(
         &mut self,
         Join { joins, list, address }: Join,
-    ) -> Result<RecipientResult, String> {
-        let (site, member) = (self.parts().site.clone(), address.clone());
-        ppsw_sys::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
-            .await?;
+    ) -> Result<RecipientResult, ListError> {
+        let site = self.deps().site.clone();
+        let member = address.clone();
+        let saving = async move { set_member(&site, &list, &member, joins).await };
+        ppsw_sys::blocking::drive(saving).await.map_err(ListError::Tables)?;
+
         let text =
             format!("{address} has been {}", if joins { "subscribed" } else { "unsubscribed" });
         let note = Notice::note(&self.list, &address, "request confirmed", &format!("{text}."));
@@ -175,15 +198,19 @@ impl Job<'_> {
     }
 
     /// Holds a subscription request for moderation. If a moderator approves it, it comes to [`Self::confirm`] again.
-    async fn hold_request(&mut self, who: &str, key: &str) -> Result<RecipientResult, String> {
-        let why = format!("{who} wants to subscribe");
+    async fn hold_request(
+        &mut self,
+        subscriber: &str,
+        key: &str,
+    ) -> Result<RecipientResult, ListError> {
+        let why = format!("{subscriber} wants to subscribe");
         let envelope = Envelope {
-            sender: who.to_owned(),
+            sender: subscriber.to_owned(),
             quarantine: Some(quarantine(&self.list, &why)),
             ..self.envelope_to(&format!("confirm+{key}"))
         };
-        let id = self.queue_own(envelope, who, "Subscription request").await?;
-        self.tell_moderators(id, Held::Request { who }).await?;
+        let id = self.queue_own(envelope, subscriber, "Subscription request").await?;
+        self.tell_moderators(id, HeldKind::Request { subscriber }).await?;
         Ok(done(format!("held for approval as {id}, because {why}")))
     }
 }
