@@ -29,13 +29,17 @@ const AGENT_ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Lowest weight of a ready node, in percent. A weight of 0 would act as a drain.
 const AGENT_WEIGHT_MIN: u8 = 10;
 
+/// The loads per core at which the weight begins to fall, and at which it reaches its minimum.
+const BUSY_LOAD: f64 = 1.0;
+const OVERLOAD: f64 = 3.0;
+
 /// Answers checks on `address` until the future is dropped.
 ///
 /// # Errors
 /// Fails if it cannot listen on `address`.
 pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindError> {
     let socket = net::listen(address)?;
-    let places = Arc::new(Semaphore::new(AGENT_CHECKS_MAX));
+    let permits = Arc::new(Semaphore::new(AGENT_CHECKS_MAX));
     loop {
         let Ok((stream, _)) = descriptors::accept(&socket).await else {
             tokio::time::sleep(ACCEPT_BACK_OFF).await;
@@ -43,11 +47,11 @@ pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindErro
         };
         // Too many checks: close the connection without an answer, which changes nothing at the
         // balancer.
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let line = line(&ready(), load_per_core());
         tokio::spawn(async move {
-            let _ = timeout(AGENT_ANSWER_MAX, say(stream, &line)).await;
-            drop(place);
+            let _ = timeout(AGENT_ANSWER_MAX, send_line(stream, &line)).await;
+            drop(permit);
         });
     }
 }
@@ -61,13 +65,13 @@ fn line(reasons: &[String], load_per_core: f64) -> String {
     }
 }
 
-/// Returns full weight up to a load of 1 per core, and the minimum from a load of 3 on. Between
-/// them, the weight falls linearly.
+/// Returns the weight in percent, which falls linearly between [`BUSY_LOAD`] and [`OVERLOAD`].
 fn weight(load_per_core: f64) -> u8 {
-    let share = ((3.0 - load_per_core) / 2.0).clamp(0.0, 1.0);
+    let share = f64::clamp((OVERLOAD - load_per_core) / (OVERLOAD - BUSY_LOAD), 0.0, 1.0);
     let least = f64::from(AGENT_WEIGHT_MIN);
-    // Between 0 and 100 by the clamp.
-    (least + share * (100.0 - least)).round() as u8
+    let percent = least + share * (100.0 - least);
+    // The clamp keeps this between 0 and 100.
+    percent.round() as u8
 }
 
 fn load_per_core() -> f64 {
@@ -76,7 +80,7 @@ fn load_per_core() -> f64 {
     files::load_average().unwrap_or(0.0) / cores as f64
 }
 
-async fn say(mut stream: TcpStream, line: &str) -> std::io::Result<()> {
+async fn send_line(mut stream: TcpStream, line: &str) -> std::io::Result<()> {
     stream.write_all(line.as_bytes()).await?;
     stream.shutdown().await
 }

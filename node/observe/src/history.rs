@@ -8,7 +8,7 @@ use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_search::{History, Kind, Line};
 use ppsw_spool::queue::{Delivered, Expand, MessageChange, Observer, Outcome, Verdict};
 
-/// Enough for most changes.
+/// The initial size of the buffer for a change, which is enough for most.
 const LINE_BYTES: usize = 512;
 
 /// Partition and index of a log entry.
@@ -35,6 +35,18 @@ impl HistoryWriter {
         self.time(self.clock.now())
     }
 
+    /// Begins the line of a change that happens now. The line ends when it is dropped.
+    fn begin<'a>(
+        &self,
+        lines: &'a mut Vec<u8>,
+        entry: Entry,
+        kind: Kind,
+        id: MessageId,
+    ) -> Line<'a> {
+        Line::begin(lines, &self.now(), kind, &id.to_string(), entry)
+    }
+
+    /// Describes a new message. `about` is the message from which it was made, if any.
     fn arrival(
         &self,
         lines: &mut Vec<u8>,
@@ -55,6 +67,7 @@ impl HistoryWriter {
             .text("authenticated", &envelope.origin.authenticated)
             .text("message_id", &envelope.message_id_field)
             .text("about", &about.map(|id| id.to_string()).unwrap_or_default());
+
         let senders =
             [("sender_account", &envelope.sender_owner), ("user_account", &envelope.user_owner)];
         for (name, owner) in senders {
@@ -64,13 +77,11 @@ impl HistoryWriter {
         }
     }
 
+    /// Describes the results of a delivery attempt, and the messages that it has created.
     fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &Outcome) {
         let id = outcome.message.to_string();
         // Next hops mostly give all recipients the same answer, which fits on one line.
-        let same = |a: &Delivered, b: &Delivered| {
-            (&a.verdict, &a.text, &a.host) == (&b.verdict, &b.text, &b.host)
-        };
-        for results in outcome.results.chunk_by(same) {
+        for results in outcome.results.chunk_by(has_same_answer) {
             let [first, others @ ..] = results else { continue };
             let (kind, next_due) = match first.verdict {
                 Verdict::Delivered => (Kind::Delivery, String::new()),
@@ -91,50 +102,56 @@ impl HistoryWriter {
                 .text("next_due", &next_due)
                 .numbers("numbers", results.iter().map(|result| result.recipient));
         }
+
         // A recipient is also finished when it shares the delivery of another one.
-        let has_ended = |result: &Delivered| !matches!(result.verdict, Verdict::Deferred { .. });
-        let ended = outcome.results.iter().filter(|result| has_ended(result));
+        let ended = outcome
+            .results
+            .iter()
+            .filter(|result| !matches!(result.verdict, Verdict::Deferred { .. }));
         if !ended.map(|result| result.recipient).eq(outcome.finished.iter().copied()) {
             Line::begin(lines, now, Kind::Finish, &id, entry)
                 .numbers("numbers", outcome.finished.iter().copied());
         }
+
         for created in &outcome.creates {
             self.arrival(lines, entry, created.id, &created.envelope, Some(outcome.message));
         }
     }
 }
 
+fn has_same_answer(a: &Delivered, b: &Delivered) -> bool {
+    a.verdict == b.verdict && a.text == b.text && a.host == b.host
+}
+
 impl Observer for HistoryWriter {
     fn describe(&self, partition: PartitionId, index: u64, change: MessageChange<'_>) -> Vec<u8> {
-        let (entry, mut lines) = ((partition, index), Vec::with_capacity(LINE_BYTES));
-        let mut add = |kind, id: MessageId, members: &dyn Fn(&mut Line<'_>)| {
-            members(&mut Line::begin(&mut lines, &self.now(), kind, &id.to_string(), entry));
-        };
+        let entry = (partition, index);
+        let mut lines = Vec::with_capacity(LINE_BYTES);
         match change {
             MessageChange::Accepted { id, envelope } => {
                 self.arrival(&mut lines, entry, id, envelope, None);
             }
             MessageChange::Tried(outcome) => self.outcome(&mut lines, entry, &self.now(), outcome),
-            MessageChange::Aborted { id } => add(Kind::Abort, id, &|_| {}),
-            MessageChange::Expanded(Expand { message, from, into, first, .. }) => {
-                add(Kind::Expansion, *message, &|line| {
-                    line.numbers("numbers", [from.recipient])
-                        .number("first", (*first).into())
-                        .number("count", into.len() as u64);
-                });
+            MessageChange::Aborted { id } => {
+                self.begin(&mut lines, entry, Kind::Abort, id);
             }
-            MessageChange::Held { id } => add(Kind::Operator, id, &|line| {
-                line.text("verb", "held");
-            }),
-            MessageChange::Released { id } => add(Kind::Operator, id, &|line| {
-                line.text("verb", "released");
-            }),
+            MessageChange::Expanded(Expand { message, from, into, first, .. }) => {
+                self.begin(&mut lines, entry, Kind::Expansion, *message)
+                    .numbers("numbers", [from.recipient])
+                    .number("first", u64::from(*first))
+                    .number("count", into.len() as u64);
+            }
+            MessageChange::Held { id } => {
+                self.begin(&mut lines, entry, Kind::Operator, id).text("verb", "held");
+            }
+            MessageChange::Released { id } => {
+                self.begin(&mut lines, entry, Kind::Operator, id).text("verb", "released");
+            }
             MessageChange::Redirected { id, recipient, address } => {
-                add(Kind::Operator, id, &|line| {
-                    line.text("verb", "redirected")
-                        .text("to", address)
-                        .numbers("numbers", [recipient]);
-                });
+                self.begin(&mut lines, entry, Kind::Operator, id)
+                    .text("verb", "redirected")
+                    .text("to", address)
+                    .numbers("numbers", [recipient]);
             }
         }
         lines

@@ -1,11 +1,15 @@
 //! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
+//!
+//! A search has two passes, each with its own request. The first finds the ids of matching messages,
+//! and the second reads their events. A *quick* search is one for a web page: it uses the index and
+//! has a deadline.
 
 mod queries;
 
 use std::{
     io,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     thread,
     time::{Duration, Instant},
 };
@@ -23,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use self::queries::IdField;
 
-/// Searches at the same time on a node. Others wait.
+/// How many searches of each kind, quick or not, run at the same time. Further ones wait.
 const SEARCHES_MAX: usize = 2;
 
 /// Niceness of the threads that search, so that mail gets the CPU first (nice(2)).
@@ -32,10 +36,10 @@ const SEARCH_NICENESS: i32 = 10;
 /// How often an empty page shows that a search goes on.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pages that wait for the network.
+/// The most pages of results that wait to be sent.
 const PAGES_WAITING_MAX: usize = 4;
 
-/// Threads that read files for an operator. Most searches read only two files.
+/// The most threads that read files for an operator's search. Most searches read only two files.
 const THREADS_MAX: usize = 4;
 
 /// Time for each of the two passes, so that a web page appears within two seconds.
@@ -44,7 +48,7 @@ const PASS_TIME: Duration = Duration::from_millis(750);
 /// Lines are passed on in pages of about this size.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// How often new lines are indexed. Searches read the others one by one.
+/// How often new lines are indexed. Searches scan the lines that are not indexed yet.
 const INDEX_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The index gets only the processor time that mail leaves (nice(2)).
@@ -72,7 +76,7 @@ struct Pages {
 struct Pass {
     request: pb::MailLogQuery,
     queries: Vec<Query>,
-    /// One for each query.
+    /// For each query, the field of the reply that receives its ids.
     fields: Vec<IdField>,
     /// The time that a search waits for its turn counts towards `PASS_TIME`.
     requested: Instant,
@@ -81,7 +85,8 @@ struct Pass {
 impl Searcher {
     pub fn new(log: &Path, history: Option<Arc<History>>) -> Self {
         let log = Place { dir: log.to_owned(), prefix: "events.jsonl" };
-        let [searches, quick_searches] = [(); 2].map(|()| Arc::new(Semaphore::new(SEARCHES_MAX)));
+        let searches = Arc::new(Semaphore::new(SEARCHES_MAX));
+        let quick_searches = Arc::new(Semaphore::new(SEARCHES_MAX));
         Self { index: Arc::new(Index::new(log.clone())), log, history, searches, quick_searches }
     }
 
@@ -93,28 +98,27 @@ impl Searcher {
     /// Starts the thread that indexes the last week of the mail log while `is_needed` says so.
     pub fn keep_index(&self, is_needed: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
         let index = Arc::downgrade(&self.index);
-        let work = move || {
-            // This affects only the current thread.
-            let _ = rustix::process::nice(INDEX_NICENESS);
-            let mut was_failing = false;
-            while let Some(index) = index.upgrade() {
-                let age = u64::try_from(HISTORY_AGE_MAX.as_millis()).unwrap_or(u64::MAX);
-                if !is_needed() {
-                    index.clear();
-                } else if let Err(error) =
-                    index.update(Since::new(SystemClock.now().0.saturating_sub(age)))
-                {
-                    if !std::mem::replace(&mut was_failing, true) {
-                        tracing::warn!(%error, "cannot index the mail log, so the web pages may miss messages");
-                    }
-                } else {
-                    was_failing = false;
-                }
-                drop(index);
-                thread::sleep(INDEX_INTERVAL);
-            }
-        };
-        thread::Builder::new().name("index".to_owned()).spawn(work).map(drop)
+        let thread = thread::Builder::new().name("index".to_owned());
+        thread.spawn(move || maintain_index(&index, is_needed))?;
+        Ok(())
+    }
+
+    /// Returns the files that a search reads.
+    fn sources(&self, query: &pb::MailLogQuery, history: Option<&History>) -> Vec<Source> {
+        let threads = if query.quick { 1 } else { THREADS_MAX };
+        let mut sources = Vec::new();
+        if query.log && query.quick {
+            sources.push(Source::Indexed(Arc::clone(&self.index)));
+        } else if query.log {
+            // The index may have gaps, which operators cannot accept.
+            sources.push(Source::Scanned { place: self.log.clone(), threads });
+        }
+
+        // The message history has no index, because it is needed only while a node is down.
+        if let Some(history) = history {
+            sources.push(Source::Scanned { place: history.place(), threads });
+        }
+        sources
     }
 
     /// Starts a search, which ends early if the stream is dropped.
@@ -125,19 +129,13 @@ impl Searcher {
         &self,
         query: &pb::MailLogQuery,
     ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
-        let history = self.history.clone().filter(|_| query.history);
-        let threads = if query.quick { 1 } else { THREADS_MAX };
-        let scanned = |place| Source::Scanned { place, threads };
-        // The index may have gaps, which operators cannot accept. The message history has no index,
-        // because it is needed only while a node is down.
-        let mut sources = Vec::from_iter(query.log.then(|| match query.quick {
-            true => Source::Indexed(Arc::clone(&self.index)),
-            false => scanned(self.log.clone()),
-        }));
-        sources.extend(history.as_ref().map(|history| scanned(history.place())));
-        let (fields, queries) = queries::of(query)?.into_iter().unzip();
+        let history = if query.history { self.history.clone() } else { None };
+        let sources = self.sources(query, history.as_deref());
+        let queries = queries::for_request(query).map_err(|error| error.to_string())?;
+        let (fields, queries) = queries.into_iter().unzip();
         let pass =
             Pass { request: query.clone(), queries, fields, requested: SystemClock.instant() };
+
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
         let searches = Arc::clone(if query.quick { &self.quick_searches } else { &self.searches });
         tokio::spawn(async move {
@@ -149,8 +147,9 @@ impl Searcher {
                     Err(_) => {}
                 }
             };
+
             let pages = Pages { sender, last: Mutex::new(SystemClock.instant()) };
-            let search = move || {
+            let spawned = thread::Builder::new().name("search".to_owned()).spawn(move || {
                 // This affects only the new thread and those that it starts.
                 let _ = rustix::process::nice(SEARCH_NICENESS);
                 if let Some(history) = history {
@@ -158,13 +157,37 @@ impl Searcher {
                 }
                 pass.run(&sources, &pages);
                 drop(permit);
-            };
-            // If it fails, the stream ends without a result, which the caller takes for silence.
-            if let Err(error) = thread::Builder::new().name("search".to_owned()).spawn(search) {
+            });
+            // The stream then ends without a result, and the caller treats this node as silent.
+            if let Err(error) = spawned {
                 tracing::warn!(%error, "cannot start a thread to search the mail log");
             }
         });
         Ok(ReceiverStream::new(pages).boxed())
+    }
+}
+
+/// Keeps an index up to date, or empty while it is not needed, until the index is dropped.
+fn maintain_index(index: &Weak<Index>, is_needed: impl Fn() -> bool) {
+    // This affects only the current thread.
+    let _ = rustix::process::nice(INDEX_NICENESS);
+    let age_ms = u64::try_from(HISTORY_AGE_MAX.as_millis()).unwrap_or(u64::MAX);
+
+    let mut was_failing = false;
+    while let Some(index) = index.upgrade() {
+        if is_needed() {
+            let result = index.update(Since::new(SystemClock.now().0.saturating_sub(age_ms)));
+            if let Err(error) = &result
+                && !was_failing
+            {
+                tracing::warn!(%error, "cannot index the mail log, so the web pages may miss messages");
+            }
+            was_failing = result.is_err();
+        } else {
+            index.clear();
+        }
+        drop(index);
+        thread::sleep(INDEX_INTERVAL);
     }
 }
 
@@ -188,12 +211,12 @@ impl Pages {
     }
 
     /// Shows the caller now and then that the search goes on. Returns false if nobody waits for it.
-    fn go_on(&self) -> bool {
+    fn keep_alive(&self) -> bool {
         let now = SystemClock.instant();
         let mut last = self.last.locked();
         if now.saturating_duration_since(*last) >= ALIVE_INTERVAL {
             *last = now;
-            // If there is no room, others are waiting for the caller.
+            // If the channel is full, the pages in it already show that the search is alive.
             let _ = self.sender.try_send(pb::MailLogPage::default());
         }
         !self.sender.is_closed()
@@ -201,45 +224,67 @@ impl Pages {
 }
 
 impl Pass {
+    /// Searches all sources, and ends with a page that has the ids and the problems.
     fn run(&self, sources: &[Source], pages: &Pages) {
-        let is_quick = self.request.quick;
-        let is_late = || is_quick && SystemClock.instant() >= self.requested + PASS_TIME;
-        let goes_on = || !is_late() && pages.go_on();
         let mut last = pb::MailLogPage::default();
         for source in sources {
             if self.request.read {
-                let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
-                let excerpt = self.queries.first().filter(|_| is_quick).map(|query| &*query.tokens);
-                let send = |lines: &[u8]| pages.send_lines(lines);
-                last.problems.extend(source.read(&ids, excerpt, &goes_on, &send));
-                continue;
+                self.read(source, pages, &mut last);
+            } else {
+                self.find(source, pages, &mut last);
             }
-            let (found, problems) = source.find(&self.queries, &goes_on);
-            last.problems.extend(problems);
-            // Refusals have no id, so their lines are sent in the first pass.
-            let mut refusals = Vec::new();
-            for (hits, field) in found.into_iter().zip(&self.fields) {
-                last.more |= hits.more;
-                let ids = match field {
-                    IdField::Arrived => &mut last.arrived,
-                    IdField::Addressed => &mut last.addressed,
-                };
-                for (_, hit) in hits.newest {
-                    match hit {
-                        Hit::Message(id) => ids.push(id.as_str().to_owned()),
-                        Hit::Refusal(line) => refusals.extend(line),
-                    }
-                }
-            }
-            pages.send_lines(&refusals);
         }
-        if is_quick {
+
+        if self.request.quick {
             // Each message has matched both kinds of conditions.
             last.arrived.clone_from(&last.addressed);
-            // The names of files are only for operators.
-            last.problems = Vec::from_iter(last.problems.first().map(|_| INCOMPLETE.to_owned()));
+            // The problems name files, which only operators may see.
+            if !last.problems.is_empty() {
+                last.problems = vec![INCOMPLETE.to_owned()];
+            }
         }
         pages.send(last);
+    }
+
+    /// Whether there is time left, and the caller still waits.
+    fn should_continue(&self, pages: &Pages) -> bool {
+        let is_late = self.request.quick && SystemClock.instant() >= self.requested + PASS_TIME;
+        !is_late && pages.keep_alive()
+    }
+
+    /// Runs the second pass, which sends the events of the requested messages.
+    fn read(&self, source: &Source, pages: &Pages, last: &mut pb::MailLogPage) {
+        let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
+        let excerpt = match self.queries.first() {
+            Some(query) if self.request.quick => Some(query.tokens.as_slice()),
+            _ => None,
+        };
+        let problems = source
+            .read(&ids, excerpt, &|| self.should_continue(pages), &|lines| pages.send_lines(lines));
+        last.problems.extend(problems);
+    }
+
+    /// Runs the first pass, which adds the ids of matching messages to the last page.
+    fn find(&self, source: &Source, pages: &Pages, last: &mut pb::MailLogPage) {
+        let (found, problems) = source.find(&self.queries, &|| self.should_continue(pages));
+        last.problems.extend(problems);
+
+        // Refusals have no id, so their lines are sent in the first pass.
+        let mut refusals = Vec::new();
+        for (hits, field) in found.into_iter().zip(&self.fields) {
+            last.more |= hits.more;
+            let ids = match field {
+                IdField::Arrived => &mut last.arrived,
+                IdField::Addressed => &mut last.addressed,
+            };
+            for (_, hit) in hits.newest {
+                match hit {
+                    Hit::Message(id) => ids.push(id.as_str().to_owned()),
+                    Hit::Refusal(line) => refusals.extend(line),
+                }
+            }
+        }
+        pages.send_lines(&refusals);
     }
 }
 

@@ -7,10 +7,11 @@ use ppsw_control::Tally;
 use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_proto::control as pb;
 
-/// Names of one kind that are counted at the same time.
+/// The most names that one tally tracks at the same time.
 const COUNTED_MAX: usize = 2_000;
 
-/// Names of one kind that are kept for an hour. Every node keeps the hours of all nodes for a month.
+/// How many of the most frequent names in each tally are reported for an hour. The number is small,
+/// because every node keeps the hours of all nodes for a month.
 const KEPT_MAX: usize = 12;
 const NAME_BYTES_MAX: usize = 120;
 
@@ -46,13 +47,18 @@ impl TrafficCounters {
         if provenance.is_some_and(|it| it.is_reinjected) {
             return;
         }
+
         let is_stranger = provenance.is_none_or(|it| it.kind == SenderKind::Stranger);
-        let name = match (envelope.origin.authenticated.as_str(), envelope.sender.as_str()) {
-            ("", "") => "<>",
-            ("", sender) if is_stranger => AddrSpec::new(sender).domain(),
-            ("", sender) => sender,
-            (user, _) => user,
+        let name = if !envelope.origin.authenticated.is_empty() {
+            envelope.origin.authenticated.as_str()
+        } else if envelope.sender.is_empty() {
+            "<>"
+        } else if is_stranger {
+            AddrSpec::new(&envelope.sender).domain()
+        } else {
+            envelope.sender.as_str()
         };
+
         let mut counts = self.0.locked();
         counts.outcomes.accepted += 1;
         let name = shortened(name).to_ascii_lowercase();
@@ -82,7 +88,8 @@ impl TrafficCounters {
         self.0.locked().outcomes.failed += 1;
     }
 
-    /// Counts a refusal under its codes and its rule. Its text would differ for each address.
+    /// Counts a refusal under its codes and its rule. Its text is not used, because that differs for
+    /// each address.
     pub fn refused(&self, stage: &str, reply: &Reply) {
         let rule = reply.rule().map_or("a built-in check", |rule| &rule.text);
         let reason = format!("{} at {stage}: {rule}", reply.codes());

@@ -153,8 +153,15 @@ async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     let refreshes = uri.query() != Some(page::PAUSED);
-    let refresh = refreshes.then(|| [(header::REFRESH, page::PAGE_REFRESH.as_secs().to_string())]);
-    (headers, refresh, Html(page::render(&(endpoints.ready)(), &view, refreshes))).into_response()
+    let refresh = if refreshes {
+        Some([(header::REFRESH, page::PAGE_REFRESH.as_secs().to_string())])
+    } else {
+        None
+    };
+
+    let reasons = (endpoints.ready)();
+    let body = Html(page::render(&reasons, &view, refreshes));
+    (headers, refresh, body).into_response()
 }
 
 #[cfg(test)]

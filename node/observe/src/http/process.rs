@@ -49,13 +49,40 @@ pub(super) fn collect() {
     if let Some(open) = files::open_descriptors() {
         gauge!("ppsw_process_open_fds").set(open as f64);
     }
-    // Without a limit, report the largest number.
-    let limit = |resource| getrlimit(resource).current.unwrap_or(u64::MAX) as f64;
     gauge!("ppsw_process_max_fds").set(limit(Resource::Nofile));
     gauge!("ppsw_process_virtual_memory_max_bytes").set(limit(Resource::As));
 }
 
-/// Fields of `/proc/self/stat` (proc(5)).
+/// Returns the soft limit of a resource, or the largest number if there is none.
+fn limit(resource: Resource) -> f64 {
+    getrlimit(resource).current.unwrap_or(u64::MAX) as f64
+}
+
+/// The fields of `/proc/self/stat` that are read, with their numbers in proc(5).
+#[derive(Clone, Copy)]
+enum StatField {
+    /// The first field after the program's name.
+    State = 3,
+    UserTicks = 14,
+    SystemTicks = 15,
+    Threads = 20,
+    StartTicks = 22,
+    VirtualBytes = 23,
+    ResidentPages = 24,
+}
+
+impl StatField {
+    /// Reads this field from those that follow the program's name.
+    fn read(self, fields: &[&str]) -> Option<u64> {
+        fields.get(self as usize - Self::State as usize)?.parse().ok()
+    }
+}
+
+fn whole_seconds(ticks: u64) -> Duration {
+    Duration::from_secs(ticks / clock_ticks_per_second().max(1))
+}
+
+/// The resources that this process uses, according to `/proc/self/stat`.
 #[derive(Debug, PartialEq, Eq)]
 struct Usage {
     cpu: Duration,
@@ -71,15 +98,14 @@ impl Usage {
         // The second field is the program's name in parentheses, which may itself have spaces and parentheses.
         let (_, rest) = text.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-        // Numbered as in the manual page, where the field after the name is the third.
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let time = |ticks: u64| Duration::from_secs(ticks / clock_ticks_per_second().max(1));
+        let cpu_ticks =
+            StatField::UserTicks.read(&fields)? + StatField::SystemTicks.read(&fields)?;
         Some(Self {
-            cpu: time(field(14)? + field(15)?),
-            threads: field(20)?,
-            start: time(field(22)?),
-            virtual_bytes: field(23)?,
-            resident_bytes: field(24)? * page_size() as u64,
+            cpu: whole_seconds(cpu_ticks),
+            threads: StatField::Threads.read(&fields)?,
+            start: whole_seconds(StatField::StartTicks.read(&fields)?),
+            virtual_bytes: StatField::VirtualBytes.read(&fields)?,
+            resident_bytes: StatField::ResidentPages.read(&fields)? * page_size() as u64,
         })
     }
 }

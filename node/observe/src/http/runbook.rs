@@ -1,4 +1,5 @@
-//! Leads to the entries of the runbook, and serves the installed manual, because browsers do not follow a link to a file.
+//! Serves the entries of the runbook and the installed manual (the book). Browsers do not follow
+//! links from a web page to local files, so these have to come over HTTP.
 
 use std::{
     collections::BTreeMap,
@@ -16,13 +17,14 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 
 const RUNBOOK: &str = include_str!("../../../../docs/runbook.md");
 
-/// Where the package has the book, seen from the folder above that of the program.
+/// The directory of the book, relative to the prefix under which the program is installed.
 const BOOK: &str = "share/doc/ppswitch/html";
 
 /// The largest file of the book is its search index.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
-/// The files that have been requested. Anybody may open a thousand connections, which must not each hold a copy.
+/// A cache of the files that have been requested. Anybody may open a thousand connections, which
+/// must not each hold a copy.
 static FILES: Mutex<BTreeMap<PathBuf, Bytes>> = Mutex::const_new(BTreeMap::new());
 
 const TYPES: [(&str, &str); 7] = [
@@ -35,13 +37,15 @@ const TYPES: [(&str, &str); 7] = [
     ("woff2", "font/woff2"),
 ];
 
-/// Sends a browser to an entry in the book. Other clients get its Markdown, and so do all if the book is not installed.
+/// Redirects a browser to an entry in the book. Other clients get the entry as Markdown, as do
+/// browsers if the book is not installed.
 pub async fn serve(Path(anchor): Path<String>, request: HeaderMap) -> Response {
     let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     let Some(text) = entry(&anchor) else {
         return (StatusCode::NOT_FOUND, headers, "The runbook has no such entry.\n")
             .into_response();
     };
+
     let accepted = request.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let is_browser = accepted.is_some_and(|types| types.contains("text/html"));
     if is_browser && read("runbook.html").await.is_ok() {
@@ -51,6 +55,7 @@ pub async fn serve(Path(anchor): Path<String>, request: HeaderMap) -> Response {
     (headers, text).into_response()
 }
 
+/// Returns the section of the runbook whose heading has this anchor.
 fn entry(anchor: &str) -> Option<&'static str> {
     let mut entries = RUNBOOK.split("\n##").map(|entry| entry.trim_start_matches(['#', ' ']));
     let title = anchor.replace('-', " ");
@@ -89,7 +94,7 @@ fn is_missing(error: &io::Error) -> bool {
 }
 
 async fn read(name: &str) -> io::Result<Bytes> {
-    let path = place_of(name).ok_or(ErrorKind::NotFound)?;
+    let path = book_path(name).ok_or(ErrorKind::NotFound)?;
     let mut files = FILES.lock().await;
     if let Some(known) = files.get(&path) {
         return Ok(known.clone());
@@ -99,7 +104,7 @@ async fn read(name: &str) -> io::Result<Bytes> {
     Ok(files.entry(path).or_insert_with(|| content.into()).clone())
 }
 
-fn place_of(name: &str) -> Option<PathBuf> {
+fn book_path(name: &str) -> Option<PathBuf> {
     if !is_plain_path(name) {
         return None;
     }
@@ -119,8 +124,8 @@ mod tests {
     #[test]
     fn no_path_leads_out_of_the_book() {
         for name in ["../runbook.md", "/etc/passwd", "a/../../b", "a//b", ".", ""] {
-            assert_eq!(place_of(name), None, "{name}");
+            assert_eq!(book_path(name), None, "{name}");
         }
-        assert!(place_of("guides/queue.html").unwrap().ends_with("html/guides/queue.html"));
+        assert!(book_path("guides/queue.html").unwrap().ends_with("html/guides/queue.html"));
     }
 }

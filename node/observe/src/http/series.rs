@@ -25,10 +25,12 @@ pub(super) fn without_stopped_groups(text: String) -> String {
         .flat_map(|group| LABELS.map(|label| format!("{label}=\"{group}\"")))
         .flat_map(|label| [format!("{{{label}"), format!(",{label}")])
         .collect();
-    let is_current = |line: &&str| {
-        line.starts_with('#') || !labels.iter().any(|label| line.contains(label.as_str()))
-    };
-    text.split_inclusive('\n').filter(is_current).collect()
+
+    text.split_inclusive('\n').filter(|line| !is_sample_with(line, &labels)).collect()
+}
+
+fn is_sample_with(line: &str, labels: &[String]) -> bool {
+    !line.starts_with('#') && labels.iter().any(|label| line.contains(label.as_str()))
 }
 
 #[cfg(test)]

@@ -20,13 +20,13 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
-/// Connections to one address at the same time. More wait until others end.
+/// The most open connections to one address. Further clients wait until others have finished.
 const CONNECTIONS_MAX: usize = 1_000;
 
 /// Time for a TLS handshake.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 
-/// Time for the header of the next request. So it also ends idle connections.
+/// How long the header of the next request may take to arrive. This also ends idle connections.
 const HEADER_TIME: Duration = Duration::from_secs(60);
 
 /// Longest header of a request. Anybody may send one on each connection.
@@ -35,15 +35,15 @@ const HEADER_BYTES_MAX: usize = 64 << 10;
 /// Time for a client to take more of an answer. Otherwise one that never reads would keep its connection forever.
 const WRITE_TIME_MS: u32 = 60_000;
 
-/// Returns the certificate for new connections. `None`: there is none now.
+/// Returns the TLS acceptor for new connections, or `None` while there is no certificate.
 pub type Tls = Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>;
 
 /// Accepts connections. Never returns.
 pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Router) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         // Fails only if the semaphore is closed, and nobody does that.
-        let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (stream, client) = match descriptors::accept(&listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -55,15 +55,17 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIME_MS) {
             tracing::debug!(%error, "cannot set the write timeout of an HTTP connection");
         }
-        let (router, tls) = (router.clone(), tls.clone());
+
+        let router = router.clone();
+        let tls = tls.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let connection = pin!(async {
-                let Some(tls) = tls else { return talk(stream, client, router).await };
+                let Some(tls) = tls else { return serve_connection(stream, client, router).await };
                 let Some(acceptor) = tls() else { return };
                 // A failure is the client's: it does not trust the certificate, or speaks no TLS.
                 if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, acceptor.accept(stream)).await {
-                    talk(stream, client, router).await;
+                    serve_connection(stream, client, router).await;
                 }
             });
             // After a panic outside a handler, the connection can only be closed.
@@ -73,7 +75,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
 }
 
 /// Answers the requests of one connection.
-async fn talk<S>(stream: S, client: SocketAddr, router: Router)
+async fn serve_connection<S>(stream: S, client: SocketAddr, router: Router)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -91,6 +93,7 @@ where
             })
         }
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)

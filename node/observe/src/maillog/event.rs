@@ -25,19 +25,19 @@ pub(super) struct JsonLine<'a> {
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(super) enum Event {
-    /// `<=`
+    /// A message was accepted or created (`<=` in `mainlog`).
     Arrival(Arrival),
     /// An address in an incoming message was rewritten.
     Rewriting { id: String, old: String, place: String, new: String, rule: usize },
-    /// `=>`, or `->` for further addresses of the same transaction.
+    /// An address has got the message (`=>`, or `->` for further ones in the same transaction).
     Delivery(Delivery),
-    /// `**`
-    Failure(Attempt),
-    /// `==`
-    Deferral(Attempt),
-    /// The answer of a host, if the result of the address is that of another.
-    HostAnswer(Attempt),
-    /// `Completed`
+    /// An address has failed permanently (`**`).
+    Failure(AddressAttempt),
+    /// An address has failed temporarily (`==`).
+    Deferral(AddressAttempt),
+    /// The answer of a host that was tried, when another host has decided the result.
+    HostAnswer(AddressAttempt),
+    /// All recipients are finished (`Completed`).
     Completion { id: String, queue_seconds: f64 },
     /// A bounce could not be delivered, and was dropped.
     BounceDropped { id: String, age_seconds: f64 },
@@ -153,7 +153,7 @@ pub(super) struct Arrival {
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Delivery {
     #[serde(flatten)]
-    pub(super) attempt: Attempt,
+    pub(super) attempt: AddressAttempt,
     /// Whether this is not the first address of its transaction.
     pub(super) further: bool,
     pub(super) size: u64,
@@ -161,8 +161,9 @@ pub(super) struct Delivery {
     pub(super) delivery_seconds: f64,
 }
 
+/// The fields that deliveries, failures and deferrals of one address have in common.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Attempt {
+pub(super) struct AddressAttempt {
     pub(super) id: String,
     pub(super) address: String,
     /// Addresses that led to this one, beginning with the recipient.
@@ -238,7 +239,7 @@ pub(super) struct Rejection {
 
 impl Client {
     /// Returns the client from which a message came.
-    pub(super) fn of(envelope: &Envelope) -> Self {
+    pub(super) fn from_envelope(envelope: &Envelope) -> Self {
         let origin = &envelope.origin;
         Self {
             client: origin.client.clone(),

@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt::Write, net::SocketAddr, time::Duration};
 
 use ppsw_mail::message::{clean, date::exim_time};
 
-use super::event::{Arrival, Attempt, Client, Delivery, Event, Operator, Rejection};
+use super::event::{AddressAttempt, Arrival, Client, Delivery, Event, Operator, Rejection};
 
 /// Appends the text of a line, without time and line end. It never contains a line end or a
 /// terminal escape.
@@ -62,7 +62,8 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             format!("SMTP connection from {} lost{during}: {}", host_of(peer), clean(text))
         }
         Event::ConnectionRefused { client, server, text } => {
-            let (client, server) = (bracketed_text(client), bracketed_text(server));
+            let client = bracketed_text(client);
+            let server = bracketed_text(server);
             format!("Connection from {client} I={server} refused: {}", clean(text))
         }
         Event::Note { peer, text } => format!("{} Warning: {}", host_of(peer), clean(text)),
@@ -82,6 +83,7 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
     if let Some(former) = &arrival.former_id {
         push(line, &[" O=", &clean(former)]);
     }
+
     let peer = &arrival.peer;
     if !peer.client.is_empty() {
         line.push(' ');
@@ -99,6 +101,7 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
         let mechanism = if arrival.mechanism.is_empty() { "auth" } else { &arrival.mechanism };
         let _ = write!(line, " A={}:{}", clean(mechanism), word(&peer.authenticated));
     }
+
     let _ = write!(line, " S={}", arrival.size);
     if arrival.receive_seconds > 0.0 {
         line.push_str(" RT=");
@@ -171,14 +174,14 @@ fn rejection_line(rejection: &Rejection) -> String {
     line
 }
 
-fn attempt_text(flag: &str, attempt: &Attempt) -> String {
+fn attempt_text(flag: &str, attempt: &AddressAttempt) -> String {
     let mut text = String::new();
     attempt_start(&mut text, flag, attempt);
     text
 }
 
 /// Appends ID, flag, address with its parents, sender and return path, router and transport.
-fn attempt_start(line: &mut String, flag: &str, attempt: &Attempt) {
+fn attempt_start(line: &mut String, flag: &str, attempt: &AddressAttempt) {
     push(line, &[&attempt.id, " ", flag, " ", &clean(&attempt.address)]);
     if let Some((original, between)) = attempt.parents.split_first() {
         for parent in between.iter().rev() {
@@ -186,7 +189,9 @@ fn attempt_start(line: &mut String, flag: &str, attempt: &Attempt) {
         }
         push(line, &[" <", &clean(original), ">"]);
     }
-    let (sender, return_path) = (clean(&attempt.sender), clean(&attempt.return_path));
+
+    let sender = clean(&attempt.sender);
+    let return_path = clean(&attempt.return_path);
     push(line, &[" F=<", &sender, "> P=<", &return_path, ">"]);
     if !attempt.router.is_empty() {
         push(line, &[" R=", &clean(&attempt.router)]);
@@ -197,7 +202,7 @@ fn attempt_start(line: &mut String, flag: &str, attempt: &Attempt) {
 }
 
 /// Formats the next hop as `H=name [address]:port`, or as an empty text if there is none.
-fn host(attempt: &Attempt) -> String {
+fn host(attempt: &AddressAttempt) -> String {
     if attempt.host.is_empty() {
         return String::new();
     }
@@ -236,13 +241,15 @@ fn bracketed_text(address: &str) -> String {
 
 /// Appends an address as `[192.0.2.1]:25`.
 fn bracketed(line: &mut String, text: &str) {
-    match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
+    match text.parse::<SocketAddr>() {
         // The text is a valid address, so it needs no cleaning.
-        (Ok(SocketAddr::V4(_)), Some((ip, port))) => push(line, &["[", ip, "]:", port]),
-        (Ok(address), _) => {
+        Ok(SocketAddr::V4(_)) if let Some((ip, port)) = text.rsplit_once(':') => {
+            push(line, &["[", ip, "]:", port])
+        }
+        Ok(address) => {
             let _ = write!(line, "[{}]:{}", address.ip(), address.port());
         }
-        (Err(_), _) => push(line, &["[", &clean(text), "]"]),
+        Err(_) => push(line, &["[", &clean(text), "]"]),
     }
 }
 
@@ -287,8 +294,8 @@ mod tests {
 
     use super::*;
 
-    fn attempt() -> Attempt {
-        Attempt {
+    fn attempt() -> AddressAttempt {
+        AddressAttempt {
             id: "1abcDE-000001-02".into(),
             address: "spqr1@hermes.example".into(),
             parents: vec!["fellows@botolph.example".into(), "all@botolph.example".into()],
@@ -329,11 +336,12 @@ mod tests {
             line(Event::Delivery(delivery)),
             format!("{start} => {middle} S=1234 {host} C=\"250 \\\"ok\\\"\" QT=2h1m1s DT=0.250s")
         );
-        let failed = Attempt { text: "550 no".into(), ..attempt() };
+        let failed = AddressAttempt { text: "550 no".into(), ..attempt() };
         assert_eq!(line(Event::Failure(failed)), format!("{start} ** {middle} {host}: 550 no"));
-        let local = Attempt { text: "no such domain".into(), host: String::new(), ..attempt() };
+        let local =
+            AddressAttempt { text: "no such domain".into(), host: String::new(), ..attempt() };
         assert_eq!(line(Event::Failure(local)), format!("{start} ** {middle}: no such domain"));
-        let deferred = Attempt { text: "450 later".into(), ..attempt() };
+        let deferred = AddressAttempt { text: "450 later".into(), ..attempt() };
         assert_eq!(
             line(Event::Deferral(deferred)),
             format!("{start} == {middle} defer (0): {host}: 450 later")
@@ -432,7 +440,7 @@ mod tests {
     proptest! {
         #[test]
         fn text_cannot_break_a_line(text in any::<String>(), address in any::<String>()) {
-            let attempt = Attempt { text, address, ..attempt() };
+            let attempt = AddressAttempt { text, address, ..attempt() };
             let line = line(Event::Failure(attempt));
             let broken = line.chars().any(|c| c.is_control() || c == '\u{2028}');
             prop_assert!(!broken);

@@ -28,7 +28,7 @@ use ppsw_policy::{ClientCertificate, Rewriting};
 use ppsw_spool::queue::Import;
 use tokio::sync::mpsc;
 
-use event::{Arrival, Attempt, Delivery, Event, Operator, Record, Rejection};
+use event::{AddressAttempt, Arrival, Delivery, Event, Operator, Record, Rejection};
 use rotation::Share;
 use writer::{Entry, LogFile, Signals, Writer};
 
@@ -163,6 +163,7 @@ impl MailLog {
         let [main, json, audit] = bytes_max.map_or([None; 3], |all| Share::divide(all).map(Some));
         let main = LogFile::open(&dir.join("mainlog"), main)?;
         let json = LogFile::open(&dir.join("events.jsonl"), json)?;
+
         let (sender, events) = mpsc::channel(LOG_QUEUE_MAX + LOG_QUEUE_AUDIT_RESERVE);
         let signals = Arc::new(Signals::default());
         let writer = Writer {
@@ -176,6 +177,7 @@ impl MailLog {
             stamps: Stamps::default(),
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;
+
         let spans = Spans::default();
         let traffic = TrafficCounters::default();
         Ok((Self { node, clock, events: sender, signals, spans, traffic }, LogThread { thread }))
@@ -187,7 +189,8 @@ impl MailLog {
         Self { spans, ..self }
     }
 
-    /// Takes the spans of deliveries, which the log does not have: it has a line for each address.
+    /// Returns the sink for the spans of deliveries. The log cannot derive them itself, because it
+    /// sees single addresses rather than transactions.
     pub fn spans(&self) -> &Spans {
         &self.spans
     }
@@ -403,6 +406,7 @@ impl MailLog {
         &self.traffic
     }
 
+    /// Queues an event for the writer, or counts it as lost. Only audit events may use the reserve.
     fn put(&self, event: Event) {
         let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE
             || matches!(event, Event::Helpdesk { .. } | Event::Console { .. });
@@ -443,7 +447,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
             &envelope.user_owner,
         ),
         size: arrival.size,
-        peer: Client::of(envelope),
+        peer: Client::from_envelope(envelope),
         mechanism: arrival.mechanism.unwrap_or_default().to_owned(),
         certificate: arrival.certificate.map(|own| own.subject.clone()),
         certificate_verified: arrival.certificate.map(|own| own.verification_error.is_none()),
@@ -456,9 +460,9 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
     }
 }
 
-fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> Attempt {
+fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
     let (host, host_address) = event.host.unwrap_or_default();
-    Attempt {
+    AddressAttempt {
         id: event.id.to_string(),
         address: event.address.to_owned(),
         parents: event.parents.to_vec(),

@@ -63,15 +63,16 @@ impl Share {
     pub(super) fn make_room(self, log: &Path, needed: u64) -> io::Result<()> {
         let room = self.0.saturating_sub(self.file_bytes().max(needed));
         let mut total = 0_u64;
-        for (place, file) in rotated(log)?.iter().enumerate() {
+        for (index, file) in rotated(log)?.iter().enumerate() {
             total = total.saturating_add(file.bytes);
             if total <= room {
                 continue;
             }
+
             // A file from before the limit was set or lowered may be too large by itself, and has the
             // newest events. Half of the room lets its end outlast the next rotations.
             let path = file.path(log);
-            if place == 0 && file.extension.is_empty() && keep_end(log, &path, room / 2).is_ok() {
+            if index == 0 && file.extension.is_empty() && keep_end(log, &path, room / 2).is_ok() {
                 continue;
             }
             unless_gone(fs::remove_file(path))?;
@@ -93,8 +94,11 @@ pub(super) fn first_line(lines: &[u8]) -> usize {
 pub(super) fn rotate(log: &Path) -> io::Result<()> {
     let files = rotated(log)?;
     // If an earlier attempt has failed half way, the files behind the gap have moved already.
-    let is_free = |number: &u32| files.iter().all(|file| file.number != *number);
-    let gap = (1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
+    let mut gap = 1;
+    while files.iter().any(|file| file.number == gap) {
+        gap += 1;
+    }
+
     for file in files.iter().rev().filter(|file| file.number < gap) {
         let next = Rotated { number: file.number + 1, ..*file };
         unless_gone(fs::rename(file.path(log), next.path(log)))?;
@@ -103,6 +107,23 @@ pub(super) fn rotate(log: &Path) -> io::Result<()> {
 }
 
 impl Rotated {
+    /// Recognises a rotated file of the log whose name, with a dot, is `prefix`.
+    fn from_entry(entry: &fs::DirEntry, prefix: &str) -> Option<Self> {
+        let name = entry.file_name();
+        let rest = name.to_str()?.strip_prefix(prefix)?;
+        let (digits, extension) = match rest.strip_suffix(".gz") {
+            Some(digits) => (digits, ".gz"),
+            None => (rest, ""),
+        };
+
+        let number = digits.parse::<u32>().ok().filter(|number| number.to_string() == digits)?;
+        let metadata = entry.metadata().ok()?;
+        if !metadata.is_file() || digits.len() > NUMBER_DIGITS_MAX {
+            return None;
+        }
+        Some(Self { number, extension, bytes: metadata.len() })
+    }
+
     fn path(&self, log: &Path) -> PathBuf {
         log.with_added_extension(format!("{}{}", self.number, self.extension))
     }
@@ -111,16 +132,9 @@ impl Rotated {
 /// Returns the rotated files of a log, the newest first.
 fn rotated(log: &Path) -> io::Result<Vec<Rotated>> {
     let prefix = format!("{}.", log.file_name().unwrap_or_default().display());
-    let parse = |entry: fs::DirEntry| {
-        let name = entry.file_name();
-        let rest = name.to_str()?.strip_prefix(&prefix)?;
-        let (digits, extension) = rest.strip_suffix(".gz").map_or((rest, ""), |it| (it, ".gz"));
-        let number = digits.parse::<u32>().ok().filter(|number| number.to_string() == digits)?;
-        let bytes = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-        (digits.len() <= NUMBER_DIGITS_MAX).then_some(Rotated { number, extension, bytes })
-    };
     let entries = fs::read_dir(log.parent().unwrap_or_else(|| Path::new(".")))?;
-    let mut files: Vec<Rotated> = entries.flatten().filter_map(parse).collect();
+    let mut files: Vec<Rotated> =
+        entries.flatten().filter_map(|entry| Rotated::from_entry(&entry, &prefix)).collect();
     files.sort();
     Ok(files)
 }
@@ -130,13 +144,18 @@ fn keep_end(log: &Path, path: &Path, bytes: u64) -> io::Result<()> {
     let mut old = BufReader::new(File::open(path)?);
     old.seek(SeekFrom::Start(old.get_ref().metadata()?.len().saturating_sub(bytes)))?;
     old.skip_until(b'\n')?;
-    // Searches read all files whose names begin like that of the log.
+
+    // The temporary file must not be named like the log, or searches would read it.
     let new = log.with_file_name(".shortened");
     let copied = File::create(&new).and_then(|mut new| {
         io::copy(&mut old, &mut new)?;
         new.sync_all()
     });
-    copied.and_then(|()| fs::rename(&new, path)).inspect_err(|_| _ = fs::remove_file(&new))
+    let replaced = copied.and_then(|()| fs::rename(&new, path));
+    if replaced.is_err() {
+        let _ = fs::remove_file(&new);
+    }
+    replaced
 }
 
 /// Ignores that an operator or logrotate has just removed a file.

@@ -34,6 +34,9 @@ const LOG_GATHER_TIME: Duration = Duration::from_millis(10);
 /// Room for the lines that a busy node gathers in that time.
 const LOG_BATCH_BYTES: usize = 16 * 1024;
 
+/// A batch is written as soon as its lines for `mainlog` exceed this size.
+const LOG_BATCH_BYTES_MAX: usize = 64 * 1024;
+
 /// How often the writer checks whether its files have been renamed.
 const LOG_REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,6 +58,7 @@ pub(super) enum Entry {
     End,
 }
 
+/// The state of the thread that formats events and writes them in batches.
 pub(super) struct Writer {
     pub(super) node: u64,
     pub(super) clock: Arc<dyn Clock>,
@@ -62,7 +66,7 @@ pub(super) struct Writer {
     pub(super) signals: Arc<Signals>,
     pub(super) main: LogFile,
     pub(super) json: LogFile,
-    /// Gets a copy of the help desk's events, which are kept for longer than the others.
+    /// Gets a copy of the events of the help desk and the console, which are kept for longer.
     pub(super) audit: LogFile,
     pub(super) stamps: Stamps,
 }
@@ -70,11 +74,13 @@ pub(super) struct Writer {
 impl Writer {
     /// Writes until it gets [`Entry::End`], or the last sender is gone.
     pub(super) fn run(mut self) {
-        [&mut self.main, &mut self.json, &mut self.audit]
-            .into_iter()
-            .for_each(LogFile::enforce_limit);
+        self.main.enforce_limit();
+        self.json.enforce_limit();
+        self.audit.enforce_limit();
+
         let mut checked = self.clock.instant();
-        let (mut ended, mut full) = (false, false);
+        let mut ended = false;
+        let mut full = false;
         while !ended && let Some(first) = self.events.blocking_recv() {
             let mut main = String::with_capacity(LOG_BATCH_BYTES);
             let mut json = Vec::with_capacity(LOG_BATCH_BYTES);
@@ -82,33 +88,38 @@ impl Writer {
             if !full && matches!(first, Entry::Event(_)) {
                 std::thread::sleep(LOG_GATHER_TIME);
             }
+
             let mut next = Some(first);
             while let Some(entry) = next {
                 match entry {
                     Entry::Event(record) => self.render(&record, &mut main, &mut json),
                     Entry::End => ended = true,
                 }
-                full = main.len() > 1 << 16;
+                full = main.len() > LOG_BATCH_BYTES_MAX;
                 next = if ended || full { None } else { self.events.try_recv().ok() };
             }
+
             let lost = self.signals.lost.swap(0, Ordering::Relaxed);
             if lost > 0 {
                 let event = Event::Lost { count: lost };
                 let record = Record { time: self.clock.now(), event };
                 self.render(&record, &mut main, &mut json);
             }
+
             self.reopen(&mut checked);
             self.main.append(main.as_bytes());
             self.json.append(&json);
         }
     }
 
+    /// Appends an event to both batches. An audit event is also written to its own file at once.
     fn render(&mut self, record: &Record, main: &mut String, json: &mut Vec<u8>) {
         let Record { time, event } = record;
         main.push_str(self.stamps.log_time(*time));
         main.push(' ');
         main_line(main, event);
         main.push('\n');
+
         let start = json.len();
         let line = JsonLine { time: &self.stamps.rfc3339(*time), node: self.node, event };
         if serde_json::to_writer(&mut *json, &line).is_err() {
@@ -116,19 +127,21 @@ impl Writer {
         } else {
             json.push(b'\n');
         }
+
         if matches!(event, Event::Helpdesk { .. } | Event::Console { .. }) {
-            self.audit.follow();
+            self.audit.reopen_if_moved();
             self.audit.append(&json[start..]);
         }
     }
 
+    /// Checks for renamed files after SIGHUP, or if the last check was long enough ago.
     fn reopen(&mut self, checked: &mut Instant) {
         let asked = self.signals.reopen.swap(false, Ordering::Relaxed);
         let now = self.clock.instant();
         if asked || now.saturating_duration_since(*checked) >= LOG_REOPEN_INTERVAL {
             *checked = now;
-            self.main.follow();
-            self.json.follow();
+            self.main.reopen_if_moved();
+            self.json.reopen_if_moved();
         }
     }
 }
@@ -140,7 +153,7 @@ pub(super) struct LogFile {
     /// `None` if another program rotates the file.
     share: Option<Share>,
     /// `None` if its disk failed when it was opened. The writer tries again regularly.
-    open: Option<Open>,
+    open: Option<OpenFile>,
     /// Whether the last write failed. The error is reported only once.
     failing: bool,
     /// Whether the file ends within a line, because a full disk took only a part of it.
@@ -148,7 +161,7 @@ pub(super) struct LogFile {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenFile {
     file: File,
     inode: (u64, u64),
 }
@@ -166,36 +179,38 @@ impl LogFile {
     /// permissions.
     pub(super) fn open(path: &Path, share: Option<Share>) -> io::Result<Self> {
         let mut this = Self::unopened(path, share);
-        match Open::new(path) {
+        match OpenFile::new(path) {
             Ok(open) => this.open = Some(open),
-            Err(why) if is_trouble(&why) => this.complain(&why),
+            Err(why) if is_disk_failure(&why) => this.report_error(&why),
             Err(why) => return Err(why),
         }
         Ok(this)
     }
 
     /// Reopens the file if it was renamed or removed, or could not be opened before.
-    fn follow(&mut self) {
-        let there = std::fs::metadata(&self.path).map(|m| inode(&m)).ok();
-        if there.is_some() && there == self.open.as_ref().map(|open| open.inode) {
+    fn reopen_if_moved(&mut self) {
+        let on_disk = std::fs::metadata(&self.path).map(|m| inode(&m)).ok();
+        if on_disk.is_some() && on_disk == self.open.as_ref().map(|open| open.inode) {
             return;
         }
-        match Open::new(&self.path) {
+        match OpenFile::new(&self.path) {
             Ok(open) => {
                 self.open = Some(open);
                 self.torn = false;
             }
-            Err(why) => self.complain(&why),
+            Err(why) => self.report_error(&why),
         }
     }
 
     /// Applies the limit to the files that are there already.
     fn enforce_limit(&mut self) {
-        if let Some(Err(why)) = self.share.map(|share| share.enforce(&self.path)) {
-            self.complain(&why);
+        if let Some(share) = self.share
+            && let Err(why) = share.enforce(&self.path)
+        {
+            self.report_error(&why);
         }
         if self.share.is_some() && self.open.is_some() {
-            self.follow();
+            self.reopen_if_moved();
         }
     }
 
@@ -205,17 +220,20 @@ impl LogFile {
         // The lines are dropped, because the limit may be what leaves space for the queue.
         if let Err(why) = self.append_within(share, lines) {
             counter!("ppsw_maillog_errors_total").increment(1);
-            self.complain(&why);
+            self.report_error(&why);
         }
     }
 
+    /// Appends lines, and rotates the file whenever the next one does not fit into it.
     fn append_within(&mut self, share: Share, mut lines: &[u8]) -> io::Result<()> {
         while !lines.is_empty() {
             let size = match &self.open {
                 Some(open) => open.file.metadata()?.len(),
                 None => 0,
             };
-            let mut length = share.fitting(size + u64::from(self.torn && size > 0), lines);
+            // A torn line needs one more byte to end it.
+            let used = size + u64::from(self.torn && size > 0);
+            let mut length = share.fitting(used, lines);
             if length > 0 {
                 if size == 0 {
                     share.make_room(&self.path, length as u64)?;
@@ -225,11 +243,11 @@ impl LogFile {
                 length = rotation::first_line(lines);
                 counter!("ppsw_maillog_errors_total").increment(1);
                 let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
-                self.complain(&io::Error::other(why));
+                self.report_error(&io::Error::other(why));
             } else {
                 rotation::rotate(&self.path)?;
                 self.open = None;
-                self.follow();
+                self.reopen_if_moved();
             }
             lines = &lines[length..];
         }
@@ -245,23 +263,26 @@ impl LogFile {
             return;
         };
         match write(&mut open.file, self.torn, bytes) {
-            Ok(()) => (self.failing, self.torn) = (false, false),
+            Ok(()) => {
+                self.failing = false;
+                self.torn = false;
+            }
             Err((written, why)) => {
                 self.torn |= written;
                 counter!("ppsw_maillog_errors_total").increment(1);
-                self.complain(&why);
+                self.report_error(&why);
             }
         }
     }
 
-    fn complain(&mut self, why: &io::Error) {
+    fn report_error(&mut self, why: &io::Error) {
         if !std::mem::replace(&mut self.failing, true) {
             error!(path = %self.path.display(), "cannot write the mail log; mail is still processed: {why}");
         }
     }
 }
 
-impl Open {
+impl OpenFile {
     fn new(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let inode = inode(&file.metadata()?);
@@ -278,9 +299,9 @@ fn write(file: &mut File, torn: bool, bytes: &[u8]) -> Result<(), (bool, io::Err
         while !rest.is_empty() {
             match file.write(rest) {
                 Ok(0) => return Err((written, io::ErrorKind::WriteZero.into())),
-                Ok(some) => {
+                Ok(count) => {
                     written = true;
-                    rest = &rest[some..];
+                    rest = &rest[count..];
                 }
                 Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
                 Err(why) => return Err((written, why)),
@@ -291,7 +312,7 @@ fn write(file: &mut File, torn: bool, bytes: &[u8]) -> Result<(), (bool, io::Err
 }
 
 /// Whether an error comes from the disk, rather than from an operator's mistake.
-fn is_trouble(why: &io::Error) -> bool {
+fn is_disk_failure(why: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, PermissionDenied};
     !matches!(why.kind(), NotFound | PermissionDenied | io::ErrorKind::IsADirectory)
 }

@@ -1,4 +1,4 @@
-//! The connection to the collector.
+//! Sends requests to the OpenTelemetry collector over gRPC, and logs when that fails or recovers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,21 +37,23 @@ pub(super) struct Collector {
 /// Checks the address of a collector: `http://HOST:PORT`.
 ///
 /// # Errors
-/// It is something else.
+/// The address has any other form.
 pub fn check(address: &str) -> Result<(), AddressError> {
     endpoint(address).map(drop)
 }
 
+fn is_collector(uri: &Uri) -> bool {
+    uri.scheme_str() == Some("http") && uri.port().is_some() && uri.path() == "/"
+}
+
 fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
-    let is_collector =
-        |uri: &Uri| uri.scheme_str() == Some("http") && uri.port().is_some() && uri.path() == "/";
     let uri = address.parse().ok().filter(is_collector);
     let uri = uri.ok_or_else(|| AddressError(address.to_owned()))?;
     Ok(Endpoint::from(uri).timeout(REQUEST_TIMEOUT))
 }
 
 impl Collector {
-    /// Does not connect yet.
+    /// Creates a client that connects when it sends its first request.
     pub(super) fn new(address: &str, dialler: Arc<dyn Dialler>) -> Result<Self, AddressError> {
         let connector = service_fn(move |uri: Uri| {
             let dialler = Arc::clone(&dialler);
@@ -65,8 +67,12 @@ impl Collector {
     }
 
     /// Sends a request. Returns whether the collector has taken all of it.
-    pub(super) async fn send<M: Message + 'static>(&mut self, path: &'static str, what: M) -> bool {
-        let result = self.try_send(path, what).await;
+    pub(super) async fn send<M: Message + 'static>(
+        &mut self,
+        path: &'static str,
+        message: M,
+    ) -> bool {
+        let result = self.try_send(path, message).await;
         match &result {
             Ok(()) if self.is_failing => {
                 info!("the OTLP collector accepts metrics and traces again")
@@ -86,12 +92,12 @@ impl Collector {
     async fn try_send<M: Message + 'static>(
         &mut self,
         path: &'static str,
-        what: M,
+        message: M,
     ) -> Result<(), Status> {
         self.client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = ProstCodec::<M, Exported>::default();
         let path = PathAndQuery::from_static(path);
-        let answer = self.client.unary(Request::new(what), path, codec).await?.into_inner();
+        let answer = self.client.unary(Request::new(message), path, codec).await?.into_inner();
         match answer.partial_success.filter(|part| part.rejected > 0) {
             Some(part) => Err(Status::invalid_argument(part.error_message)),
             None => Ok(()),

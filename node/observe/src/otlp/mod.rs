@@ -30,13 +30,13 @@ use collector::Collector;
 /// How often spans are sent.
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Metrics are sent with every so many spans: each 15 s, as often as Prometheus usually asks.
+/// Metrics are sent once in this many intervals, which is as often as Prometheus usually scrapes.
 const METRICS_TICKS: u64 = 15;
 
-/// Spans that wait for the collector: those of some thousand messages, in 10 to 20 MB.
+/// The most spans that wait for the collector. That covers some thousand messages, in 10 to 20 MB.
 const SPANS_MAX: usize = 16_384;
 
-/// Spans in one request: less than the 4 MiB that collectors accept.
+/// The most spans in one request, which keeps it below the 4 MiB that collectors accept.
 const REQUEST_SPANS_MAX: usize = 2_048;
 
 /// Returns the text of `/metrics`.
@@ -50,7 +50,7 @@ pub struct Node<'a> {
     pub name: &'a str,
 }
 
-/// Starts to send metrics, and the spans that are given to the result.
+/// Starts the task that exports metrics and spans. Returns the handle that takes the spans.
 ///
 /// # Errors
 /// See [`check`].
@@ -77,7 +77,7 @@ pub fn start(
 struct Exporter {
     collector: Collector,
     resource: Resource,
-    /// Counters began then.
+    /// The time from which all counters count.
     started: UnixMs,
     clock: Arc<dyn Clock>,
     read_metrics: ReadMetrics,

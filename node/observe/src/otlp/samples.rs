@@ -25,14 +25,16 @@ pub(super) fn metrics(text: &str, times: Times) -> Vec<Metric> {
             description = help.split_once(' ').map_or("", |(_, text)| text);
         } else if let Some(kind) = line.strip_prefix("# TYPE ") {
             metrics.extend(metric(kind, std::mem::take(&mut description)));
-        } else if let (Some(metric), Some(sample)) = (metrics.last_mut(), Sample::parse(line)) {
+        } else if let Some(metric) = metrics.last_mut()
+            && let Some(sample) = Sample::parse(line)
+        {
             add(metric, sample, times);
         }
     }
     metrics
 }
 
-/// Reads a name and its type.
+/// Creates a metric without samples from the `NAME TYPE` of a `# TYPE` line.
 fn metric(text: &str, description: &str) -> Option<Metric> {
     let aggregation_temporality = Temporality::Cumulative.into();
     let (name, kind) = text.split_once(' ')?;
@@ -47,56 +49,57 @@ fn metric(text: &str, description: &str) -> Option<Metric> {
         }
         _ => return None,
     };
-    let (name, description) = (name.to_owned(), description.to_owned());
-    Some(Metric { name, description, data: Some(data) })
+    Some(Metric { name: name.to_owned(), description: description.to_owned(), data: Some(data) })
 }
 
+/// Adds a sample to a metric, unless it belongs to another one.
 fn add(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) {
-    let Some(part) = sample.name.strip_prefix(metric.name.as_str()) else { return };
+    let Some(suffix) = sample.name.strip_prefix(metric.name.as_str()) else { return };
     // Only buckets have this label.
     let bound = sample.labels.iter().position(|(name, _)| *name == "le");
     let bound = bound.map(|at| sample.labels.remove(at).1);
     let attributes: Vec<KeyValue> =
         sample.labels.into_iter().map(|(name, value)| attribute(name, value)).collect();
-    let point = |start_time_unix_nano, attributes| NumberPoint {
-        start_time_unix_nano,
+
+    let number = NumberPoint {
         time_unix_nano: now,
         as_double: Some(sample.value),
-        attributes,
+        ..NumberPoint::default()
     };
     match &mut metric.data {
-        Some(Data::Sum(sum)) => sum.data_points.push(point(start, attributes)),
-        Some(Data::Gauge(gauge)) => gauge.data_points.push(point(0, attributes)),
+        Some(Data::Sum(sum)) => {
+            sum.data_points.push(NumberPoint { start_time_unix_nano: start, attributes, ..number })
+        }
+        Some(Data::Gauge(gauge)) => gauge.data_points.push(NumberPoint { attributes, ..number }),
         Some(Data::Histogram(histogram)) => {
             // The lines of a series follow each other.
             let points = &mut histogram.data_points;
             if points.last().is_none_or(|last| last.attributes != attributes) {
-                let (start_time_unix_nano, time_unix_nano) = (start, now);
                 points.push(HistogramPoint {
-                    start_time_unix_nano,
-                    time_unix_nano,
+                    start_time_unix_nano: start,
+                    time_unix_nano: now,
                     attributes,
                     ..HistogramPoint::default()
                 });
             }
             if let Some(point) = points.last_mut() {
-                add_to_histogram(point, part, bound.as_deref(), sample.value);
+                add_to_histogram(point, suffix, bound.as_deref(), sample.value);
             }
         }
         None => {}
     }
 }
 
-fn add_to_histogram(point: &mut HistogramPoint, part: &str, bound: Option<&str>, value: f64) {
-    match (part, bound) {
-        ("_bucket", Some(bound)) => {
+fn add_to_histogram(point: &mut HistogramPoint, suffix: &str, bound: Option<&str>, value: f64) {
+    match bound {
+        Some(bound) if suffix == "_bucket" => {
             // Each bucket of Prometheus includes those before it.
             let before: u64 = point.bucket_counts.iter().sum();
             point.bucket_counts.push((value as u64).saturating_sub(before));
             point.explicit_bounds.extend(bound.parse::<f64>().ok().filter(|b| b.is_finite()));
         }
-        ("_sum", None) => point.sum = Some(value),
-        ("_count", None) => point.count = value as u64,
+        None if suffix == "_sum" => point.sum = Some(value),
+        None if suffix == "_count" => point.count = value as u64,
         _ => {}
     }
 }

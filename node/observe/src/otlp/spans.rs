@@ -52,14 +52,14 @@ pub struct Delivery<'a> {
 }
 
 /// The ids that all nodes derive from the id of a message.
-struct Ids {
+struct TraceIds {
     trace: Bytes,
     /// The span of the reception, to which all other spans belong.
     root: Bytes,
 }
 
-impl Ids {
-    fn of(message: MessageId) -> Self {
+impl TraceIds {
+    fn for_message(message: MessageId) -> Self {
         let hash = Bytes::copy_from_slice(&Sha256::digest(message.to_string()));
         Self { trace: hash.slice(..16), root: hash.slice(16..24) }
     }
@@ -73,14 +73,14 @@ impl Spans {
     /// Adds the reception of a message. Never blocks.
     pub fn arrival(&self, arrival: &Arrival<'_>) {
         if self.0.is_some() {
-            of_arrival(arrival).into_iter().for_each(|span| self.push(span));
+            arrival_spans(arrival).into_iter().for_each(|span| self.push(span));
         }
     }
 
     /// Adds a delivery. Never blocks.
     pub fn delivery(&self, delivery: &Delivery<'_>) {
         if self.0.is_some() {
-            self.push(of_delivery(delivery));
+            self.push(delivery_span(delivery));
         }
     }
 
@@ -93,9 +93,9 @@ impl Spans {
     }
 }
 
-fn of_arrival(arrival: &Arrival<'_>) -> Vec<Span> {
+fn arrival_spans(arrival: &Arrival<'_>) -> Vec<Span> {
     let Arrival { id, at, origin, elapsed, commit, .. } = *arrival;
-    let ids = Ids::of(id);
+    let ids = TraceIds::for_message(id);
     let mut attributes = about(id, "receive", arrival.recipients);
     attributes.push(number("messaging.message.envelope.size", arrival.size));
     if let Ok(client) = origin.client.parse() {
@@ -104,7 +104,8 @@ fn of_arrival(arrival: &Arrival<'_>) -> Vec<Span> {
     if !origin.personality.is_empty() {
         attributes.push(attribute("ppsw.personality", origin.personality.as_str()));
     }
-    let links = arrival.about.map(Ids::of);
+
+    let links = arrival.about.map(TraceIds::for_message);
     let links = links.map(|about| Link { trace_id: about.trace, span_id: about.root });
     let (name, kind) = match arrival.about {
         Some(_) => ("report", Kind::Internal),
@@ -120,6 +121,7 @@ fn of_arrival(arrival: &Arrival<'_>) -> Vec<Span> {
     if commit.is_zero() {
         return vec![received];
     }
+
     let committed = Span {
         span_id: random_id(),
         parent_span_id: ids.root.clone(),
@@ -129,8 +131,8 @@ fn of_arrival(arrival: &Arrival<'_>) -> Vec<Span> {
     vec![received, committed]
 }
 
-fn of_delivery(delivery: &Delivery<'_>) -> Span {
-    let ids = Ids::of(delivery.id);
+fn delivery_span(delivery: &Delivery<'_>) -> Span {
+    let ids = TraceIds::for_message(delivery.id);
     let mut attributes = about(delivery.id, "send", delivery.recipients);
     attributes.extend([
         attribute("messaging.destination.name", delivery.domain),
@@ -143,6 +145,7 @@ fn of_delivery(delivery: &Delivery<'_>) -> Span {
     }
     let failed = delivery.error.as_ref().map(|_| SpanStatus { code: Code::Error.into() });
     attributes.extend(delivery.error.iter().map(|error| attribute("error.type", error.as_str())));
+
     Span {
         span_id: random_id(),
         parent_span_id: ids.root.clone(),
@@ -153,8 +156,9 @@ fn of_delivery(delivery: &Delivery<'_>) -> Span {
     }
 }
 
-fn span(name: &str, ids: &Ids, end: UnixMs, elapsed: Duration) -> Span {
-    let (end, elapsed) = (nanos(end), u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX));
+fn span(name: &str, ids: &TraceIds, end: UnixMs, elapsed: Duration) -> Span {
+    let end = nanos(end);
+    let elapsed = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
     Span {
         trace_id: ids.trace.clone(),
         name: name.to_owned(),
@@ -174,8 +178,8 @@ fn about(message: MessageId, operation: &str, recipients: usize) -> Vec<KeyValue
     ]
 }
 
-fn peer(address: &str, port: &str, of: SocketAddr) -> [KeyValue; 2] {
-    [attribute(address, of.ip().to_string()), number(port, of.port().into())]
+fn peer(address_key: &str, port_key: &str, peer: SocketAddr) -> [KeyValue; 2] {
+    [attribute(address_key, peer.ip().to_string()), number(port_key, peer.port().into())]
 }
 
 fn random_id() -> Bytes {

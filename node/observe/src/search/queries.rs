@@ -14,11 +14,18 @@ use ppsw_search::{Event, Kind, Needle, Party, Query, Token};
 /// Longest condition. A Message-ID can be a whole line.
 const CONDITION_BYTES_MAX: usize = 1_000;
 
-/// Messages and refusals that a search for a web page finds at most.
+/// The most messages and refusals that a search for a web page finds.
 const HITS_MAX: usize = 1_000;
 
 /// Most refusals that a node sends. A request for candidates of messages has a higher limit.
 const REFUSALS_MAX: usize = 10_000;
+
+/// The text of a condition is empty or too long.
+#[derive(Debug, thiserror::Error)]
+#[error("expected --{option} with a text of at most {CONDITION_BYTES_MAX} bytes")]
+pub(super) struct InvalidCondition {
+    option: &'static str,
+}
 
 /// The field of a page that receives the ids which a query has found.
 pub(super) enum IdField {
@@ -28,11 +35,14 @@ pub(super) enum IdField {
 
 /// Returns the queries of a request. An operator's conditions can match different events of a
 /// message, even on different nodes, so the arrival and the addresses are searched separately.
-pub(super) fn of(request: &pb::MailLogQuery) -> Result<Vec<(IdField, Query)>, String> {
+pub(super) fn for_request(
+    request: &pb::MailLogQuery,
+) -> Result<Vec<(IdField, Query)>, InvalidCondition> {
     let conditions = Arc::new(Conditions::new(request)?);
     if request.quick {
         return Ok(vec![(IdField::Addressed, for_web_page(request, conditions))]);
     }
+
     let about_arrival =
         request.user.is_some() || request.client.is_some() || request.message_id.is_some();
     let mut queries = Vec::new();
@@ -69,31 +79,46 @@ fn messages(
     }
 }
 
-fn arrivals(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
-    let needle = all.needle_with_client([&all.sender, &all.user, &all.message_id]);
+fn arrivals(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+    let needle = conditions.needle_with_client([
+        &conditions.sender,
+        &conditions.user,
+        &conditions.message_id,
+    ]);
     let needle = needle.unwrap_or_else(|| Needle::new("\"event\":\"arrival\""));
     messages(request, Some(needle), move |event| {
-        event.kind == Kind::Arrival && all.match_sender(event) && all.match_origin(event)
+        event.kind == Kind::Arrival
+            && conditions.match_sender(event)
+            && conditions.match_origin(event)
     })
 }
 
-fn addresses(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
-    let needle = match (&all.recipient, &all.sender, request.ids.as_slice()) {
-        (Some(pattern), ..) | (None, Some(pattern), _) => Some(needle(pattern)),
-        (None, None, [id]) => Some(Needle::new(id)),
-        _ => None,
+fn addresses(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+    let needle = if let Some(pattern) = conditions.recipient.as_ref().or(conditions.sender.as_ref())
+    {
+        Some(needle(pattern))
+    } else if let [id] = request.ids.as_slice() {
+        Some(Needle::new(id))
+    } else {
+        None
     };
-    messages(request, needle, move |event| all.match_addresses(event))
+    messages(request, needle, move |event| conditions.match_addresses(event))
 }
 
-fn refusals(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
-    // Scanners cause many of these, so they are shown only to those who look for them.
-    let below_mail = request.not_accepted || all.client.is_some();
-    let needle = all.needle_with_client([&all.sender, &all.recipient, &all.user]);
+fn refusals(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+    // Scanners cause many protocol errors and refused connections, so these are shown only to
+    // those who look for them.
+    let includes_connections = request.not_accepted || conditions.client.is_some();
+    let needle = conditions.needle_with_client([
+        &conditions.sender,
+        &conditions.recipient,
+        &conditions.user,
+    ]);
     let query = messages(request, needle, move |event| {
         let is_wanted = event.kind == Kind::Rejection
-            || below_mail && matches!(event.kind, Kind::ProtocolError | Kind::ConnectionRefused);
-        is_wanted && all.match_origin(event.peer()) && all.match_addresses(event)
+            || includes_connections
+                && matches!(event.kind, Kind::ProtocolError | Kind::ConnectionRefused);
+        is_wanted && conditions.match_origin(event.peer()) && conditions.match_addresses(event)
     });
     let period = request.since_ms..=*query.period.end();
     let limit = query.limit.min(REFUSALS_MAX);
@@ -101,25 +126,28 @@ fn refusals(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
 }
 
 /// Returns a query for the messages and refusals of which a single event matches all conditions.
-fn for_web_page(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
+fn for_web_page(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     let party = request.party.clone().map(|party| {
         let pb::Party { users, addresses, personalities, delimiters } = party;
         Party { users, addresses, personalities, delimiters }
     });
-    let (tokens, needle) = match (&party, request.ids.as_slice()) {
-        (Some(party), _) => (party.tokens(), None),
-        (None, [id]) if !request.read => {
-            (Vec::from_iter(Token::of_message(id)), Some(Needle::new(id)))
-        }
-        (None, _) => {
-            let patterns = [&all.message_id, &all.recipient, &all.sender].into_iter().flatten();
-            (Vec::from_iter(all.rarest_token()), patterns.map(needle).max_by_key(Needle::len))
-        }
+    let (tokens, needle) = if let Some(party) = &party {
+        (party.tokens(), None)
+    } else if let [id] = request.ids.as_slice()
+        && !request.read
+    {
+        (Vec::from_iter(Token::of_message(id)), Some(Needle::new(id)))
+    } else {
+        let patterns = [&conditions.message_id, &conditions.recipient, &conditions.sender]
+            .into_iter()
+            .flatten();
+        (Vec::from_iter(conditions.rarest_token()), patterns.map(needle).max_by_key(Needle::len))
     };
+
     let query = messages(request, needle, move |event| {
         (!event.id.is_empty() || event.kind == Kind::Rejection)
-            && all.match_origin(event)
-            && all.match_addresses(event)
+            && conditions.match_origin(event)
+            && conditions.match_addresses(event)
             && party.as_ref().is_none_or(|party| party.may_concern(event))
     });
     Query { finds_refusals: request.rejected, tokens, limit: query.limit.min(HITS_MAX), ..query }
@@ -141,51 +169,46 @@ enum Client {
 }
 
 impl Conditions {
-    fn new(query: &pb::MailLogQuery) -> Result<Self, String> {
-        let text = |option: &str, text: &Option<String>| match text {
-            Some(text) if text.is_empty() || text.len() > CONDITION_BYTES_MAX => Err(format!(
-                "expected --{option} with a text of at most {CONDITION_BYTES_MAX} bytes"
-            )),
-            text => Ok(text.clone()),
-        };
-        let pattern = |option: &str, given: &Option<String>| {
-            Ok::<_, String>(text(option, given)?.map(|t| Pattern::new(&t)))
-        };
-        let message_id = text("message-id", &query.message_id)?;
+    fn new(query: &pb::MailLogQuery) -> Result<Self, InvalidCondition> {
+        let message_id = checked("message-id", query.message_id.as_deref())?;
         Ok(Self {
-            sender: pattern("sender", &query.sender)?,
-            recipient: pattern("recipient", &query.recipient)?,
-            user: pattern("user", &query.user)?,
-            client: text("client", &query.client)?.map(|text| Client::new(&text)),
-            message_id: message_id.map(|text| Pattern::new(bare(&text))),
+            sender: checked("sender", query.sender.as_deref())?.map(Pattern::new),
+            recipient: checked("recipient", query.recipient.as_deref())?.map(Pattern::new),
+            user: checked("user", query.user.as_deref())?.map(Pattern::new),
+            client: checked("client", query.client.as_deref())?.map(Client::new),
+            message_id: message_id.map(|text| Pattern::new(bare(text))),
         })
     }
 
     /// Returns the longest text that a line must have to match the client and these patterns.
     fn needle_with_client(&self, patterns: [&Option<Pattern>; 3]) -> Option<Needle> {
         let of_client = self.client.as_ref().and_then(Client::needle);
-        let all = patterns.into_iter().flatten().map(needle).chain(of_client);
-        all.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
+        let conditions = patterns.into_iter().flatten().map(needle).chain(of_client);
+        conditions.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
     }
 
     /// Returns a token that every matching line has, if the patterns are specific enough.
     fn rarest_token(&self) -> Option<Token> {
-        let is_exact = |text: &&str| !text.contains('*');
-        let addresses = || [&self.recipient, &self.sender].into_iter().flatten().map(Pattern::text);
-        let domains = addresses().filter_map(|address| Some(AddrSpec::new(address).parts()?.1));
-        let message_id = self.message_id.as_ref().map(Pattern::text).filter(is_exact);
-        message_id
-            .map(Token::message_id)
-            .or_else(|| addresses().filter(is_exact).find_map(Token::address))
-            .or_else(|| domains.filter(is_exact).map(Token::domain).next())
+        if let Some(message_id) = &self.message_id
+            && is_exact(message_id.text())
+        {
+            return Some(Token::message_id(message_id.text()));
+        }
+
+        let addresses = self.recipient.iter().chain(&self.sender).map(Pattern::text);
+        let mut exact_addresses = addresses.clone().filter(|address| is_exact(address));
+        if let Some(token) = exact_addresses.find_map(Token::address) {
+            return Some(token);
+        }
+
+        let mut parts = addresses.filter_map(|address| AddrSpec::new(address).parts());
+        let (_, domain) = parts.find(|(_, domain)| is_exact(domain))?;
+        Some(Token::domain(domain))
     }
 
     fn match_origin(&self, event: &Event) -> bool {
-        let fits = |pattern: &Option<Pattern>, text: &str| {
-            pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
-        };
-        fits(&self.user, &event.authenticated)
-            && fits(&self.message_id, bare(&event.message_id))
+        self.user.as_ref().is_none_or(|user| user.matches(&event.authenticated))
+            && self.message_id.as_ref().is_none_or(|id| id.matches(bare(&event.message_id)))
             && self.client.as_ref().is_none_or(|client| client.matches(event))
     }
 
@@ -214,9 +237,11 @@ impl Client {
     fn needle(&self) -> Option<Needle> {
         match self {
             Self::Name(name) => Some(Needle::of_pattern(name.text())),
-            // Addresses are logged in this form, too.
-            Self::Network(net) => (net.prefix_len() == net.max_prefix_len())
-                .then(|| Needle::new(&net.addr().to_string())),
+            // A single address is logged in the same form in which it is formatted here.
+            Self::Network(net) if net.prefix_len() == net.max_prefix_len() => {
+                Some(Needle::new(&net.addr().to_string()))
+            }
+            Self::Network(_) => None,
         }
     }
 
@@ -231,6 +256,22 @@ impl Client {
     }
 }
 
+/// Checks the length of the text that was given for an option, if any.
+fn checked<'a>(
+    option: &'static str,
+    text: Option<&'a str>,
+) -> Result<Option<&'a str>, InvalidCondition> {
+    if text.is_some_and(|text| text.is_empty() || text.len() > CONDITION_BYTES_MAX) {
+        return Err(InvalidCondition { option });
+    }
+    Ok(text)
+}
+
+fn is_exact(pattern: &str) -> bool {
+    !pattern.contains('*')
+}
+
+/// Returns a text that every line has whose field matches the pattern.
 fn needle(pattern: &Pattern) -> Needle {
     match pattern.text() {
         // The empty address has no text of its own.

@@ -32,7 +32,7 @@ pub(super) struct Filter {
 
 /// Known facts about a session at one of its lines.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Facts<'a> {
+pub(super) struct SessionFacts<'a> {
     pub(super) direction: Direction,
     pub(super) peer: IpAddr,
     /// Names of the peer.
@@ -43,27 +43,29 @@ pub(super) struct Facts<'a> {
     pub(super) recipient: Option<&'a str>,
 }
 
+/// Why the options of a trace do not make a filter.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FilterError {
+    #[error("{0}")]
+    InvalidClient(String),
+    #[error("expected --{option} of at most {TRACE_PATTERN_BYTES_MAX} bytes")]
+    PatternTooLong { option: &'static str },
+    #[error("--client selects incoming sessions, so it cannot be combined with --out")]
+    ClientWithOutgoing,
+}
+
 impl Filter {
-    /// # Errors
-    /// An option is invalid. The text says what was expected.
-    pub(super) fn new(request: &pb::TraceRequest) -> Result<Self, String> {
-        let client = (!request.client.is_empty())
-            .then(|| network("--client", &request.client))
-            .transpose()?;
-        let pattern = |option: &str, text: &str| {
-            if text.len() > TRACE_PATTERN_BYTES_MAX {
-                return Err(format!(
-                    "expected --{option} of at most {TRACE_PATTERN_BYTES_MAX} bytes"
-                ));
-            }
-            Ok((!text.is_empty()).then(|| Pattern::new(text)))
+    pub(super) fn new(request: &pb::TraceRequest) -> Result<Self, FilterError> {
+        let client = match request.client.as_str() {
+            "" => None,
+            text => Some(network("--client", text).map_err(FilterError::InvalidClient)?),
         };
         let both = request.incoming == request.outgoing;
         let outgoing = both || request.outgoing;
         if client.is_some() && request.outgoing && !request.incoming {
-            return Err("--client selects incoming sessions, so it cannot be combined with --out"
-                .to_owned());
+            return Err(FilterError::ClientWithOutgoing);
         }
+
         Ok(Self {
             incoming: both || request.incoming,
             // A session with a next hop has no client.
@@ -76,33 +78,48 @@ impl Filter {
     }
 
     /// Whether each transaction of a session must match anew.
-    pub(super) fn is_of_transactions(&self) -> bool {
+    pub(super) fn is_per_transaction(&self) -> bool {
         self.sender.is_some() || self.recipient.is_some()
     }
 
-    pub(super) fn fits(&self, facts: &Facts<'_>) -> bool {
+    pub(super) fn matches(&self, facts: &SessionFacts<'_>) -> bool {
         let wanted = match facts.direction {
             Direction::In => self.incoming,
             Direction::Out => self.outgoing,
         };
-        let fits = |pattern: &Option<Pattern>, text: Option<&str>| {
-            pattern.as_ref().is_none_or(|p| text.is_some_and(|text| p.matches(text)))
-        };
         wanted
             && self.client.is_none_or(|net| net.contains(&facts.peer))
-            && self.host.as_ref().is_none_or(|host| {
-                let named = |name: &&str| host.matches(name.trim_end_matches('.'));
-                facts.names.iter().flatten().any(named) || host.matches(&facts.peer.to_string())
-            })
-            && fits(&self.sender, facts.sender)
-            && fits(&self.recipient, facts.recipient)
+            && self.host.as_ref().is_none_or(|host| matches_peer(host, facts))
+            && matches_address(self.sender.as_ref(), facts.sender)
+            && matches_address(self.recipient.as_ref(), facts.recipient)
     }
+}
+
+/// Whether a pattern matches one of the peer's names, or its IP address.
+fn matches_peer(host: &Pattern, facts: &SessionFacts<'_>) -> bool {
+    let mut names = facts.names.iter().flatten();
+    names.any(|name| host.matches(name.trim_end_matches('.')))
+        || host.matches(&facts.peer.to_string())
+}
+
+/// Whether an optional condition is met. An address that is not known yet matches no pattern.
+fn matches_address(pattern: Option<&Pattern>, address: Option<&str>) -> bool {
+    let Some(pattern) = pattern else { return true };
+    address.is_some_and(|address| pattern.matches(address))
+}
+
+/// Reads the pattern of an option. An empty text means that the option is not set.
+fn pattern(option: &'static str, text: &str) -> Result<Option<Pattern>, FilterError> {
+    if text.len() > TRACE_PATTERN_BYTES_MAX {
+        return Err(FilterError::PatternTooLong { option });
+    }
+    Ok(if text.is_empty() { None } else { Some(Pattern::new(text)) })
 }
 
 /// Parses an address or a network.
 ///
 /// # Errors
-/// It is neither. `option` is what the operator typed it for.
+/// The text is neither. The message names `option` as the place of the mistake.
 pub fn network(option: &str, text: &str) -> Result<IpNet, String> {
     let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
     address.or_else(|_| text.parse::<IpNet>()).map_err(|_| {

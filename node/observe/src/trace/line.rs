@@ -52,14 +52,21 @@ pub(super) fn command(line: &[u8], auth: &mut bool) -> String {
     let text = text.trim();
     let mut words = text.split([' ', '\t']).filter(|word| !word.is_empty());
     let verb = words.next().unwrap_or_default();
-    if text.get(..4).is_some_and(|head| head.eq_ignore_ascii_case("AUTH")) {
+
+    if strip_verb(text, "AUTH").is_some() {
         *auth = true;
         let given = words.next();
         let known = given.filter(|word| MECHANISMS.iter().any(|m| m.eq_ignore_ascii_case(word)));
-        let secret = words.next().is_some() || given.is_some() != known.is_some();
-        let shown = ["AUTH"].into_iter().chain(known).chain(secret.then_some(SECRET));
-        return shown.collect::<Vec<_>>().join(" ");
+        let has_secret = words.next().is_some() || given.is_some() != known.is_some();
+
+        let mut shown = vec!["AUTH"];
+        shown.extend(known);
+        if has_secret {
+            shown.push(SECRET);
+        }
+        return shown.join(" ");
     }
+
     if *auth && !VERBS.iter().any(|known| known.eq_ignore_ascii_case(verb)) {
         return SECRET.to_owned();
     }
@@ -70,8 +77,7 @@ pub(super) fn command(line: &[u8], auth: &mut bool) -> String {
 pub(super) fn printable(text: &str) -> String {
     let mut text = clean(text).into_owned();
     if text.len() > TRACE_LINE_BYTES_MAX {
-        let end = (0..=TRACE_LINE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
-        text.truncate(end.unwrap_or(0));
+        text.truncate(text.floor_char_boundary(TRACE_LINE_BYTES_MAX));
         text.push_str(" ...");
     }
     text
@@ -79,15 +85,19 @@ pub(super) fn printable(text: &str) -> String {
 
 /// Recognizes MAIL and RCPT.
 pub(super) fn step(line: &str) -> Step<'_> {
-    let after = |verb: &str| {
-        let head = line.get(..verb.len())?;
-        head.eq_ignore_ascii_case(verb).then(|| path(line.get(verb.len()..).unwrap_or_default()))
-    };
-    match (after("MAIL FROM:"), after("RCPT TO:")) {
-        (Some(sender), _) => Step::Mail(sender),
-        (_, Some(recipient)) => Step::Rcpt(recipient),
-        _ => Step::Other,
+    if let Some(argument) = strip_verb(line, "MAIL FROM:") {
+        Step::Mail(path(argument))
+    } else if let Some(argument) = strip_verb(line, "RCPT TO:") {
+        Step::Rcpt(path(argument))
+    } else {
+        Step::Other
     }
+}
+
+/// Returns the rest of a line that begins with `verb`, in any case.
+fn strip_verb<'a>(line: &'a str, verb: &str) -> Option<&'a str> {
+    let (head, rest) = line.split_at_checked(verb.len())?;
+    if head.eq_ignore_ascii_case(verb) { Some(rest) } else { None }
 }
 
 /// Returns the address in a path, without the source route (RFC 5321 §4.1.1.3).

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use ppsw_proto::control as pb;
 
 use super::{
-    filter::Facts,
+    filter::SessionFacts,
     tracer::{TRACE_LINES_WAITING, Watch},
 };
 
@@ -25,7 +25,7 @@ pub(super) struct RecentLines {
     /// Number of lines of the session so far.
     count: u64,
     pub(super) sender: Option<String>,
-    seen: Vec<Seen>,
+    cursors: Vec<Cursor>,
 }
 
 #[derive(Debug)]
@@ -38,9 +38,11 @@ struct Line {
 
 /// How much of this session one watcher has got.
 #[derive(Debug)]
-struct Seen {
+struct Cursor {
+    /// The id of the watch.
     watch: u64,
-    fits: bool,
+    /// Whether its filter has matched, so that it gets the lines of this session.
+    matches: bool,
     /// Number of the next line to send.
     next: u64,
 }
@@ -53,7 +55,7 @@ impl RecentLines {
             preamble: None,
             count: 0,
             sender: None,
-            seen: Vec::new(),
+            cursors: Vec::new(),
         }
     }
 
@@ -66,12 +68,13 @@ impl RecentLines {
         let preamble = *self.preamble.get_or_insert(self.lines.len());
         self.lines.truncate(preamble);
         self.sender = Some(sender.to_owned());
-        for seen in &mut self.seen {
-            let watch = watches.iter().find(|watch| watch.id == seen.watch);
-            seen.fits &= watch.is_some_and(|watch| !watch.filter.is_of_transactions());
+        for cursor in &mut self.cursors {
+            let watch = watches.iter().find(|watch| watch.id == cursor.watch);
+            cursor.matches &= watch.is_some_and(|watch| !watch.filter.is_per_transaction());
         }
     }
 
+    /// Adds a line, and drops an older one if there is no room.
     pub(super) fn push(&mut self, line: pb::TraceLine) {
         if self.lines.len() == TRACE_KEPT_LINES {
             // Keep MAIL and its reply, which say most about a long transaction, and drop the line
@@ -84,30 +87,31 @@ impl RecentLines {
 
     /// Drops a line, and counts it at the next one.
     fn drop_line(&mut self, at: usize) {
-        let gone = self.lines.remove(at).map_or(0, |gone| gone.dropped + 1);
+        let removed = self.lines.remove(at).map_or(0, |removed| removed.dropped + 1);
         if let Some(next) = self.lines.get_mut(at) {
-            next.dropped += gone;
+            next.dropped += removed;
         }
     }
 
     /// Sends new lines to the watchers whose filters match.
-    pub(super) fn show(&mut self, watches: &[Arc<Watch>], facts: &Facts<'_>) {
-        self.seen.retain(|seen| watches.iter().any(|watch| watch.id == seen.watch));
+    pub(super) fn show(&mut self, watches: &[Arc<Watch>], facts: &SessionFacts<'_>) {
+        self.cursors.retain(|cursor| watches.iter().any(|watch| watch.id == cursor.watch));
         for watch in watches {
-            let at = self.seen.iter().position(|seen| seen.watch == watch.id);
+            let at = self.cursors.iter().position(|cursor| cursor.watch == watch.id);
             let at = at.unwrap_or_else(|| {
-                self.seen.push(Seen { watch: watch.id, fits: false, next: 0 });
-                self.seen.len() - 1
+                self.cursors.push(Cursor { watch: watch.id, matches: false, next: 0 });
+                self.cursors.len() - 1
             });
-            let Some(seen) = self.seen.get_mut(at) else { continue };
-            seen.fits |= watch.filter.fits(facts);
-            if !seen.fits {
+            let Some(cursor) = self.cursors.get_mut(at) else { continue };
+
+            cursor.matches |= watch.filter.matches(facts);
+            if !cursor.matches {
                 continue;
             }
-            for line in self.lines.iter().filter(|line| line.number >= seen.next) {
+            for line in self.lines.iter().filter(|line| line.number >= cursor.next) {
                 watch.send(&line.line, line.dropped);
             }
-            seen.next = self.count;
+            cursor.next = self.count;
         }
     }
 }

@@ -6,7 +6,7 @@ use ppsw_base::{Clock as _, SystemClock};
 use ppsw_proto::control::{self as pb, trace_line::Way};
 
 use super::{
-    filter::{Direction, Facts, Names},
+    filter::{Direction, Names, SessionFacts},
     line::{self, SECRET, Step},
     recent::RecentLines,
     tracer::Tracer,
@@ -22,6 +22,7 @@ pub struct Tap {
     number: u64,
     /// Whether the session has had a line, watched or not.
     begun: bool,
+    /// Whether the trace has seen an AUTH command, after which unknown lines may be secrets.
     auth: bool,
     /// Bytes of content that have not been reported yet.
     octets: u64,
@@ -118,13 +119,8 @@ impl Tap {
         }
     }
 
-    fn record(&mut self, names: Names<'_>, way: Way, text: String) {
-        let watching = self.tracer.watching();
-        let fresh = self.recent.as_ref().is_none_or(|recent| recent.watching != watching);
-        if self.number == 0 {
-            self.number = self.tracer.number_session();
-        }
-        let line = |way: Way, text: String| pb::TraceLine {
+    fn trace_line(&self, names: Names<'_>, way: Way, text: String) -> pb::TraceLine {
+        pb::TraceLine {
             time_ms: SystemClock.now().0,
             session: self.number,
             incoming: self.direction == Direction::In,
@@ -133,23 +129,37 @@ impl Tap {
             way: way.into(),
             text,
             lost: 0,
-        };
-        let (begun, line) = (
-            fresh.then(|| line(Way::Note, "the session began before the trace".to_owned())),
-            line(way, text),
-        );
+        }
+    }
+
+    /// Adds a line to the recent ones, and passes it to the watchers whose filters match.
+    fn record(&mut self, names: Names<'_>, way: Way, text: String) {
+        let watching = self.tracer.watching();
+        let fresh = self.recent.as_ref().is_none_or(|recent| recent.watching != watching);
+        if self.number == 0 {
+            self.number = self.tracer.number_session();
+        }
+
+        let mut late_note = None;
+        if fresh && std::mem::replace(&mut self.begun, true) {
+            let text = "the session began before the trace".to_owned();
+            late_note = Some(self.trace_line(names, Way::Note, text));
+        }
+        let line = self.trace_line(names, way, text);
+
         let recent = match &mut self.recent {
             Some(recent) if !fresh => recent,
             recent => recent.insert(Box::new(RecentLines::new(watching))),
         };
-        if let Some(note) = begun.filter(|_| std::mem::replace(&mut self.begun, true)) {
+        if let Some(note) = late_note {
             recent.push(note);
         }
+
         let watches = self.tracer.watches();
-        let command = matches!(
-            (self.direction, way),
-            (Direction::In, Way::Heard) | (Direction::Out, Way::Said)
-        );
+        let command = match self.direction {
+            Direction::In => way == Way::Heard,
+            Direction::Out => way == Way::Said,
+        };
         // Take the address from the line, although that may be truncated: longer addresses are
         // refused.
         let text = line.text.clone();
@@ -163,10 +173,11 @@ impl Tap {
             Step::Other => None,
         };
         recent.push(line);
+
         let sender = recent.sender.clone();
         let sender = sender.as_deref();
         let Self { direction, peer, .. } = *self;
-        let facts = Facts { direction, peer, names, sender, recipient };
+        let facts = SessionFacts { direction, peer, names, sender, recipient };
         if let Some(recent) = &mut self.recent {
             recent.show(&watches, &facts);
         }

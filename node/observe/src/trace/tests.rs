@@ -103,23 +103,23 @@ async fn matching_session_is_shown_from_its_beginning() {
 #[tokio::test]
 async fn filters_distinguish_clients_hosts_and_directions() {
     let tracer = Tracer::default();
-    let fits = |change: fn(&mut pb::TraceRequest), direction| {
+    let matches = |change: fn(&mut pb::TraceRequest), direction| {
         let mut pages = tracer.watch(&request(change)).unwrap();
         let mut tap = Tap::new(tracer.clone(), direction, CLIENT);
         tap.note(NAMES, "a line");
         shown(&mut pages).len() == 1
     };
     use Direction::{In, Out};
-    assert!(fits(|it| it.client = "192.0.2.0/24".into(), In));
-    assert!(fits(|it| it.client = "192.0.2.1".into(), In));
-    assert!(!fits(|it| it.client = "192.0.2.2".into(), In));
-    assert!(!fits(|it| it.client = "192.0.2.1".into(), Out), "a next hop is no client");
-    assert!(fits(|it| it.host = "*.EXAMPLE.net".into(), Out));
-    assert!(fits(|it| it.host = "friend".into(), In));
-    assert!(fits(|it| it.host = "192.0.2.*".into(), Out));
-    assert!(!fits(|it| it.host = "example.net".into(), In));
-    assert!(fits(|it| it.incoming = true, In) && !fits(|it| it.incoming = true, Out));
-    assert!(fits(|it| it.outgoing = true, Out) && !fits(|it| it.outgoing = true, In));
+    assert!(matches(|it| it.client = "192.0.2.0/24".into(), In));
+    assert!(matches(|it| it.client = "192.0.2.1".into(), In));
+    assert!(!matches(|it| it.client = "192.0.2.2".into(), In));
+    assert!(!matches(|it| it.client = "192.0.2.1".into(), Out), "a next hop is no client");
+    assert!(matches(|it| it.host = "*.EXAMPLE.net".into(), Out));
+    assert!(matches(|it| it.host = "friend".into(), In));
+    assert!(matches(|it| it.host = "192.0.2.*".into(), Out));
+    assert!(!matches(|it| it.host = "example.net".into(), In));
+    assert!(matches(|it| it.incoming = true, In) && !matches(|it| it.incoming = true, Out));
+    assert!(matches(|it| it.outgoing = true, Out) && !matches(|it| it.outgoing = true, In));
     for bad in ["example.org", "192.0.2.0/40"] {
         let error = tracer.watch(&request(|it| it.client = bad.into())).err().unwrap();
         assert!(error.contains("expected --client"), "{error}");

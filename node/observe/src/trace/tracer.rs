@@ -48,14 +48,14 @@ struct Inner {
     watching: AtomicU64,
     /// Number of sessions that have a number.
     sessions: AtomicU64,
-    board: Mutex<Board>,
+    registry: Mutex<Registry>,
 }
 
 #[derive(Debug, Default)]
-struct Board {
+struct Registry {
     watches: Arc<Vec<Arc<Watch>>>,
     /// Last number that was given to a watch or a period of watching.
-    given: u64,
+    last_id: u64,
 }
 
 /// One operator's trace on this node.
@@ -77,34 +77,37 @@ impl Tracer {
         &self,
         request: &pb::TraceRequest,
     ) -> Result<BoxStream<'static, pb::TracePage>, String> {
-        let filter = Filter::new(request)?;
-        let time = time(request.for_ms)?;
+        let filter = Filter::new(request).map_err(|error| error.to_string())?;
+        let time = time(request.for_ms).map_err(|error| error.to_string())?;
+
         let (lines, waiting) = mpsc::channel(TRACE_LINES_WAITING);
         let watch = {
-            let mut board = self.board();
-            if board.watches.len() >= TRACES_MAX {
+            let mut registry = self.registry();
+            if registry.watches.len() >= TRACES_MAX {
                 return Err(format!(
                     "{TRACES_MAX} traces are already running on this node, which is the limit: wait for one to end"
                 ));
             }
-            board.given += 1;
-            let watch = Arc::new(Watch { id: board.given, filter, lines, lost: AtomicU64::new(0) });
-            Arc::make_mut(&mut board.watches).push(Arc::clone(&watch));
-            if board.watches.len() == 1 {
-                self.0.watching.store(board.given, Ordering::Relaxed);
+            registry.last_id += 1;
+            let watch =
+                Arc::new(Watch { id: registry.last_id, filter, lines, lost: AtomicU64::new(0) });
+            Arc::make_mut(&mut registry.watches).push(Arc::clone(&watch));
+            if registry.watches.len() == 1 {
+                self.0.watching.store(registry.last_id, Ordering::Relaxed);
             }
             watch
         };
-        let seat = TracePermit { tracer: self.clone(), watch };
-        let pages = stream::unfold((waiting, seat), |(mut waiting, seat)| async move {
+
+        let permit = TracePermit { tracer: self.clone(), watch };
+        let pages = stream::unfold((waiting, permit), |(mut waiting, permit)| async move {
             let mut lines = Vec::new();
-            // The seat holds a sender, so the channel never closes.
+            // The permit holds a sender, so the channel never closes.
             waiting.recv_many(&mut lines, TRACE_PAGE_LINES).await;
             // If no line waits, none can report the lost ones, so the page does.
             let quiet = waiting.is_empty();
-            let lost = if quiet { seat.watch.lost.swap(0, Ordering::Relaxed) } else { 0 };
+            let lost = if quiet { permit.watch.lost.swap(0, Ordering::Relaxed) } else { 0 };
             let page = pb::TracePage { lines, lost, ..pb::TracePage::default() };
-            Some((page, (waiting, seat)))
+            Some((page, (waiting, permit)))
         });
         Ok(pages.take_until(sleep(time)).boxed())
     }
@@ -115,29 +118,34 @@ impl Tracer {
     }
 
     pub(super) fn watches(&self) -> Arc<Vec<Arc<Watch>>> {
-        Arc::clone(&self.board().watches)
+        Arc::clone(&self.registry().watches)
     }
 
     pub(super) fn number_session(&self) -> u64 {
         self.0.sessions.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn board(&self) -> std::sync::MutexGuard<'_, Board> {
-        self.0.board.locked()
+    fn registry(&self) -> std::sync::MutexGuard<'_, Registry> {
+        self.0.registry.locked()
     }
 }
 
-/// Returns how long a trace runs.
-fn time(asked_ms: u64) -> Result<Duration, String> {
+/// A trace was requested for longer than [`TRACE_TIME_MAX`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected --for at most {}, so that a forgotten trace ends",
+    format_duration(TRACE_TIME_MAX)
+)]
+struct TraceTooLong;
+
+/// Returns how long a trace runs. A request for 0 ms means the default.
+fn time(asked_ms: u64) -> Result<Duration, TraceTooLong> {
     let asked = Duration::from_millis(asked_ms);
     if asked.is_zero() {
         return Ok(TRACE_TIME);
     }
     if asked > TRACE_TIME_MAX {
-        return Err(format!(
-            "expected --for at most {}, so that a forgotten trace ends",
-            format_duration(TRACE_TIME_MAX)
-        ));
+        return Err(TraceTooLong);
     }
     Ok(asked)
 }
@@ -151,9 +159,9 @@ struct TracePermit {
 
 impl Drop for TracePermit {
     fn drop(&mut self) {
-        let mut board = self.tracer.board();
-        Arc::make_mut(&mut board.watches).retain(|watch| watch.id != self.watch.id);
-        if board.watches.is_empty() {
+        let mut registry = self.tracer.registry();
+        Arc::make_mut(&mut registry.watches).retain(|watch| watch.id != self.watch.id);
+        if registry.watches.is_empty() {
             self.tracer.0.watching.store(0, Ordering::Relaxed);
         }
     }

@@ -10,6 +10,11 @@ use super::words;
 /// The height of a chart in the units of its drawing.
 const HEIGHT: u64 = 100;
 
+/// The height of the lowest bar, so that the smallest value is still visible.
+const BAR_HEIGHT_MIN: u64 = 3;
+
+const MINUTE_MS: u64 = 60_000;
+
 /// A period that ends now.
 struct Period {
     name: &'static str,
@@ -22,6 +27,7 @@ const PERIODS: [Period; 2] = [
     Period { name: "Last day", bars: 48, minutes_per_bar: 30 },
 ];
 
+/// One quantity that gets a chart.
 struct Series {
     name: &'static str,
     value: fn(&TrafficSample) -> u64,
@@ -53,7 +59,7 @@ pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Markup {
 fn bars(samples: &[TrafficSample], series: &Series, period: &Period, now_ms: u64) -> Vec<u64> {
     let mut minutes = vec![0_u64; (period.bars * period.minutes_per_bar) as usize];
     for sample in samples {
-        let age = (now_ms / 60_000).checked_sub(sample.minute);
+        let age = u64::checked_sub(now_ms / MINUTE_MS, sample.minute);
         if let Some(sum) = age.and_then(|age| minutes.get_mut(usize::try_from(age).ok()?)) {
             *sum = sum.saturating_add((series.value)(sample));
         }
@@ -70,13 +76,14 @@ impl Series {
 fn chart(series: &Series, period: &Period, bars: &[u64]) -> Markup {
     let highest = bars.iter().copied().max().unwrap_or_default();
     let mut path = String::new();
-    for (place, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0) {
-        // The smallest value must still be visible.
-        let height = (value.saturating_mul(HEIGHT) / highest).max(3);
+    for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0) {
+        let height = BAR_HEIGHT_MIN.max(value.saturating_mul(HEIGHT) / highest);
         // Writing to a `String` cannot fail.
-        let _ = write!(path, "M{place} {HEIGHT}v-{height}h.85v{height}z");
+        let _ = write!(path, "M{index} {HEIGHT}v-{height}h.85v{height}z");
     }
-    let (name, latest) = (period.name, bars.last().copied().unwrap_or_default());
+
+    let name = period.name;
+    let latest = bars.last().copied().unwrap_or_default();
     let label = format!(
         "{name}, {}: the highest bar is {highest}, and the latest is {latest}",
         series.name

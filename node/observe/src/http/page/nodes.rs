@@ -14,8 +14,10 @@ pub(crate) const PAGE_NODES_MAX: usize = 50;
 /// Maximum number of reasons that are shown for a node, and of partitions that it leads.
 const PAGE_REASONS_MAX: usize = 8;
 
+/// Renders the table of nodes, and says which failures the cluster would survive.
 pub(super) fn table(view: &ClusterView) -> Markup {
-    let (nodes, survival) = (&view.status.nodes, Survival::of(&view.status));
+    let nodes = &view.status.nodes;
+    let survival = Survival::of(&view.status);
     html! {
         table.cards {
             thead { tr {
@@ -34,7 +36,7 @@ fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
     let report = node.report.as_ref();
     let notes = notes(node, view, survival);
     let more = notes.len().saturating_sub(PAGE_REASONS_MAX);
-    let up = report.map(|report| words::span(view.taken.0.saturating_sub(report.started_ms)));
+    let up = report.map(|report| time_since(report.started_ms, view));
     html! {
         tr id={ "node-" (member.id) } {
             th scope="row" {
@@ -65,21 +67,28 @@ fn disk(node: &NodeStatus) -> Markup {
     }
 }
 
-fn leads(node: u64, view: &ClusterView) -> String {
-    let led = |group: &&GroupStatus| group.leader == node;
-    let partitions: Vec<String> =
-        view.status.partitions.iter().filter(led).map(|group| group.id.to_string()).collect();
-    let shown = partitions.iter().take(PAGE_REASONS_MAX).cloned().collect::<Vec<_>>().join(", ");
-    let cut = if partitions.len() > PAGE_REASONS_MAX { ", …" } else { "" };
-    let control = view.status.control.as_ref().is_some_and(|group| group.leader == node);
-    match (partitions.is_empty(), control) {
-        (true, false) => "nothing".to_owned(),
-        (true, true) => "control group".to_owned(),
-        (false, false) => format!("partition {shown}{cut}"),
-        (false, true) => format!("partition {shown}{cut}; control group"),
-    }
+fn time_since(unix_ms: u64, view: &ClusterView) -> String {
+    words::span(view.taken.0.saturating_sub(unix_ms))
 }
 
+/// Names the groups that a node leads.
+fn leads(node: u64, view: &ClusterView) -> String {
+    let led = view.status.partitions.iter().filter(|group| group.leader == node);
+    let partitions: Vec<String> = led.map(|group| group.id.to_string()).collect();
+
+    let mut parts = Vec::new();
+    if !partitions.is_empty() {
+        let shown = partitions[..partitions.len().min(PAGE_REASONS_MAX)].join(", ");
+        let cut = if partitions.len() > PAGE_REASONS_MAX { ", …" } else { "" };
+        parts.push(format!("partition {shown}{cut}"));
+    }
+    if view.status.control.as_ref().is_some_and(|group| group.leader == node) {
+        parts.push("control group".to_owned());
+    }
+    if parts.is_empty() { "nothing".to_owned() } else { parts.join("; ") }
+}
+
+/// Says which version of the policy and tables a node uses, and whether that is the active one.
 fn tables(node: &NodeStatus, view: &ClusterView) -> String {
     let Some(tables) = node.report.as_ref().and_then(|report| report.tables.as_ref()) else {
         return "–".to_owned();
@@ -98,11 +107,11 @@ fn tables(node: &NodeStatus, view: &ClusterView) -> String {
 /// Notes about a node: drains, removals, and why it is not ready.
 fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<String> {
     let mut notes = Vec::new();
-    let since = |ms: u64| words::span(view.taken.0.saturating_sub(ms));
     if let Some(drain) = &node.drain {
-        notes.push(format!("drain requested {} ago", since(drain.since_ms)));
+        notes.push(format!("drain requested {} ago", time_since(drain.since_ms, view)));
     }
     notes.extend(survival.notes(node));
+
     let Some(report) = &node.report else { return notes };
     notes.extend(report.kept.iter().map(kept::describe));
     if let Some(progress) = report.drain.as_ref().filter(|_| node.drain.is_some()) {
@@ -119,10 +128,11 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
             notes.push(words::name(&progress.trouble));
         }
     }
+
     if let Some(removal) = &node.removal {
         notes.push(format!(
             "removal requested {} ago, {} replicas left",
-            since(removal.since_ms),
+            time_since(removal.since_ms, view),
             node.groups.len()
         ));
     }
@@ -137,6 +147,7 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
     notes
 }
 
+/// Renders the table of Raft groups. Group 0 is the control group, and leader 0 means none.
 pub(super) fn groups(view: &ClusterView) -> Markup {
     let groups: Vec<&GroupStatus> =
         view.status.control.iter().chain(&view.status.partitions).collect();

@@ -19,8 +19,8 @@ const PAGE_RULES_MAX: usize = 20;
 /// More deferred messages than this are a backlog. Some always wait: for greylisting, full mailboxes and dead domains.
 const DEFERRED_USUAL: u64 = 100;
 
-/// The same, if most of the queue is older than `OLD_MS`. Such a queue is what nobody could deliver for days, and not
-/// what a failure has stopped just now.
+/// The threshold for a queue of which most is older than `OLD_MS`. It is higher, because such a
+/// queue holds mail that has been undeliverable for days, and does not point to a new failure.
 const DEFERRED_USUAL_OLD: u64 = 1_000;
 const OLD_MS: u64 = 24 * 3600 * 1000;
 
@@ -33,19 +33,23 @@ fn backlog(queue: &QueueSummary) -> Option<String> {
     let old = queue.ages.iter().filter(|age| age.from_ms >= OLD_MS);
     let old: u64 = old.map(|age| age.messages).sum();
     let usual = if old > queue.messages / 2 { DEFERRED_USUAL_OLD } else { DEFERRED_USUAL };
-    (deferred > usual.max(queue.messages / DEFERRED_USUAL_SHARE)).then(|| {
-        format!(
-            "{} of {} messages are deferred",
-            words::count(deferred),
-            words::count(queue.messages)
-        )
-    })
+    if deferred <= usual.max(queue.messages / DEFERRED_USUAL_SHARE) {
+        return None;
+    }
+    Some(format!(
+        "{} of {} messages are deferred",
+        words::count(deferred),
+        words::count(queue.messages)
+    ))
+}
+
+fn rate(per_second: Option<f64>) -> String {
+    per_second.map_or_else(|| "–".to_owned(), words::rate)
 }
 
 /// Totals of the queue, and rates.
 pub(super) fn tiles(view: &ClusterView) -> Markup {
     let queue = &view.queue;
-    let rate = |rate: Option<f64>| rate.map_or_else(|| "–".to_owned(), words::rate);
     html! {
         dl.tiles {
             div { dt { "messages" } dd #messages { (words::count(queue.messages)) } }
@@ -83,26 +87,27 @@ fn is_incomplete(view: &ClusterView) -> bool {
     !unknown_partitions(&view.status).is_empty()
 }
 
+/// Names a range of ages. The last range has no end.
+fn age_label(from_ms: u64, to_ms: Option<u64>) -> String {
+    match to_ms {
+        Some(to_ms) if from_ms == 0 => format!("less than {}", words::round_span(to_ms)),
+        Some(to_ms) => format!("{} to {}", words::round_span(from_ms), words::round_span(to_ms)),
+        None => format!("{} or more", words::round_span(from_ms)),
+    }
+}
+
+/// Renders the number of messages in each range of ages.
 pub(super) fn ages(view: &ClusterView) -> Markup {
     let ages = &view.queue.ages;
     let most = ages.iter().map(|age| age.messages).max().unwrap_or(0).max(1);
-    let label = |place: usize| {
-        let from = ages.get(place).map_or(0, |age| age.from_ms);
-        match ages.get(place + 1) {
-            Some(next) if from == 0 => format!("less than {}", words::round_span(next.from_ms)),
-            Some(next) => {
-                format!("{} to {}", words::round_span(from), words::round_span(next.from_ms))
-            }
-            None => format!("{} or more", words::round_span(from)),
-        }
-    };
     html! {
         table {
             thead { tr { th { "age" } th.n { "messages" } td {} } }
             tbody {
-                @for (place, age) in ages.iter().enumerate() {
+                @for (index, age) in ages.iter().enumerate() {
                     tr {
-                        td { (label(place)) }
+                        @let to_ms = ages.get(index + 1).map(|next| next.from_ms);
+                        td { (age_label(age.from_ms, to_ms)) }
                         td.n { (words::count(age.messages)) }
                         td.wide { (bar(age.messages, most)) }
                     }
@@ -122,13 +127,17 @@ fn bar(part: u64, most: u64) -> Markup {
     }
 }
 
+/// Says how long the mail for a slowed destination will take to leave.
+fn empty_in(slowed: &Slowed) -> String {
+    match slowed.empty_in() {
+        Some(time) if slowed.0.waiting > 0 => words::span(millis(time)),
+        _ => "–".to_owned(),
+    }
+}
+
 /// A section about the destinations that limits hold back, if there are any.
 pub(super) fn slowed(view: &ClusterView) -> Markup {
     let slowed = Slowed::all(&view.status);
-    let empty_in = |one: &Slowed| match one.empty_in().filter(|_| one.0.waiting > 0) {
-        Some(time) => words::span(millis(time)),
-        None => "–".to_owned(),
-    };
     html! {
         @if !slowed.is_empty() {
             section #slowed {
@@ -253,7 +262,7 @@ fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
     }
 }
 
-/// When an attempt is due. 0: never, or an older node did not say it.
+/// Says when an attempt is due. `due_ms` is 0 if none is, or if an older node has not reported it.
 fn retry(due_ms: u64, view: &ClusterView) -> String {
     match due_ms.saturating_sub(view.taken.0) {
         _ if due_ms == 0 => "–".to_owned(),

@@ -1,5 +1,5 @@
-//! The busiest senders on the status page. The page has no login, so it shows no whole mail addresses:
-//! of users the name, of envelope senders the domain. `ppswctl top` shows all of them.
+//! The busiest senders on the status page. The page has no login, so it shows only the local part of
+//! a user, and only the domain of an envelope sender. `ppswctl top` shows whole addresses.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,25 @@ use super::words;
 /// Maximum number of senders of each kind on the status page.
 const PAGE_SENDERS_MAX: usize = 5;
 
+struct Row {
+    /// What the name stands for: a user, a domain or a client.
+    kind: &'static str,
+    name: String,
+    recipients: u64,
+}
+
 pub(super) fn table(view: &ClusterView) -> Markup {
     let busy = view.status.busy.clone().unwrap_or_default();
-    let user = |name: &str| AddrSpec::new(name).local().to_owned();
-    let domain = |name: &str| AddrSpec::new(name).parts_or(name).1.to_owned();
-    let rows: Vec<(&str, String, u64)> = sums("user", &busy.users, user)
-        .into_iter()
-        .chain(sums("sender's domain", &busy.senders, domain))
-        .chain(sums("client", &busy.clients, str::to_owned))
-        .collect();
+    let mut rows = sums("user", &busy.users, local_part);
+    rows.extend(sums("sender's domain", &busy.senders, domain));
+    rows.extend(sums("client", &busy.clients, str::to_owned));
+
     html! {
         @if rows.is_empty() { p.soft { "No mail in the last hour." } } @else {
             table {
                 thead { tr { th { "by" } th { "name" } th.n { "recipients" } } }
                 tbody {
-                    @for (kind, name, recipients) in &rows {
+                    @for Row { kind, name, recipients } in &rows {
                         tr {
                             td { (kind) }
                             td { bdi { (words::name(name)) } }
@@ -41,19 +45,24 @@ pub(super) fn table(view: &ClusterView) -> Markup {
     }
 }
 
-/// Adds up the senders that are shown by the same name.
-fn sums<'a>(
-    kind: &'a str,
-    senders: &[BusySender],
-    shown: impl Fn(&str) -> String,
-) -> Vec<(&'a str, String, u64)> {
+fn local_part(address: &str) -> String {
+    AddrSpec::new(address).local().to_owned()
+}
+
+fn domain(address: &str) -> String {
+    let (_, domain) = AddrSpec::new(address).parts_or(address);
+    domain.to_owned()
+}
+
+/// Adds up the senders that are shown by the same name, and returns the busiest.
+fn sums(kind: &'static str, senders: &[BusySender], shown: fn(&str) -> String) -> Vec<Row> {
     let mut sums = BTreeMap::<String, u64>::new();
     for sender in senders {
         *sums.entry(shown(&sender.name)).or_default() += sender.recipients;
     }
     let mut rows: Vec<_> =
-        sums.into_iter().map(|(name, recipients)| (kind, name, recipients)).collect();
-    rows.sort_by_key(|(_, _, recipients)| std::cmp::Reverse(*recipients));
+        sums.into_iter().map(|(name, recipients)| Row { kind, name, recipients }).collect();
+    rows.sort_by_key(|row| std::cmp::Reverse(row.recipients));
     rows.truncate(PAGE_SENDERS_MAX);
     rows
 }

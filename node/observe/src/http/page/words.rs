@@ -12,8 +12,8 @@ const PAGE_NAME_CHARS: usize = 160;
 pub(super) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 2);
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push('\u{202f}');
         }
         text.push(digit);
@@ -70,8 +70,8 @@ pub(super) fn clock(unix_ms: u64) -> String {
 /// Makes an untrusted name safe to show: limits its length, and escapes invisible characters and those that change the text direction.
 pub(super) fn name(text: &str) -> String {
     let mut shown = String::new();
-    for (place, character) in text.chars().enumerate() {
-        if place == PAGE_NAME_CHARS {
+    for (index, character) in text.chars().enumerate() {
+        if index == PAGE_NAME_CHARS {
             shown.push('…');
             break;
         }
