@@ -1,4 +1,4 @@
-//! Events of messages, as they are in files.
+//! Parses the events in the mail log and the message history, and the message ids in them.
 
 use std::{fmt, mem};
 
@@ -110,8 +110,8 @@ pub struct Event {
     #[serde(skip_serializing_if = "is_default")]
     pub peer: Option<Box<Self>>,
 
-    /// Only in the message history: the partition, and the entry of its log that says this. All
-    /// replicas write the same about an entry.
+    /// Only in the message history: the partition, and the index of the log entry that caused the
+    /// event. All replicas describe an entry in the same way.
     #[serde(skip_serializing_if = "is_default")]
     pub partition: u32,
     #[serde(skip_serializing_if = "is_default")]
@@ -229,17 +229,20 @@ impl Id {
         str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// Returns the time of reception in milliseconds since 1970. `None`: the text is no id.
+    /// Returns the time of reception in milliseconds since 1970, or `None` if the id is invalid.
     #[must_use]
     pub fn received_ms(self) -> Option<u64> {
-        Some(self.as_str().parse::<MessageId>().ok()?.second.saturating_mul(1_000))
+        let id: MessageId = self.as_str().parse().ok()?;
+        Some(id.second.saturating_mul(1_000))
     }
 
-    /// Finds the id in a line. It comes before any text from outside, in which a quotation mark would
-    /// have a backslash.
-    pub(crate) fn of_line(line: &[u8]) -> Option<Self> {
+    /// Finds the id in a line without parsing it. A sender cannot fake one: the id precedes all
+    /// untrusted text, and quotation marks in such text are escaped.
+    pub(crate) fn find_in_line(line: &[u8]) -> Option<Self> {
         const NAME: &[u8] = b"\"id\":\"";
-        let start = &line[..line.len().min(200)];
+        const SEARCHED_BYTES: usize = 200;
+
+        let start = &line[..line.len().min(SEARCHED_BYTES)];
         let at = memchr::memmem::find(start, NAME)? + NAME.len();
         str::from_utf8(start.get(at..at + ID_BYTES)?).ok().and_then(Self::new)
     }

@@ -14,16 +14,16 @@ use flate2::read::MultiGzDecoder;
 use jiff::Timestamp;
 use memchr::{memchr, memrchr};
 
-/// Bytes that are searched at a time.
+/// How much of a file is searched at a time.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Longest line. One event has thousands of recipients at most; a longer line is damage.
 const LINE_BYTES_MAX: usize = 64 << 20;
 
-/// The beginning of the period in a file is found to this many bytes.
+/// The binary search for the beginning of a period stops when it is this close.
 const SKIP_BYTES_MIN: u64 = 256 << 10;
 
-/// Bytes that are read to find out the time at a place in a file. Most lines have a few hundred.
+/// How much is read to find the time at an offset in a file. Most lines have a few hundred bytes.
 const PROBE_BYTES: usize = 16 << 10;
 
 /// Lines may be this much older than their place in the file or the date of the file says: clocks
@@ -33,6 +33,7 @@ const DISORDER_MS: u64 = 300_000;
 /// How often a directory is listed again because a rotation renamed its files meanwhile.
 const LISTINGS_MAX: usize = 5;
 
+/// The first bytes of a file that gzip has compressed.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
 /// The files in a directory whose names begin with a text.
@@ -55,7 +56,7 @@ impl Since {
 }
 
 /// An open file. A rotation does not disturb it.
-pub(crate) struct Lines {
+pub(crate) struct EventFile {
     pub(crate) path: PathBuf,
     /// Unless it is compressed, it is positioned shortly before the period.
     pub(crate) file: File,
@@ -66,7 +67,7 @@ pub(crate) struct Lines {
 
 /// Opens the files of a place that may have events of the period, the newest first, and returns
 /// problems with others.
-pub(crate) fn open(place: &Place, since: Since) -> (Vec<Lines>, Vec<String>) {
+pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>) {
     let mut listed = list(place);
     for _ in 0..LISTINGS_MAX {
         let opened = open_listed(&listed, since);
@@ -80,12 +81,12 @@ pub(crate) fn open(place: &Place, since: Since) -> (Vec<Lines>, Vec<String>) {
 }
 
 /// Returns about the last `bytes` of the lines of a period, also from rotated files, and problems with files. Lines may be
-/// incomplete. A compressed file is read from its beginning, and only while `goes_on` allows it.
+/// incomplete. A compressed file is read from its beginning, and only while `should_continue` allows it.
 pub fn newest_lines(
     place: &Place,
     since: Since,
     bytes: usize,
-    goes_on: impl Fn() -> bool,
+    should_continue: impl Fn() -> bool,
 ) -> (Vec<u8>, Vec<String>) {
     let (files, mut problems) = open(place, since);
     let mut newest = Vec::new();
@@ -95,7 +96,7 @@ pub fn newest_lines(
             break;
         }
         let path = lines.path.clone();
-        match lines.read_end(wanted, &goes_on) {
+        match lines.read_end(wanted, &should_continue) {
             Ok(older) => newest = [older, newest].join(&b'\n'),
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
@@ -103,19 +104,21 @@ pub fn newest_lines(
     (newest, problems)
 }
 
-/// Paths and inodes.
+/// Returns the paths and inodes of the files in a place.
 fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
     let entries = fs::read_dir(&place.dir).into_iter().flatten().flatten();
-    let ours =
+    let matching =
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(place.prefix));
-    ours.filter_map(|entry| Some((entry.path(), fs::metadata(entry.path()).ok()?.ino()))).collect()
+    matching
+        .filter_map(|entry| Some((entry.path(), fs::metadata(entry.path()).ok()?.ino())))
+        .collect()
 }
 
-fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<Lines>, Vec<String>) {
+fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<EventFile>, Vec<String>) {
     let mut opened = Vec::new();
     let mut problems = Vec::new();
     for (path, _) in listed {
-        match Lines::open(path, since) {
+        match EventFile::open(path, since) {
             Ok(lines) => opened.extend(lines),
             // It was renamed, so the next listing has it.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -126,7 +129,7 @@ fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<Lines>, 
     (opened, problems)
 }
 
-impl Lines {
+impl EventFile {
     /// Returns `None` if the file has no events of the period.
     fn open(path: &Path, since: Since) -> io::Result<Option<Self>> {
         // Opening a pipe could block.
@@ -138,6 +141,7 @@ impl Lines {
         if metadata.len() == 0 || modified < Duration::from_millis(since.0) {
             return Ok(None);
         }
+
         let mut file = File::open(path)?;
         let mut start = [0; 2];
         let read = file.read_at(&mut start, 0)?;
@@ -145,6 +149,7 @@ impl Lines {
         if !compressed && read > 0 && !matches!(start[0], b'{' | b'\n') {
             return Err(io::Error::other("expected JSON lines, perhaps compressed by gzip"));
         }
+
         let bytes = metadata.len();
         if !compressed {
             let place = find_time(&file, bytes, since.0)?;
@@ -153,8 +158,8 @@ impl Lines {
         Ok(Some(Self { path: path.to_owned(), file, bytes, compressed, modified }))
     }
 
-    /// Returns the last `bytes` of all that can be read while `goes_on` allows it.
-    fn read_end(mut self, bytes: usize, goes_on: impl Fn() -> bool) -> io::Result<Vec<u8>> {
+    /// Returns the last `bytes` of all that can be read while `should_continue` allows it.
+    fn read_end(mut self, bytes: usize, should_continue: impl Fn() -> bool) -> io::Result<Vec<u8>> {
         if !self.compressed {
             let start = self.file.stream_position()?.max(self.bytes.saturating_sub(bytes as u64));
             self.file.seek(SeekFrom::Start(start))?;
@@ -164,7 +169,7 @@ impl Lines {
         self.read(|block| {
             end.extend_from_slice(block);
             end.drain(..end.len().saturating_sub(bytes));
-            is_short || goes_on()
+            is_short || should_continue()
         })?;
         Ok(end)
     }
@@ -176,6 +181,7 @@ impl Lines {
         } else {
             Box::new(self.file)
         };
+
         let mut block = vec![0; BLOCK_BYTES];
         let mut filled = 0;
         loop {
@@ -213,7 +219,7 @@ fn fill(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Res
     Ok(false)
 }
 
-/// Returns a place in an uncompressed file after which all lines of the period follow.
+/// Returns an offset in an uncompressed file shortly before its first line at or after `time`.
 fn find_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
     let mut before = 0;
     let mut after = bytes;
@@ -227,12 +233,13 @@ fn find_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
     Ok(before)
 }
 
-/// Returns the time of the first line that begins after a place, if it can be read there.
-fn time_at(file: &File, place: u64) -> io::Result<Option<u64>> {
+/// Returns the time of the first line that begins after an offset, if it can be read there.
+fn time_at(file: &File, offset: u64) -> io::Result<Option<u64>> {
     let mut probe = vec![0; PROBE_BYTES];
-    let read = file.read_at(&mut probe, place)?;
+    let read = file.read_at(&mut probe, offset)?;
     let probe = &probe[..read];
-    Ok(memchr(b'\n', probe).and_then(|end| time_of(probe.get(end + 1..)?)).and_then(parse_time))
+    let Some(line_end) = memchr(b'\n', probe) else { return Ok(None) };
+    Ok(time_of(&probe[line_end + 1..]).and_then(parse_time))
 }
 
 /// Returns the time with which a line begins.
@@ -290,7 +297,7 @@ mod tests {
         format!("{{\"time\":\"{time:.3}\",\"text\":\"{}\"}}\n", "x".repeat(100))
     }
 
-    fn content(lines: Lines) -> String {
+    fn content(lines: EventFile) -> String {
         let mut text = Vec::new();
         lines
             .read(|block| {

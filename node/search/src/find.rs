@@ -16,7 +16,7 @@ use ppsw_base::MutexExt as _;
 use crate::{
     event::{Event, Id},
     files::{Since, parse_time, time_of},
-    index::{Block, GoesOn, Reader, each_line},
+    index::{Block, Reader, ShouldContinue, each_line},
     needle::Needle,
     source::{INCOMPLETE, Source},
     token::{Token, TokenFilter},
@@ -26,7 +26,7 @@ use crate::{
 /// have hundreds of recipients.
 const REFUSALS_BYTES_MAX: usize = 16 << 20;
 
-/// Deliveries and deferrals of all messages in an excerpt, besides those that have its tokens.
+/// The most deliveries and deferrals in an excerpt, not counting those that have one of its tokens.
 const ATTEMPTS_MAX: usize = 10_000;
 
 /// Size of all lines in an excerpt.
@@ -57,6 +57,16 @@ pub enum Hit {
     Refusal(Vec<u8>),
 }
 
+impl Hit {
+    /// Returns the size that counts towards [`REFUSALS_BYTES_MAX`].
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Message(_) => 0,
+            Self::Refusal(line) => line.len(),
+        }
+    }
+}
+
 /// The result of a query.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Hits {
@@ -69,11 +79,15 @@ pub struct Hits {
 
 impl Source {
     /// Returns the newest hits of each query, and the reasons why some may be missing.
-    pub fn find(&self, queries: &[Query], goes_on: GoesOn<'_>) -> (Vec<Hits>, Vec<String>) {
+    pub fn find(
+        &self,
+        queries: &[Query],
+        should_continue: ShouldContinue<'_>,
+    ) -> (Vec<Hits>, Vec<String>) {
         let first = queries.iter().map(|query| *query.period.start()).min();
         let Some(first) = first else { return Default::default() };
         let finder = Finder(queries.iter().map(|query| (query, Mutex::default())).collect());
-        let problems = self.feed(Since::new(first), &finder, goes_on);
+        let problems = self.feed(Since::new(first), &finder, should_continue);
         let hits = finder.0.iter().map(|(_, hits)| mem::take(&mut *hits.locked()));
         (hits.collect(), problems)
     }
@@ -86,18 +100,15 @@ impl Source {
         &self,
         ids: &[Id],
         excerpt: Option<&[Token]>,
-        goes_on: GoesOn<'_>,
+        should_continue: ShouldContinue<'_>,
         send: &(dyn Fn(&[u8]) + Sync),
     ) -> Vec<String> {
-        let message = |id| Message {
-            main: Token::message(id, false),
-            attempts: Token::message(id, true),
-            room: AtomicUsize::new(ATTEMPTS_MAX / ids.len()),
-        };
-        let messages = ids.iter().map(|id| (*id, message(*id))).collect();
+        let messages =
+            ids.iter().map(|id| (*id, Message::new(*id, ATTEMPTS_MAX / ids.len()))).collect();
         let collector = Collector { messages, excerpt, unsent: Mutex::default(), send };
         let first = ids.iter().filter_map(|id| id.received_ms()).min().unwrap_or(0);
-        let mut problems = self.feed(Since::new(first), &collector, goes_on);
+        let mut problems = self.feed(Since::new(first), &collector, should_continue);
+
         let unsent = collector.unsent.locked();
         if unsent.len() >= EXCERPT_BYTES_MAX {
             problems.push(INCOMPLETE.to_owned());
@@ -108,11 +119,23 @@ impl Source {
 }
 
 impl Query {
+    fn allows_id(&self, id: Id) -> bool {
+        self.ids.is_empty() || self.ids.contains(id.as_str())
+    }
+
+    /// Whether the index leaves it possible that a block has a matching line.
+    fn may_match(&self, block: &Block) -> bool {
+        if self.tokens.is_empty() {
+            block.first_ms <= *self.period.end()
+        } else {
+            block.has_any(&self.tokens)
+        }
+    }
+
     /// Returns the hit that a line would be, unless it can be ruled out without parsing it.
     fn candidate(&self, line: &[u8]) -> Option<(u64, Hit)> {
-        let is_wanted = |id: Id| self.ids.is_empty() || self.ids.contains(id.as_str());
-        let (time, hit) = match Id::of_line(line) {
-            Some(id) if self.finds_messages && is_wanted(id) => {
+        let (time, hit) = match Id::find_in_line(line) {
+            Some(id) if self.finds_messages && self.allows_id(id) => {
                 (id.received_ms()?, Hit::Message(id))
             }
             None if self.finds_refusals => {
@@ -120,7 +143,7 @@ impl Query {
             }
             _ => return None,
         };
-        self.period.contains(&time).then_some((time, hit))
+        if self.period.contains(&time) { Some((time, hit)) } else { None }
     }
 }
 
@@ -134,34 +157,30 @@ impl Hits {
         self.is_recent(hit.0) && !self.newest.contains(hit)
     }
 
+    /// Adds a hit, and drops the oldest ones that exceed the limits.
     fn add(&mut self, hit: (u64, Hit), limit: usize) {
-        let size = |hit: &Hit| if let Hit::Refusal(line) = hit { line.len() } else { 0 };
-        let bytes = size(&hit.1);
+        let bytes = hit.1.bytes();
         if self.newest.insert(hit) {
             self.bytes += bytes;
         }
         while (self.newest.len() > limit || self.bytes > REFUSALS_BYTES_MAX)
             && let Some((_, oldest)) = self.newest.pop_first()
         {
-            self.bytes -= size(&oldest);
+            self.bytes -= oldest.bytes();
             self.more = true;
         }
     }
 }
 
-/// The first pass.
+/// The first pass, which collects the hits of each query.
 struct Finder<'a>(Vec<(&'a Query, Mutex<Hits>)>);
 
 impl Reader for Finder<'_> {
     fn wants(&self, block: &Block) -> bool {
-        self.0.iter().any(|(query, hits)| {
-            // No line of a message is older than the message.
-            hits.locked().is_recent(block.last_ms)
-                && match query.tokens.is_empty() {
-                    true => block.first_ms <= *query.period.end(),
-                    false => block.has_any(&query.tokens),
-                }
-        })
+        // No line of a message is older than the message, so a block's last time bounds its hits.
+        self.0
+            .iter()
+            .any(|(query, hits)| hits.locked().is_recent(block.last_ms) && query.may_match(block))
     }
 
     fn read(&self, lines: &[u8]) {
@@ -181,7 +200,7 @@ impl Reader for Finder<'_> {
     }
 }
 
-/// The second pass.
+/// The second pass, which collects the lines of the wanted messages.
 struct Collector<'a> {
     messages: HashMap<Id, Message>,
     excerpt: Option<&'a [Token]>,
@@ -189,39 +208,71 @@ struct Collector<'a> {
     send: &'a (dyn Fn(&[u8]) + Sync),
 }
 
+/// A message whose lines are collected.
 struct Message {
+    /// The token of its lines other than deliveries and deferrals.
     main: Token,
+    /// The token of its deliveries and deferrals.
     attempts: Token,
     /// The number of attempts for which an excerpt still has room.
     room: AtomicUsize,
 }
 
+impl Message {
+    fn new(id: Id, room: usize) -> Self {
+        Self {
+            main: Token::message(id, false),
+            attempts: Token::message(id, true),
+            room: AtomicUsize::new(room),
+        }
+    }
+
+    /// Uses up the room for one attempt. Returns false if there is none left.
+    fn take_room(&self) -> bool {
+        self.room.try_update(Relaxed, Relaxed, |room| room.checked_sub(1)).is_ok()
+    }
+}
+
+impl Collector<'_> {
+    /// Whether a block has lines of a message that would be sent.
+    fn has_wanted_lines(&self, block: &Block, message: &Message) -> bool {
+        if block.has(message.main) {
+            return true;
+        }
+        if !block.has(message.attempts) {
+            return false;
+        }
+        message.room.load(Relaxed) > 0 || self.excerpt.is_some_and(|tokens| block.has_any(tokens))
+    }
+}
+
 impl Reader for Collector<'_> {
     fn wants(&self, block: &Block) -> bool {
-        let has_token = || self.excerpt.is_some_and(|tokens| block.has_any(tokens));
-        let has = |message: &Message| {
-            block.has(message.main)
-                || block.has(message.attempts) && (message.room.load(Relaxed) > 0 || has_token())
-        };
-        self.unsent.locked().len() < EXCERPT_BYTES_MAX && self.messages.values().any(has)
+        self.unsent.locked().len() < EXCERPT_BYTES_MAX
+            && self.messages.values().any(|message| self.has_wanted_lines(block, message))
     }
 
     fn read(&self, lines: &[u8]) {
         let mut filter = self.excerpt.map(TokenFilter::new);
-        let is_kept = |line: &&[u8]| {
-            Id::of_line(line).and_then(|id| self.messages.get(&id)).is_some_and(|message| {
-                filter.as_mut().is_none_or(|filter| !filter.is_other_attempt(line))
-                    || message.room.try_update(Relaxed, Relaxed, |room| room.checked_sub(1)).is_ok()
-            })
-        };
-        let kept: Vec<&[u8]> = each_line(lines).filter(is_kept).collect();
+        let mut selected = Vec::new();
+        for line in each_line(lines) {
+            let Some(message) = Id::find_in_line(line).and_then(|id| self.messages.get(&id)) else {
+                continue;
+            };
+            let needs_room = filter.as_mut().is_some_and(|filter| filter.is_other_attempt(line));
+            if !needs_room || message.take_room() {
+                selected.push(line);
+            }
+        }
+
         let mut unsent = self.unsent.locked();
-        for line in kept.into_iter().rev() {
+        for line in selected.into_iter().rev() {
             if self.excerpt.is_none() || unsent.len() < EXCERPT_BYTES_MAX {
                 unsent.extend_from_slice(line);
                 unsent.push(b'\n');
             }
         }
+
         // An excerpt is sent at the end, so that a slow network does not use up the search's time.
         if self.excerpt.is_none() {
             (self.send)(&mem::take(&mut *unsent));

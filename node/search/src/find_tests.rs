@@ -98,8 +98,8 @@ fn read(source: &Source, ids: &[Id], excerpt: Option<&[Token]>) -> (Vec<String>,
 fn found(index: &Arc<Index>, limit: usize) -> (Vec<u64>, bool, usize) {
     let queries = [mail_for("user7@a.example", limit)];
     let blocks = AtomicUsize::new(0);
-    let goes_on = || blocks.fetch_add(1, Relaxed) < 999;
-    let (hits, problems) = Source::Indexed(Arc::clone(index)).find(&queries, &goes_on);
+    let should_continue = || blocks.fetch_add(1, Relaxed) < 999;
+    let (hits, problems) = Source::Indexed(Arc::clone(index)).find(&queries, &should_continue);
     let number = |(_, hit): &(u64, Hit)| match hit {
         Hit::Message(id) => id.as_str().parse::<MessageId>().unwrap().second - START,
         Hit::Refusal(_) => unreachable!("the log has none"),

@@ -28,7 +28,7 @@ const HISTORY_BYTES_MAX: u64 = 2 << 30;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const FILE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Lines that wait for the disk: those of several seconds under full load.
+/// The room for lines that wait for the disk, which lasts for several seconds under full load.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// Size of a buffer that is kept for the next lines: those of a second under full load.
@@ -43,7 +43,7 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 /// Niceness of the thread that compresses, so that mail gets the CPU first (nice(2)).
 const TIDY_NICENESS: i32 = 19;
 
-/// Files begin with this, and with the time of their beginning.
+/// The name of a file is this prefix, followed by the time at which it was created.
 const PREFIX: &str = "history-";
 
 /// Name of a file while it is being compressed.
@@ -62,15 +62,15 @@ pub struct History {
 
 #[derive(Default)]
 struct Writer {
-    open: Option<Open>,
+    open: Option<OpenFile>,
     /// Whether the last lines were lost. This is reported only once.
     failing: bool,
-    /// Takes turns with the buffer of waiting lines. A new one would grow and cause page faults
-    /// while the queue waits.
+    /// An empty buffer that is swapped with that of the waiting lines. A new one would have to grow,
+    /// and would cause page faults while the queue waits.
     spare: Vec<u8>,
 }
 
-struct Open {
+struct OpenFile {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -86,8 +86,14 @@ impl History {
     /// The directory cannot be created, or no thread can be started.
     pub fn open(dir: PathBuf, age_max: Duration, reserve: u64) -> io::Result<Arc<Self>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        let (waiting, writer) = (Mutex::default(), Mutex::default());
-        let history = Arc::new(Self { dir, age_max, reserve, waiting, writer });
+        let history = Arc::new(Self {
+            dir,
+            age_max,
+            reserve,
+            waiting: Mutex::default(),
+            writer: Mutex::default(),
+        });
+
         history.repeat("history", WRITE_INTERVAL, Self::write)?;
         history.repeat("tidy-history", TIDY_INTERVAL, |history| {
             // This affects only the current thread.
@@ -100,14 +106,14 @@ impl History {
     /// Calls a function regularly until the history is dropped.
     fn repeat(self: &Arc<Self>, name: &str, pause: Duration, work: fn(&Self)) -> io::Result<()> {
         let history = Arc::downgrade(self);
-        let repeat = move || {
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
             while let Some(history) = history.upgrade() {
                 work(&history);
                 drop(history);
                 thread::sleep(pause);
             }
-        };
-        thread::Builder::new().name(name.to_owned()).spawn(repeat).map(drop)
+        })?;
+        Ok(())
     }
 
     /// Returns where the files are.
@@ -121,7 +127,7 @@ impl History {
         let mut waiting = self.waiting.locked();
         if waiting.len() + lines.len() > WAITING_BYTES_MAX {
             drop(waiting);
-            lost(lines);
+            count_lost(lines);
         } else {
             waiting.extend_from_slice(lines);
         }
@@ -136,17 +142,19 @@ impl History {
         if lines.is_empty() {
             return;
         }
+
         match self.has_space().and_then(|()| writer.append(&self.dir, &lines)) {
             Ok(()) => writer.failing = false,
             Err(error) => {
-                lost(&lines);
-                // It may end within a line.
+                count_lost(&lines);
+                // The file may now end within a line, so the next lines go to a new one.
                 writer.open = None;
                 if !std::mem::replace(&mut writer.failing, true) {
                     warn!(dir = %self.dir.display(), "the message history has gaps: {error}");
                 }
             }
         }
+
         lines.clear();
         lines.shrink_to(BUFFER_BYTES_MAX);
         writer.spare = lines;
@@ -162,33 +170,31 @@ impl History {
 
     /// Compresses complete files, and deletes old ones.
     fn tidy(&self, now: SystemTime) {
-        let tidy = || {
-            let (files, current) = {
-                // No new file begins while this is locked.
-                let writer = self.writer.locked();
-                (list(&self.dir)?, writer.open.as_ref().map(|open| open.path.clone()))
-            };
-            tidy(files, current.as_deref(), now, self.age_max)
-        };
-        if let Err(error) = tidy() {
+        if let Err(error) = self.try_tidy(now) {
             warn!(dir = %self.dir.display(), "cannot prune the message history: {error}");
         }
+    }
+
+    fn try_tidy(&self, now: SystemTime) -> io::Result<()> {
+        // No new file begins while the writer is locked.
+        let writer = self.writer.locked();
+        let files = list(&self.dir)?;
+        let current = writer.open.as_ref().map(|open| open.path.clone());
+        drop(writer);
+
+        tidy(files, current.as_deref(), now, self.age_max)
     }
 }
 
 impl Writer {
     fn append(&mut self, dir: &Path, lines: &[u8]) -> io::Result<()> {
         let now = SystemTime::now();
-        let is_complete = |open: &Open| {
-            let age = now.duration_since(open.since).unwrap_or_default();
-            open.bytes >= FILE_BYTES_MAX || age >= FILE_AGE_MAX
-        };
-        if self.open.as_ref().is_some_and(is_complete) {
+        if self.open.as_ref().is_some_and(|open| open.is_complete(now)) {
             self.open = None;
         }
         let open = match &mut self.open {
             Some(open) => open,
-            None => self.open.insert(Open::create(dir, now)?),
+            None => self.open.insert(OpenFile::create(dir, now)?),
         };
         open.file.write_all(lines)?;
         open.bytes += lines.len() as u64;
@@ -196,12 +202,18 @@ impl Writer {
     }
 }
 
-impl Open {
+impl OpenFile {
     fn create(dir: &Path, now: SystemTime) -> io::Result<Self> {
         let age = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let path = dir.join(format!("{PREFIX}{}.jsonl", age.as_millis()));
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
         Ok(Self { path, file, bytes: 0, since: now })
+    }
+
+    /// Whether the file is large or old enough for a new one to begin.
+    fn is_complete(&self, now: SystemTime) -> bool {
+        let age = now.duration_since(self.since).unwrap_or_default();
+        self.bytes >= FILE_BYTES_MAX || age >= FILE_AGE_MAX
     }
 }
 
@@ -218,6 +230,8 @@ fn list(dir: &Path) -> io::Result<Vec<(SystemTime, PathBuf)>> {
     Ok(files)
 }
 
+/// Compresses files, and deletes those beyond the limits of age and size. The `current` file is
+/// still being written, and is left alone.
 fn tidy(
     files: Vec<(SystemTime, PathBuf)>,
     current: Option<&Path>,
@@ -248,13 +262,14 @@ fn compress(path: &Path) -> io::Result<PathBuf> {
     let mut packed = GzEncoder::new(file, Compression::fast());
     io::copy(&mut content, &mut packed)?;
     packed.finish()?.set_modified(content.metadata()?.modified()?)?;
+
     let finished = path.with_extension("jsonl.gz");
     fs::rename(unfinished, &finished)?;
     fs::remove_file(path)?;
     Ok(finished)
 }
 
-fn lost(lines: &[u8]) {
+fn count_lost(lines: &[u8]) {
     let count = memchr::memchr_iter(b'\n', lines).count();
     counter!("ppsw_history_lost_total").increment(count as u64);
 }

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "this module owns the index and its copies")]
 
 use std::{
+    cmp::Reverse,
     fs::File,
     io::{self, Read as _, Seek as _, Write as _},
     os::unix::fs::{FileExt as _, MetadataExt as _},
@@ -18,17 +19,17 @@ use ppsw_base::MutexExt as _;
 use rustix::fs::{Mode, OFlags};
 
 use crate::{
-    files::{self, Lines, Place, Since, parse_time, time_of},
+    files::{self, EventFile, Place, Since, parse_time, time_of},
     token::{Token, Tokenizer},
 };
 
 /// A block ends with the first line after this many bytes.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// Bytes of a growing file that are read at a time.
+/// How much of a growing file is read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// Bytes at the end of a file that a search reads although they are not indexed yet.
+/// How much a search reads, at most, from the end of a file that is not indexed yet.
 const TAIL_BYTES_MAX: u64 = 16 << 20;
 
 /// The size of the index in tokens of four bytes. It is enough for a week with 400,000 messages a
@@ -36,34 +37,37 @@ const TAIL_BYTES_MAX: u64 = 16 << 20;
 const TOKENS_MAX: usize = 24 << 20;
 
 /// A search calls this regularly, and ends when it returns false.
-pub(crate) type GoesOn<'a> = &'a (dyn Fn() -> bool + Sync);
+pub(crate) type ShouldContinue<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// One pass of a search.
 pub(crate) trait Reader: Sync {
     /// Whether the lines of an indexed block may matter.
     fn wants(&self, block: &Block) -> bool;
+    /// Processes some consecutive lines of a file.
     fn read(&self, lines: &[u8]);
 }
 
 /// The index of the files in one place.
 pub struct Index {
     place: Place,
-    files: Mutex<Vec<Indexed>>,
+    files: Mutex<Vec<IndexedFile>>,
 }
 
-/// Tells whether a file is still the same. A growing file has only its inode.
+/// Recognises a file after it has been renamed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Identity {
+struct FileIdentity {
     inode: u64,
+    /// Set only for a compressed file, because an uncompressed one may still grow.
     size_and_date: Option<(u64, i64)>,
 }
 
+/// The part of the index that covers one file.
 #[derive(Clone)]
-struct Indexed {
-    identity: Identity,
+struct IndexedFile {
+    identity: FileIdentity,
     /// The file itself, or the copy of a compressed one.
     content: Arc<File>,
-    /// The oldest first.
+    /// The blocks in the order of the file.
     blocks: Vec<Arc<Block>>,
     /// The position in the file itself up to which it is indexed.
     end: u64,
@@ -73,14 +77,15 @@ struct Indexed {
     full_until: u64,
 }
 
-/// Some lines of a file.
+/// Some consecutive lines of a file, which a search either reads or skips as a whole.
 pub(crate) struct Block {
+    /// The position and the stored length of the lines in the `content` of their file.
     offset: u64,
     bytes: usize,
     /// The earliest and the latest time of its lines.
     pub(crate) first_ms: u64,
     pub(crate) last_ms: u64,
-    /// Sorted.
+    /// The tokens of all its lines, sorted and without duplicates.
     tokens: Box<[Token]>,
 }
 
@@ -103,6 +108,7 @@ impl Block {
         }
         tokens.sort_unstable();
         tokens.dedup();
+
         // Times sort as text, so only two need to be parsed.
         times.reverse();
         times.sort();
@@ -136,53 +142,59 @@ impl Index {
         let mut present = Vec::new();
         let mut result = Ok(());
         for lines in opened {
-            let identity = Identity::of(&lines)?;
+            let identity = FileIdentity::read(&lines)?;
             present.push(identity);
             let known = self.get(identity).filter(|known| known.is_usable(&lines, since));
             let indexed = match known {
                 Some(known) if lines.compressed => Ok(known),
                 Some(known) => known.extended(lines.bytes),
-                None if lines.compressed => Indexed::copy(identity, lines, &self.place, since),
-                None => Indexed::begin(identity, lines, since),
+                None if lines.compressed => IndexedFile::copy(identity, lines, &self.place, since),
+                None => IndexedFile::begin(identity, lines, since),
             };
             match indexed {
                 Ok(indexed) => self.put(indexed),
                 Err(error) => result = Err(error),
             }
         }
-        // Until now, a file that was removed has stood in for its compressed form.
-        let mut all = self.files.locked();
-        all.retain(|indexed| present.contains(&indexed.identity));
-        trim(&mut all, since, TOKENS_MAX);
+
+        // A removed file is forgotten only now, so that searches could use it while its compressed
+        // successor was being indexed.
+        let mut indexed_files = self.files.locked();
+        indexed_files.retain(|indexed| present.contains(&indexed.identity));
+        trim(&mut indexed_files, since, TOKENS_MAX);
         result
     }
 
-    /// Passes blocks to a reader, the newest first, while `goes_on` allows it. Returns whether
+    /// Passes blocks to a reader, the newest first, while `should_continue` allows it. Returns whether
     /// nothing is missing.
-    pub(crate) fn feed(&self, since: Since, reader: &dyn Reader, goes_on: GoesOn<'_>) -> bool {
+    pub(crate) fn feed(
+        &self,
+        since: Since,
+        reader: &dyn Reader,
+        should_continue: ShouldContinue<'_>,
+    ) -> bool {
         let (opened, problems) = files::open(&self.place, since);
-        let all = self.files.locked().clone();
+        let indexed_files = self.files.locked().clone();
+
+        // The newest lines are those that are not indexed yet.
         let mut is_complete = problems.is_empty();
         for lines in opened {
-            let identity = Identity::of(&lines).ok();
-            let end = all.iter().find(|it| Some(it.identity) == identity).map(|it| it.end);
-            is_complete &= match lines.compressed {
-                true => end.is_some(),
-                false => read_tail(lines, end, reader).unwrap_or(false),
-            };
+            let identity = FileIdentity::read(&lines).ok();
+            let end =
+                indexed_files.iter().find(|it| Some(it.identity) == identity).map(|it| it.end);
+            if lines.compressed {
+                is_complete &= end.is_some();
+            } else {
+                is_complete &= read_tail(lines, end, reader).unwrap_or(false);
+            }
         }
-        is_complete &= all.iter().all(|indexed| indexed.full_until <= since.0);
-        let mut blocks: Vec<(&Indexed, &Block)> = Vec::new();
-        for indexed in &all {
-            let recent = indexed.blocks.iter().rev().filter(|block| block.last_ms >= since.0);
-            blocks.extend(recent.map(|block| (indexed, &**block)));
-        }
-        blocks.sort_by_key(|(_, block)| std::cmp::Reverse(block.last_ms));
-        for (indexed, block) in blocks {
+        is_complete &= indexed_files.iter().all(|indexed| indexed.full_until <= since.0);
+
+        for (indexed, block) in newest_blocks(&indexed_files, since) {
             if !reader.wants(block) {
                 continue;
             }
-            if !goes_on() {
+            if !should_continue() {
                 return false;
             }
             match indexed.read(block) {
@@ -193,37 +205,51 @@ impl Index {
         is_complete
     }
 
-    fn get(&self, identity: Identity) -> Option<Indexed> {
+    fn get(&self, identity: FileIdentity) -> Option<IndexedFile> {
         self.files.locked().iter().find(|known| known.identity == identity).cloned()
     }
 
-    fn put(&self, indexed: Indexed) {
-        let mut all = self.files.locked();
-        all.retain(|known| known.identity != indexed.identity);
-        all.push(indexed);
+    fn put(&self, indexed: IndexedFile) {
+        let mut indexed_files = self.files.locked();
+        indexed_files.retain(|known| known.identity != indexed.identity);
+        indexed_files.push(indexed);
     }
 }
 
-impl Identity {
-    fn of(lines: &Lines) -> io::Result<Self> {
+/// Returns the blocks that have lines of the period, each with its file, the newest first.
+fn newest_blocks(files: &[IndexedFile], since: Since) -> Vec<(&IndexedFile, &Block)> {
+    let mut blocks = Vec::new();
+    for indexed in files {
+        let recent = indexed.blocks.iter().rev().filter(|block| block.last_ms >= since.0);
+        blocks.extend(recent.map(|block| (indexed, &**block)));
+    }
+    blocks.sort_by_key(|(_, block)| Reverse(block.last_ms));
+    blocks
+}
+
+impl FileIdentity {
+    fn read(lines: &EventFile) -> io::Result<Self> {
         let metadata = lines.file.metadata()?;
-        let size_and_date = lines.compressed.then(|| (metadata.len(), metadata.mtime()));
+        let size_and_date =
+            if lines.compressed { Some((metadata.len(), metadata.mtime())) } else { None };
         Ok(Self { inode: metadata.ino(), size_and_date })
     }
 }
 
-impl Indexed {
-    fn new(identity: Identity, content: File, end: u64, since: Since) -> Self {
+impl IndexedFile {
+    fn new(identity: FileIdentity, content: File, end: u64, since: Since) -> Self {
         let content = Arc::new(content);
         Self { identity, content, blocks: Vec::new(), end, from: since.0, full_until: 0 }
     }
 
-    /// It is not if the file was truncated, or if the clock was set back.
-    fn is_usable(&self, lines: &Lines, since: Since) -> bool {
+    /// Whether these blocks still cover the file and the period. They do not after the file was
+    /// truncated, or the clock was set back.
+    fn is_usable(&self, lines: &EventFile, since: Since) -> bool {
         self.end <= lines.bytes && self.from <= since.0
     }
 
-    fn begin(identity: Identity, mut lines: Lines, since: Since) -> io::Result<Self> {
+    /// Indexes an uncompressed file from the beginning of the period.
+    fn begin(identity: FileIdentity, mut lines: EventFile, since: Since) -> io::Result<Self> {
         let start = lines.file.stream_position()?;
         Self::new(identity, lines.file, start, since).extended(lines.bytes)
     }
@@ -239,35 +265,36 @@ impl Indexed {
                 rest = &rest[length..];
                 self.end += length as u64;
             }
-            match (rest.len() == text.len(), text.len() == READ_BYTES) {
-                // No event is as long as this, so the file is damaged here.
-                (true, true) => self.end += READ_BYTES as u64,
-                (true, false) => break,
-                (false, _) => {}
+
+            let has_found_block = rest.len() < text.len();
+            if has_found_block {
+                continue;
             }
+            if text.len() < READ_BYTES {
+                break;
+            }
+            // No event is as long as this, so the file is damaged here.
+            self.end += READ_BYTES as u64;
         }
         Ok(self)
     }
 
-    fn copy(identity: Identity, lines: Lines, place: &Place, since: Since) -> io::Result<Self> {
+    /// Indexes a compressed file, and copies its blocks into a temporary one.
+    fn copy(
+        identity: FileIdentity,
+        lines: EventFile,
+        place: &Place,
+        since: Since,
+    ) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let copy = File::from(rustix::fs::open(&place.dir, flags, Mode::RUSR | Mode::WUSR)?);
         let mut indexed = Self::new(identity, copy, lines.bytes, since);
-        let mut offset = 0;
+
         let mut result = Ok(());
-        let mut add = |lines: &[u8]| -> io::Result<()> {
-            let mut packed = DeflateEncoder::new(Vec::new(), Compression::fast());
-            packed.write_all(lines)?;
-            let packed = packed.finish()?;
-            indexed.content.write_all_at(&packed, offset)?;
-            indexed.blocks.push(Arc::new(Block::new(lines, offset, packed.len())));
-            offset += packed.len() as u64;
-            Ok(())
-        };
         lines.read(|mut rest| {
             while !rest.is_empty() && result.is_ok() {
                 let (block, later) = rest.split_at(block_length(rest).unwrap_or(rest.len()));
-                result = add(block);
+                result = indexed.append_compressed(block);
                 rest = later;
             }
             result.is_ok()
@@ -275,6 +302,19 @@ impl Indexed {
         result.map(|()| indexed)
     }
 
+    /// Compresses some lines, and appends them to the copy as a block.
+    fn append_compressed(&mut self, lines: &[u8]) -> io::Result<()> {
+        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(lines)?;
+        let compressed = encoder.finish()?;
+
+        let offset = self.blocks.last().map_or(0, |last| last.offset + last.bytes as u64);
+        self.content.write_all_at(&compressed, offset)?;
+        self.blocks.push(Arc::new(Block::new(lines, offset, compressed.len())));
+        Ok(())
+    }
+
+    /// Returns the lines of a block, uncompressed.
     fn read(&self, block: &Block) -> io::Result<Vec<u8>> {
         let mut stored = vec![0; block.bytes];
         self.content.read_exact_at(&mut stored, block.offset)?;
@@ -287,16 +327,19 @@ impl Indexed {
     }
 }
 
-/// Returns the length of the first block of a text. `None`: the text is too short for one.
+/// Returns the length of the first block of a text, or `None` if the text is too short for one.
 fn block_length(text: &[u8]) -> Option<usize> {
-    Some(BLOCK_BYTES + memchr(b'\n', text.get(BLOCK_BYTES..)?)? + 1)
+    let line_end = memchr(b'\n', text.get(BLOCK_BYTES..)?)?;
+    Some(BLOCK_BYTES + line_end + 1)
 }
 
 /// Iterates over the lines of a block, the last one first.
 pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let text =
-            Some(lines.strip_suffix(b"\n").unwrap_or(lines)).filter(|_| !lines.is_empty())?;
+        if lines.is_empty() {
+            return None;
+        }
+        let text = lines.strip_suffix(b"\n").unwrap_or(lines);
         let start = memrchr(b'\n', text).map_or(0, |end| end + 1);
         lines = &text[..start];
         Some(&text[start..])
@@ -304,7 +347,7 @@ pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Reads the part of a file that is not indexed yet. Returns false if only its end was read.
-fn read_tail(mut lines: Lines, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
+fn read_tail(mut lines: EventFile, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
     let first = indexed.filter(|end| *end <= lines.bytes).unwrap_or(lines.file.stream_position()?);
     let start = first.max(lines.bytes.saturating_sub(TAIL_BYTES_MAX));
     let mut tail = vec![0; lines.bytes.saturating_sub(start) as usize];
@@ -313,23 +356,25 @@ fn read_tail(mut lines: Lines, indexed: Option<u64>, reader: &dyn Reader) -> io:
     Ok(start == first)
 }
 
-/// Drops the blocks that are too old, and then the oldest ones that do not fit.
-fn trim(all: &mut [Indexed], since: Since, mut room: usize) {
-    let newest = |indexed: &Indexed| indexed.blocks.last().map(|block| block.last_ms);
-    all.sort_by_cached_key(|indexed| std::cmp::Reverse(newest(indexed)));
-    for indexed in all {
+/// Drops the blocks that are too old, and then the oldest ones that exceed the `room` for tokens.
+fn trim(indexed_files: &mut [IndexedFile], since: Since, mut room: usize) {
+    indexed_files
+        .sort_by_cached_key(|indexed| Reverse(indexed.blocks.last().map(|block| block.last_ms)));
+    for indexed in indexed_files {
         let old = indexed.blocks.iter().take_while(|block| block.last_ms < since.0).count();
         if old > 0 {
             indexed.blocks.drain(..old);
             indexed.from = since.0;
         }
-        let is_too_much = |block: &Arc<Block>| {
+
+        for index in (0..indexed.blocks.len()).rev() {
+            let block = &indexed.blocks[index];
             room = room.saturating_sub(block.tokens.len());
-            room == 0
-        };
-        if let Some(last) = indexed.blocks.iter().rposition(is_too_much) {
-            indexed.full_until = indexed.blocks[last].last_ms;
-            indexed.blocks.drain(..=last);
+            if room == 0 {
+                indexed.full_until = block.last_ms;
+                indexed.blocks.drain(..=index);
+                break;
+            }
         }
     }
 }

@@ -11,7 +11,8 @@ use crate::event::Kind;
 pub struct Line<'a>(&'a mut Vec<u8>);
 
 impl<'a> Line<'a> {
-    /// Begins a line with what all of them have. `entry` is a partition, and an index in its log.
+    /// Begins a line with the members that every event has. `entry` is a partition, and an index in
+    /// its log.
     pub fn begin(
         lines: &'a mut Vec<u8>,
         time: &str,
@@ -24,7 +25,7 @@ impl<'a> Line<'a> {
         lines.extend_from_slice(b",\"event\":");
         json(lines, kind);
         let mut line = Self(lines);
-        // The id comes early, where `Id::of_line` finds it.
+        // The id comes early, where `Id::find_in_line` finds it.
         line.text("id", id).number("partition", entry.0.into()).number("index", entry.1);
         line
     }
@@ -100,7 +101,7 @@ fn string(out: &mut Vec<u8>, text: &str) {
 }
 
 fn json(out: &mut Vec<u8>, value: impl serde::Serialize) {
-    // Neither a text nor a number nor a `Vec` can fail.
+    // Texts and numbers can always be serialised, and writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(out, &value);
 }
 

@@ -5,6 +5,10 @@ use memchr::{memchr, memchr2, memrchr};
 /// Bytes of log lines, roughly from frequent to rare. All others are rarer.
 const FREQUENT: &[u8] = b"\"e,:0t1n2iaro3sd4l5m-.6c7p89hu@g_ yb";
 
+fn rarity(byte: u8) -> usize {
+    FREQUENT.iter().position(|frequent| *frequent == byte).unwrap_or(FREQUENT.len())
+}
+
 /// A text to search for, in upper and lower case.
 #[derive(Clone, Debug)]
 pub struct Needle {
@@ -15,17 +19,16 @@ pub struct Needle {
 }
 
 impl Needle {
-    /// An empty text is in every line.
+    /// Prepares the search for a text. An empty text matches every line.
     #[must_use]
     pub fn new(text: &str) -> Self {
         let text = text.to_ascii_lowercase().into_bytes();
-        let rank = |byte: &u8| FREQUENT.iter().position(|b| b == byte).unwrap_or(FREQUENT.len());
-        let rarest = (0..text.len()).max_by_key(|at| text.get(*at).map(rank)).unwrap_or(0);
+        let rarest = (0..text.len()).max_by_key(|at| rarity(text[*at])).unwrap_or(0);
         Self { text, rarest }
     }
 
-    /// Returns the longest text that each address has which matches a pattern with `*`, however the
-    /// address is written in JSON. The domain does not count if it has two spellings.
+    /// Returns the longest literal part of a pattern with `*` that JSON does not escape. Every
+    /// matching address contains it. An international domain is left out, as it has two spellings.
     #[must_use]
     pub fn of_pattern(pattern: &str) -> Self {
         let (local, domain) = pattern.rsplit_once('@').unwrap_or((pattern, ""));
@@ -35,7 +38,7 @@ impl Needle {
         Self::new(parts.max_by_key(|part| part.len()).unwrap_or_default())
     }
 
-    /// Number of bytes: the more, the fewer lines have the text by chance.
+    /// Returns the length in bytes. The longer a text is, the fewer lines have it by chance.
     #[must_use]
     pub fn len(&self) -> usize {
         self.text.len()

@@ -13,15 +13,16 @@ use crate::{
 pub struct Party {
     /// Their names for SMTP AUTH, in the form of [`AddrSpec::key`].
     pub users: Vec<String>,
-    /// In the same form. Each also stands for its forms with a suffix.
+    /// Their addresses, in the same form. Each also stands for its variants with a suffix.
     pub addresses: Vec<String>,
-    /// The characters that begin a suffix. `None`: `+`.
+    /// The characters that begin a suffix. The default is `+`.
     pub delimiters: Option<String>,
     /// The personalities that serve only the site's own hosts.
     pub personalities: Vec<String>,
 }
 
 impl Party {
+    /// Whether an address is one of the person's, with or without a suffix.
     #[must_use]
     pub fn owns(&self, address: &str) -> bool {
         let key = AddrSpec::new(address).key();
@@ -36,13 +37,16 @@ impl Party {
     /// Only the history of that address can tell whether the account is really theirs.
     #[must_use]
     pub fn may_concern(&self, event: &Event) -> bool {
-        let is_known = |owner: Owner| owner.account().is_some_and(|id| self.owns(&id.address));
         let is_from_inside = self.personalities.contains(&event.personality);
         self.receives(event)
             || self.has_sent(event)
-            || event.owners().any(|(_, owner)| is_known(owner))
-            || !self.users.is_empty() && is_known(event.user_owner())
-            || is_from_inside && is_known(event.sender_owner())
+            || event.owners().any(|(_, owner)| self.may_be(&owner))
+            || (!self.users.is_empty() && self.may_be(&event.user_owner()))
+            || (is_from_inside && self.may_be(&event.sender_owner()))
+    }
+
+    fn may_be(&self, owner: &Owner) -> bool {
+        owner.account().is_some_and(|id| self.owns(&id.address))
     }
 
     /// Whether an event names this person as a recipient.
@@ -57,17 +61,17 @@ impl Party {
     pub fn has_sent(&self, event: &Event) -> bool {
         let is_original =
             matches!(event.kind, Kind::Arrival | Kind::Rejection) && event.about.is_empty();
-        is_original
-            && match event.authenticated.as_str() {
-                "" => {
-                    self.personalities.contains(&event.personality)
-                        && event.sender.as_ref().is_some_and(|sender| self.owns(sender))
-                }
-                user => self.users.contains(&AddrSpec::new(user).key()),
-            }
+        if !is_original {
+            return false;
+        }
+        if !event.authenticated.is_empty() {
+            return self.users.contains(&AddrSpec::new(&event.authenticated).key());
+        }
+        self.personalities.contains(&event.personality)
+            && event.sender.as_ref().is_some_and(|sender| self.owns(sender))
     }
 
-    /// Returns tokens of which each line of this person has one.
+    /// Returns the person's tokens. Every line that concerns them has at least one of these.
     #[must_use]
     pub fn tokens(&self) -> Vec<Token> {
         let addresses = self.addresses.iter().filter_map(|address| Token::address(address));

@@ -1,6 +1,13 @@
 //! Puts the events of a message together: what became of each recipient.
+//!
+//! Events come from two sources. The mail log has the details, but only on the node that did the
+//! work. The message history is on every replica, and refers to recipients by their numbers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use ppsw_base::{Owner, UnixMs};
 use ppsw_mail::{AddrSpec, message::date::rfc3339};
@@ -16,6 +23,7 @@ pub struct Collected {
 }
 
 impl Collected {
+    /// Adds the events in some JSON lines.
     pub fn add(&mut self, lines: &[u8]) {
         // A line may be damaged or incomplete.
         for event in lines.split(|byte| *byte == b'\n').filter_map(Event::parse) {
@@ -68,7 +76,14 @@ pub struct End {
     pub reply: String,
 }
 
-/// State of an address. If a recipient led to several, the first of their states is its own.
+impl End {
+    fn at(event: &Event, state: State, reply: &str) -> Self {
+        Self { state, time: event.time.clone(), host: event.host.clone(), reply: reply.to_owned() }
+    }
+}
+
+/// The state of an address. A recipient that has led to several addresses takes whichever of their
+/// states comes first in this list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     #[default]
@@ -100,20 +115,24 @@ impl State {
 }
 
 impl MessageHistory {
-    /// Returns `None` if the message was never accepted.
+    /// Replays the events of one message. Returns `None` if the message was never accepted.
     pub fn new(events: Vec<Event>) -> Option<Self> {
         let events = without_repetitions(events);
         let first = events.first()?;
-        let arrival = Some(first).filter(|event| event.kind == Kind::Arrival);
-        let is_logged = events.iter().any(|event| event.partition == 0);
+        let arrival = if first.kind == Kind::Arrival { Some(first) } else { None };
+        let is_logged = events.iter().any(is_from_mail_log);
         if !is_logged && events.iter().any(|event| event.kind == Kind::Abort) {
             return None;
         }
+
         let mut progress = Progress::new(arrival);
-        events.iter().for_each(|event| progress.add(event));
+        for event in &events {
+            progress.add(event);
+        }
         let known = arrival.cloned().unwrap_or_default();
         let mut recipients = progress.end();
         add_facts_of_arrival(&mut recipients, &known);
+
         let sender = events.iter().find_map(|event| event.sender.clone());
         let received = match arrival {
             Some(arrival) => arrival.time.clone(),
@@ -148,6 +167,7 @@ fn add_facts_of_arrival(recipients: &mut Vec<Recipient>, arrival: &Event) {
             recipient.given.clone_from(given);
         }
     }
+
     let end = End {
         state: State::Replaced,
         time: arrival.time.clone(),
@@ -174,45 +194,79 @@ fn without_repetitions(mut events: Vec<Event>) -> Vec<Event> {
     events.sort();
     // While a log is being compressed, it is there twice.
     events.dedup();
-    // All replicas have the same entries, with times of their own. The first is the best.
+
+    // All replicas record the same entries, each with its own time. The earliest is most accurate.
     let mut entries = BTreeSet::new();
     events.retain(|event| {
         let entry = Event { time: String::new(), ..event.clone() };
-        event.partition == 0 || entries.insert(entry)
+        is_from_mail_log(event) || entries.insert(entry)
     });
-    // The mail log says more than the message history.
-    let what = |event: &Event| {
-        (event.kind, same(&event.address), event.next_due.clone(), event.verb.clone())
-    };
+
+    // If both sources have an event, that of the mail log is kept, because it has more details.
     let logged: BTreeSet<_> =
-        events.iter().filter(|event| event.partition == 0).map(what).collect();
-    events.retain(|event| event.partition == 0 || !logged.contains(&what(event)));
-    // Clocks of nodes differ.
+        events.iter().filter(|event| is_from_mail_log(event)).map(EventKey::new).collect();
+    events.retain(|event| is_from_mail_log(event) || !logged.contains(&EventKey::new(event)));
+
+    // The arrival must come first even if the clocks of the nodes differ.
     events.sort_by_key(|event| event.kind != Kind::Arrival);
     events
 }
 
-/// The same text for all spellings of an address.
-fn same(address: &str) -> String {
+/// Only the events of the message history have a partition.
+fn is_from_mail_log(event: &Event) -> bool {
+    event.partition == 0
+}
+
+/// The fields by which the same event is recognised in the mail log and in the message history.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EventKey {
+    kind: Kind,
+    address: String,
+    next_due: String,
+    verb: String,
+}
+
+impl EventKey {
+    fn new(event: &Event) -> Self {
+        Self {
+            kind: event.kind,
+            address: address_key(&event.address),
+            next_due: event.next_due.clone(),
+            verb: event.verb.clone(),
+        }
+    }
+}
+
+/// Returns the same text for all spellings of an address.
+fn address_key(address: &str) -> String {
     AddrSpec::new(address).key()
+}
+
+/// A recipient that was replaced in the queue by several new ones.
+struct Expansion {
+    /// The number of the old recipient.
+    from: u32,
+    /// The numbers of the new recipients.
+    into: Range<u32>,
 }
 
 /// The recipients of a message, up to one of its events.
 #[derive(Default)]
 struct Progress {
-    /// Addresses, each with the ends of all that it led to.
+    /// Each recipient, with the latest result for each address to which it has led.
     recipients: Vec<(String, BTreeMap<String, End>)>,
     /// Indexes of recipients, by address. After a redirection, the new address leads there, too.
     by_address: BTreeMap<String, Vec<usize>>,
     /// Number of recipients when the message arrived, if that is known.
     accepted: Option<u32>,
-    /// Number of the first new recipient, how many there are, and the number of the old one.
-    expansions: Vec<(u32, u32, u32)>,
+    expansions: Vec<Expansion>,
     /// Indexes of the recipients that an operator has redirected.
     redirected: BTreeSet<usize>,
+    /// The operator's hold that is in force, if any.
     held: Option<End>,
     /// The last time that an operator gave recipients up.
     given_up: Option<End>,
+    /// The time at which the message left the queue.
     completed: Option<String>,
 }
 
@@ -231,52 +285,53 @@ impl Progress {
     fn add_recipient(&mut self, address: &str) -> usize {
         let index = self.recipients.len();
         self.recipients.push((address.to_owned(), BTreeMap::new()));
-        self.by_address.entry(same(address)).or_default().push(index);
+        self.by_address.entry(address_key(address)).or_default().push(index);
         index
     }
 
     fn add(&mut self, event: &Event) {
-        let end = |state, reply: &str| End {
-            state,
-            time: event.time.clone(),
-            host: event.host.clone(),
-            reply: reply.to_owned(),
-        };
         match event.kind {
             Kind::Arrival if event.discarded => {
-                let discarded = end(State::Bounced, "accepted and discarded by the policy");
+                let discarded =
+                    End::at(event, State::Bounced, "accepted and discarded by the policy");
                 for (address, ends) in &mut self.recipients {
                     ends.insert(address.clone(), discarded.clone());
                 }
             }
-            Kind::Delivery => self.tried(event, &end(State::Delivered, &event.text)),
-            Kind::Failure => self.tried(event, &end(State::Bounced, &event.text)),
-            Kind::Deferral => self.tried(event, &end(State::Deferred, &event.text)),
-            Kind::Operator => self.operated(event, end),
+            Kind::Delivery => self.add_attempt(event, State::Delivered),
+            Kind::Failure => self.add_attempt(event, State::Bounced),
+            Kind::Deferral => self.add_attempt(event, State::Deferred),
+            Kind::Operator => self.add_operation(event),
             Kind::Completion => self.completed = Some(event.time.clone()),
             Kind::Expansion => {
                 let from = event.numbers.first().copied().unwrap_or_default();
-                self.expansions.push((event.first, event.count, from));
+                let into = event.first..event.first.saturating_add(event.count);
+                self.expansions.push(Expansion { from, into });
             }
-            Kind::Finish => {
-                for number in &event.numbers {
-                    // Without an attempt of its own, it has shared the delivery of another one.
-                    let expanded = self.expansions.iter().any(|(.., from)| from == number);
-                    if let Some(index) = self.numbered(*number).filter(|_| !expanded)
-                        && let Some((address, ends)) = self.recipients.get_mut(index)
-                        && ends.is_empty()
-                    {
-                        ends.insert(address.clone(), end(State::Delivered, ""));
-                    }
-                }
-            }
+            Kind::Finish => self.add_finish(event),
             Kind::Arrival | Kind::BounceDropped | Kind::OutcomeLost | Kind::Abort | Kind::Other => {
             }
             Kind::Change | Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => {}
         }
     }
 
-    fn tried(&mut self, event: &Event, end: &End) {
+    /// Marks finished recipients as delivered if they had no attempt of their own, because they
+    /// have shared the delivery of another one.
+    fn add_finish(&mut self, event: &Event) {
+        for &number in &event.numbers {
+            let is_expanded = self.expansions.iter().any(|expansion| expansion.from == number);
+            if !is_expanded
+                && let Some(index) = self.original_recipient(number)
+                && let Some((address, ends)) = self.recipients.get_mut(index)
+                && ends.is_empty()
+            {
+                ends.insert(address.clone(), End::at(event, State::Delivered, ""));
+            }
+        }
+    }
+
+    fn add_attempt(&mut self, event: &Event, state: State) {
+        let end = End::at(event, state, &event.text);
         for index in self.concerned(event) {
             if let Some((_, ends)) = self.recipients.get_mut(index) {
                 ends.insert(event.address.clone(), end.clone());
@@ -286,13 +341,13 @@ impl Progress {
 
     /// Returns the recipients that led to the address of an attempt.
     fn concerned(&mut self, event: &Event) -> Vec<usize> {
-        let numbered: Vec<usize> =
-            event.numbers.iter().filter_map(|number| self.numbered(*number)).collect();
-        if !numbered.is_empty() {
-            return numbered;
+        let original_recipient: Vec<usize> =
+            event.numbers.iter().filter_map(|number| self.original_recipient(*number)).collect();
+        if !original_recipient.is_empty() {
+            return original_recipient;
         }
         let address = event.parents.first().unwrap_or(&event.address);
-        match self.by_address.get(&same(address)) {
+        match self.by_address.get(&address_key(address)) {
             Some(known) => known.clone(),
             None if self.accepted == Some(1) => vec![0],
             None => vec![self.add_recipient(address)],
@@ -300,39 +355,43 @@ impl Progress {
     }
 
     /// Returns the accepted recipient from which one with this number comes.
-    fn numbered(&self, mut number: u32) -> Option<usize> {
+    fn original_recipient(&self, mut number: u32) -> Option<usize> {
         let accepted = self.accepted?;
         while number >= accepted {
-            let from = self.expansions.iter().find(|(first, count, from)| {
-                (*first..first.saturating_add(*count)).contains(&number) && *from < number
-            });
-            number = from?.2;
+            let expansion =
+                self.expansions.iter().find(|it| it.into.contains(&number) && it.from < number)?;
+            number = expansion.from;
         }
         usize::try_from(number).ok()
     }
 
-    fn operated(&mut self, event: &Event, end: impl Fn(State, &str) -> End) {
+    fn add_operation(&mut self, event: &Event) {
         let by = if event.by.is_empty() { "an operator" } else { &event.by };
         let colon = if event.reason.is_empty() { "" } else { ": " };
-        let what = format!("{} by {by}{colon}{}", event.verb, event.reason);
+        let description = format!("{} by {by}{colon}{}", event.verb, event.reason);
+
         let mut concerned: Vec<usize> =
-            event.numbers.iter().filter_map(|number| self.numbered(*number)).collect();
+            event.numbers.iter().filter_map(|number| self.original_recipient(*number)).collect();
         for address in &event.addresses {
-            concerned.extend(self.by_address.get(&same(address)).into_iter().flatten());
+            concerned.extend(self.by_address.get(&address_key(address)).into_iter().flatten());
         }
+
         match event.verb.as_str() {
-            "held" => self.held = Some(end(State::Held, &what)),
+            "held" => self.held = Some(End::at(event, State::Held, &description)),
             "released" if event.addresses.is_empty() => self.held = None,
             // These recipients have got a copy, which is a message of its own.
             "released" => {
                 for index in concerned {
                     if let Some((address, ends)) = self.recipients.get_mut(index) {
-                        ends.insert(address.clone(), end(State::Delivered, &what));
+                        ends.insert(
+                            address.clone(),
+                            End::at(event, State::Delivered, &description),
+                        );
                     }
                 }
             }
             "bounced" | "dropped" => {
-                let given_up = end(State::Bounced, &what);
+                let given_up = End::at(event, State::Bounced, &description);
                 for index in concerned {
                     if let Some((address, ends)) = self.recipients.get_mut(index) {
                         ends.retain(|_, end| end.state.is_final());
@@ -348,49 +407,58 @@ impl Progress {
                     }
                 }
                 self.redirected.extend(&concerned);
-                self.by_address.entry(same(&event.to)).or_default().extend(concerned);
+                self.by_address.entry(address_key(&event.to)).or_default().extend(concerned);
             }
             _ => {}
         }
     }
 
+    /// Returns the result for the recipients of a completed message that have none of their own.
+    ///
+    /// Either an operator has given up so many that the log does not name them all, or they have
+    /// shared the delivery of another recipient.
+    fn end_after_completion(&self) -> Option<End> {
+        let time = self.completed.as_ref()?;
+        let ends = self.recipients.iter().flat_map(|(_, ends)| ends.values());
+        let last_delivery =
+            ends.filter(|end| end.state == State::Delivered).max_by_key(|end| &end.time);
+        Some(match self.given_up.as_ref().or(last_delivery) {
+            Some(end) => end.clone(),
+            None => End { state: State::Delivered, time: time.clone(), ..End::default() },
+        })
+    }
+
     /// Returns the state of each recipient after the last event.
     fn end(self) -> Vec<Recipient> {
-        let shared = self.recipients.iter().flat_map(|(_, ends)| ends.values());
-        let shared =
-            shared.filter(|end| end.state == State::Delivered).max_by(|a, b| a.time.cmp(&b.time));
-        // A finished recipient without an end of its own: its line is among those that were left out because an operator gave
-        // up very many, or it has shared the delivery of another recipient.
-        let finished = self.completed.as_ref().map(|time| {
-            let known = self.given_up.as_ref().or(shared).cloned();
-            known.unwrap_or_else(|| End {
-                state: State::Delivered,
-                time: time.clone(),
-                ..End::default()
-            })
-        });
-        let recipients =
-            self.recipients.into_iter().enumerate().map(|(index, (address, mut ends))| {
-                // An address that was deferred, and to which the recipient later no longer led.
-                if finished.is_some() && ends.values().any(|end| end.state.is_final()) {
-                    ends.retain(|_, end| end.state.is_final());
-                }
-                // The latest of those with the first state.
-                let end = ends
-                    .values()
-                    .min_by(|a, b| a.state.cmp(&b.state).then(b.time.cmp(&a.time)))
-                    .cloned();
-                let mut end = end.unwrap_or_default();
-                if !end.state.is_final() {
-                    end = finished.as_ref().or(self.held.as_ref()).cloned().unwrap_or(end);
-                }
-                let is_itself = ends.keys().all(|led| same(led) == same(&address));
-                let led_to = if is_itself { BTreeMap::new() } else { ends };
-                let given = address.clone();
-                let is_redirected = self.redirected.contains(&index);
-                Recipient { address, end, led_to, given, owner: Owner::Unrecorded, is_redirected }
+        let finished = self.end_after_completion();
+        let mut recipients = Vec::with_capacity(self.recipients.len());
+        for (index, (address, mut ends)) in self.recipients.into_iter().enumerate() {
+            // An address that is still deferred after completion is one to which the recipient no
+            // longer led at a later attempt.
+            if finished.is_some() && ends.values().any(|end| end.state.is_final()) {
+                ends.retain(|_, end| end.state.is_final());
+            }
+
+            // The least advanced state counts, and among equal states the latest result.
+            let end = ends.values().min_by_key(|end| (end.state, Reverse(&end.time)));
+            let mut end = end.cloned().unwrap_or_default();
+            if !end.state.is_final()
+                && let Some(overall) = finished.as_ref().or(self.held.as_ref())
+            {
+                end = overall.clone();
+            }
+
+            let is_itself = ends.keys().all(|target| address_key(target) == address_key(&address));
+            recipients.push(Recipient {
+                given: address.clone(),
+                address,
+                end,
+                led_to: if is_itself { BTreeMap::new() } else { ends },
+                owner: Owner::Unrecorded,
+                is_redirected: self.redirected.contains(&index),
             });
-        recipients.collect()
+        }
+        recipients
     }
 }
 
@@ -540,14 +608,14 @@ mod tests {
 
     #[test]
     fn replicas_know_what_dead_nodes_did() {
-        let numbered = |number, event: Event| Event { numbers: vec![number], ..event };
+        let original_recipient = |number, event: Event| Event { numbers: vec![number], ..event };
         let expansion = at(1, Kind::Expansion, |event| (event.first, event.count) = (2, 2));
         let mut events = vec![
             kept(1, arrival(&["list@x", "b@x"])),
-            kept(2, numbered(0, expansion)),
-            kept(3, numbered(2, attempt(2, Delivery, &[], "m@y"))),
-            kept(3, numbered(3, attempt(2, Deferral, &[], "n@y"))),
-            kept(3, numbered(1, attempt(2, Deferral, &[], "b@x"))),
+            kept(2, original_recipient(0, expansion)),
+            kept(3, original_recipient(2, attempt(2, Delivery, &[], "m@y"))),
+            kept(3, original_recipient(3, attempt(2, Deferral, &[], "n@y"))),
+            kept(3, original_recipient(1, attempt(2, Deferral, &[], "b@x"))),
             kept(3, at(2, Kind::Finish, |event| event.numbers = vec![0, 2])),
         ];
         // Another replica applied the same entries later.
@@ -559,7 +627,7 @@ mod tests {
         assert_eq!(MessageHistory::new(events.clone()).unwrap().events.len(), 6);
         // The next leader logs what it does, and its replicas know the same.
         events.push(attempt(8, Delivery, &["list@x"], "n@y"));
-        events.push(kept(9, numbered(3, attempt(8, Delivery, &[], "n@y"))));
+        events.push(kept(9, original_recipient(3, attempt(8, Delivery, &[], "n@y"))));
         let history = MessageHistory::new(events).unwrap();
         assert_eq!(history.recipients[0].end.state, State::Delivered);
         assert_eq!(history.events.iter().filter(|event| event.time.contains(":08.")).count(), 1);

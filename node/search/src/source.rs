@@ -8,8 +8,8 @@ use std::{
 use ppsw_base::MutexExt as _;
 
 use crate::{
-    files::{self, Place, Since},
-    index::{GoesOn, Index, Reader},
+    files::{self, EventFile, Place, Since},
+    index::{Index, Reader, ShouldContinue},
 };
 
 /// The problem of a search that has run out of time, or whose index has gaps.
@@ -29,50 +29,63 @@ impl Source {
         &self,
         since: Since,
         reader: &dyn Reader,
-        goes_on: GoesOn<'_>,
+        should_continue: ShouldContinue<'_>,
     ) -> Vec<String> {
         match self {
             Self::Indexed(index) => {
-                let is_complete = index.feed(since, reader, goes_on);
+                let is_complete = index.feed(since, reader, should_continue);
                 if is_complete { Vec::new() } else { vec![INCOMPLETE.to_owned()] }
             }
-            Self::Scanned { place, threads } => scan(place, *threads, since, reader, goes_on),
+            Self::Scanned { place, threads } => {
+                scan(place, *threads, since, reader, should_continue)
+            }
         }
     }
 }
 
+/// Reads all files of the period on several threads, and returns the problems with them.
 fn scan(
     place: &Place,
     threads: usize,
     since: Since,
     reader: &dyn Reader,
-    goes_on: GoesOn<'_>,
+    should_continue: ShouldContinue<'_>,
 ) -> Vec<String> {
     let (files, problems) = files::open(place, since);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let threads = threads.min(cores).min(files.len());
     let files = Mutex::new(files.into_iter());
     let problems = Mutex::new(problems);
-    let work = || {
-        while goes_on() {
-            let Some(file) = files.locked().next() else { return };
-            let path = file.path.display().to_string();
-            let read = file.read(|lines| {
-                reader.read(lines);
-                goes_on()
-            });
-            if let Err(error) = read {
-                problems.locked().push(format!("{path} was not read to its end: {error}"));
-            }
-        }
-        problems.locked().push(INCOMPLETE.to_owned());
-    };
+
     thread::scope(|scope| {
         for _ in 1..threads {
             // If no thread can be started, this one reads all files.
-            let _ = thread::Builder::new().name("search".to_owned()).spawn_scoped(scope, work);
+            let thread = thread::Builder::new().name("search".to_owned());
+            let _ = thread
+                .spawn_scoped(scope, || read_files(&files, reader, should_continue, &problems));
         }
-        work();
+        read_files(&files, reader, should_continue, &problems);
     });
     problems.locked().clone()
+}
+
+/// Takes files from a shared queue and reads them, until none is left or the search must end.
+fn read_files(
+    files: &Mutex<impl Iterator<Item = EventFile>>,
+    reader: &dyn Reader,
+    should_continue: ShouldContinue<'_>,
+    problems: &Mutex<Vec<String>>,
+) {
+    while should_continue() {
+        let Some(file) = files.locked().next() else { return };
+        let path = file.path.display().to_string();
+        let read = file.read(|lines| {
+            reader.read(lines);
+            should_continue()
+        });
+        if let Err(error) = read {
+            problems.locked().push(format!("{path} was not read to its end: {error}"));
+        }
+    }
+    problems.locked().push(INCOMPLETE.to_owned());
 }

@@ -7,54 +7,43 @@ use crate::{
     progress::MessageHistory,
 };
 
-/// Addresses in one line.
+/// The most addresses that one line names.
 const ADDRESSES_MAX: usize = 5;
 
 /// Returns the events that are worth telling, each with its text. `list_transport` is the name of the
 /// transport that leads to the list program.
 pub fn timeline<'a>(history: &'a MessageHistory, list_transport: &str) -> Vec<(&'a Event, String)> {
-    // Nobody is told of a dropped recipient, so this is no bounce.
     let operated = history.events.iter().filter(|event| event.verb == "dropped");
     let dropped: BTreeSet<&String> = operated.flat_map(|event| &event.addresses).collect();
-    let is_shown =
-        |event: &&Event| event.kind != Kind::Failure || !dropped.contains(&event.address);
-    let shown = history.events.iter().filter(is_shown);
-    shown.filter_map(|event| Some((event, describe(event, list_transport)?))).collect()
+
+    let mut timeline = Vec::new();
+    for event in &history.events {
+        // Nobody is told of a dropped recipient, so its failure must not appear as a bounce.
+        if event.kind == Kind::Failure && dropped.contains(&event.address) {
+            continue;
+        }
+        if let Some(text) = describe(event, list_transport) {
+            timeline.push((event, text));
+        }
+    }
+    timeline
 }
 
 /// Returns `None` for events that add nothing to the others.
 fn describe(event: &Event, list_transport: &str) -> Option<String> {
-    let attempt = |what: &str| {
-        let via = match event.parents.first() {
-            Some(recipient) => format!(" for {recipient}"),
-            None => String::new(),
-        };
-        format!("{what} {}{via}{}", event.address, answer(&event.host, &event.text))
-    };
     Some(match event.kind {
         Kind::Arrival => arrival(event),
         // The text says whether the list has distributed, held or discarded the message.
         Kind::Delivery if event.transport == list_transport && event.host.is_empty() => {
-            attempt("handled by the list")
+            attempt(event, "handled by the list")
         }
-        Kind::Delivery => attempt("delivered to"),
-        Kind::Failure => attempt("bounced:"),
-        Kind::Deferral => attempt("deferred:"),
-        Kind::Operator => {
-            // Replicas do not know who it was. They also see that a message became due.
-            if event.by.is_empty() && event.verb == "released" {
-                return None;
-            }
-            let by = if event.by.is_empty() { "an operator" } else { &event.by };
-            let mut text = format!("{} by {by}{}", event.verb, addresses(&event.addresses));
-            if !event.to.is_empty() {
-                text += &format!(" to {}", event.to);
-            }
-            if !event.reason.is_empty() {
-                text += &format!(": {}", event.reason);
-            }
-            text
-        }
+        Kind::Delivery => attempt(event, "delivered to"),
+        Kind::Failure => attempt(event, "bounced:"),
+        Kind::Deferral => attempt(event, "deferred:"),
+        // A release without a name comes from a replica, which records the same when a message
+        // merely becomes due.
+        Kind::Operator if event.by.is_empty() && event.verb == "released" => return None,
+        Kind::Operator => operation(event),
         Kind::BounceDropped => "dropped, because this report cannot be delivered".to_owned(),
         Kind::Change => event.text.to_string(),
         Kind::OutcomeLost => {
@@ -65,6 +54,26 @@ fn describe(event: &Event, list_transport: &str) -> Option<String> {
         }
         Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => return None,
     })
+}
+
+fn attempt(event: &Event, result: &str) -> String {
+    let via = match event.parents.first() {
+        Some(recipient) => format!(" for {recipient}"),
+        None => String::new(),
+    };
+    format!("{result} {}{via}{}", event.address, answer(&event.host, &event.text))
+}
+
+fn operation(event: &Event) -> String {
+    let by = if event.by.is_empty() { "an operator" } else { &event.by };
+    let mut text = format!("{} by {by}{}", event.verb, addresses(&event.addresses));
+    if !event.to.is_empty() {
+        text += &format!(" to {}", event.to);
+    }
+    if !event.reason.is_empty() {
+        text += &format!(": {}", event.reason);
+    }
+    text
 }
 
 fn arrival(event: &Event) -> String {

@@ -7,6 +7,12 @@ use memchr::{memchr_iter, memchr3, memmem};
 
 use crate::event::Id;
 
+const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+const FNV_PRIME: u32 = 0x0100_0193;
+
+/// The kind of an event is within this many bytes from the start of its line.
+const KIND_WITHIN_BYTES: usize = 100;
+
 /// The hash of a word. It is never stored on disk, so it may change between versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(u32);
@@ -17,21 +23,25 @@ impl Token {
     #[must_use]
     pub fn address(address: &str) -> Option<Self> {
         let address = address.as_bytes();
-        Some(around(address, memchr_iter(b'@', address).next_back()?)[0])
+        let at = memchr_iter(b'@', address).next_back()?;
+        let [token, _domain] = address_tokens(address, at);
+        Some(token)
     }
 
     /// Returns the token that all addresses in a domain have.
     #[must_use]
     pub fn domain(domain: &str) -> Self {
-        around(format!("@{domain}").as_bytes(), 0)[1]
+        let [_address, token] = address_tokens(format!("@{domain}").as_bytes(), 0);
+        token
     }
 
     /// Returns the token of the lines about a user who has logged in.
     #[must_use]
     pub fn user(name: &str) -> Self {
-        Self::of(b'u', &[plain_start(name.as_bytes())])
+        Self::hash(b'u', &[plain_start(name.as_bytes())])
     }
 
+    /// Returns the token of a Message-ID, with or without its angle brackets.
     #[must_use]
     pub fn message_id(text: &str) -> Self {
         Self::of_message_id(text.as_bytes())
@@ -39,10 +49,10 @@ impl Token {
 
     fn of_message_id(text: &[u8]) -> Self {
         let start = text.iter().position(|byte| !b"< ".contains(byte)).unwrap_or(0);
-        Self::of(b'm', &[plain_start(&text[start..])])
+        Self::hash(b'm', &[plain_start(&text[start..])])
     }
 
-    /// Returns the token of the arrival of a message. `None`: the text is no id.
+    /// Returns the token of the arrival of a message, or `None` if the text cannot be an id.
     #[must_use]
     pub fn of_message(id: &str) -> Option<Self> {
         Some(Self::message(Id::new(id)?, false))
@@ -51,16 +61,18 @@ impl Token {
     /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A
     /// post to a list has thousands of the former.
     pub(crate) fn message(id: Id, is_attempt: bool) -> Self {
-        Self::of(if is_attempt { b'a' } else { b'i' }, &[id.as_str().as_bytes()])
+        Self::hash(if is_attempt { b'a' } else { b'i' }, &[id.as_str().as_bytes()])
     }
 
-    /// FNV-1a. Case matters only beyond ASCII, so these bytes are left out.
-    fn of(kind: u8, parts: &[&[u8]]) -> Self {
-        let mut hash = 0x811c_9dc5 ^ u32::from(kind);
+    /// Hashes a word with FNV-1a, ignoring case. Bytes beyond ASCII are left out, because their case
+    /// is not folded here. `kind` keeps equal words of different fields apart.
+    fn hash(kind: u8, parts: &[&[u8]]) -> Self {
+        let mut hash = FNV_OFFSET_BASIS ^ u32::from(kind);
         for part in parts {
             for byte in *part {
                 if byte.is_ascii() {
-                    hash = (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193);
+                    hash ^= u32::from(byte.to_ascii_lowercase());
+                    hash = hash.wrapping_mul(FNV_PRIME);
                 }
             }
         }
@@ -86,24 +98,33 @@ impl Tokenizer {
 
     /// Whether a line is a delivery or a deferral.
     fn is_attempt(&self, line: &[u8]) -> bool {
-        self.attempt.find(&line[..line.len().min(100)]).is_some()
+        self.attempt.find(&line[..line.len().min(KIND_WITHIN_BYTES)]).is_some()
     }
 
     /// Adds the tokens of a line.
     pub(crate) fn add(&self, line: &[u8], tokens: &mut Vec<Token>) {
         for at in memchr_iter(b'@', line) {
-            tokens.extend(around(line, at));
+            tokens.extend(address_tokens(line, at));
         }
         let is_attempt = self.is_attempt(line);
-        tokens.extend(Id::of_line(line).map(|id| Token::message(id, is_attempt)));
+        tokens.extend(Id::find_in_line(line).map(|id| Token::message(id, is_attempt)));
         if is_attempt {
             return;
         }
-        let value =
-            |name: &memmem::Finder<'_>| Some(&line[name.find(line)? + name.needle().len()..]);
-        tokens.extend(value(&self.user).map(|name| Token::of(b'u', &[plain_start(name)])));
-        tokens.extend(value(&self.message_id).map(Token::of_message_id));
+
+        if let Some(name) = text_after(&self.user, line) {
+            tokens.push(Token::hash(b'u', &[plain_start(name)]));
+        }
+        if let Some(message_id) = text_after(&self.message_id, line) {
+            tokens.push(Token::of_message_id(message_id));
+        }
     }
+}
+
+/// Returns the rest of a line after the name of a member.
+fn text_after<'a>(name: &memmem::Finder<'_>, line: &'a [u8]) -> Option<&'a [u8]> {
+    let start = name.find(line)? + name.needle().len();
+    Some(&line[start..])
 }
 
 /// Selects the lines that have one of some tokens.
@@ -139,22 +160,28 @@ fn plain_start(text: &[u8]) -> &[u8] {
     &text[..text.iter().position(|byte| !is_plain(*byte)).unwrap_or(text.len())]
 }
 
+fn is_punycode(label: &[u8]) -> bool {
+    const PREFIX: &[u8] = b"xn--";
+    label.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+}
+
 /// Returns the tokens of the address and of the domain whose `@` is at a position.
-fn around(text: &[u8], at: usize) -> [Token; 2] {
+fn address_tokens(text: &[u8], at: usize) -> [Token; 2] {
     let start = text[..at].iter().rposition(|byte| !is_plain(*byte) || *byte == b'@');
     let local = &text[start.map_or(0, |start| start + 1)..at];
     let local = &local[..memchr3(b'+', b'-', b'_', local).unwrap_or(local.len())];
+
     let rest = &text[at + 1..];
     // In an account id, `/` and a time may follow the address.
     let end = rest.iter().position(|byte| !is_plain(*byte) || matches!(byte, b'@' | b'/'));
     let domain = &rest[..end.unwrap_or(rest.len())];
     let domain = domain.strip_suffix(b".").unwrap_or(domain);
-    // An international domain has two spellings, so all of them count as one.
-    let is_encoded =
-        |label: &[u8]| label.get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"xn--"));
-    let is_international = !domain.is_ascii() || domain.split(|byte| *byte == b'.').any(is_encoded);
+
+    // An international domain has two spellings, so all such domains share one token.
+    let is_international =
+        !domain.is_ascii() || domain.split(|byte| *byte == b'.').any(is_punycode);
     let domain = if is_international { b"" } else { domain };
-    [Token::of(b'@', &[local, b"@", domain]), Token::of(b'd', &[domain])]
+    [Token::hash(b'@', &[local, b"@", domain]), Token::hash(b'd', &[domain])]
 }
 
 #[cfg(test)]
