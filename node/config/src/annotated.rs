@@ -98,12 +98,13 @@ const HEAD: &str = "Configuration of a ppswitch node, with all settings. `ppswd 
                     Settings without a leading `#` are examples: replace their values.\n\
                     Settings with a `#` show the default, or an example if there is no default.\n";
 
-/// Stands before a setting that has no default.
+/// The comment above a setting that has no default.
 const OPTIONAL: &str = "# Not set by default.\n";
 
 /// One setting.
 struct Setting {
     name: &'static str,
+    /// The doc comment of its field.
     text: &'static str,
     /// Default or example, in TOML.
     value: String,
@@ -182,16 +183,22 @@ pub fn page() -> Result<Vec<u8>, toml::de::Error> {
     page.text([roman(
         "ppswd config prints an annotated file with all settings, ppswd check reports all errors in a file.",
     )]);
+
     page.control("SH", ["SETTINGS"]);
-    settings.iter().for_each(|setting| setting.describe(&mut page));
+    for setting in &settings {
+        setting.describe(&mut page);
+    }
     for section in &sections {
         page.control("SS", [section.heading().as_str()]);
         page.text([roman(unwrapped(section.text))]);
         if section.form != Form::Table {
             page.text([roman("May be repeated.")]);
         }
-        section.settings.iter().for_each(|setting| setting.describe(&mut page));
+        for setting in &section.settings {
+            setting.describe(&mut page);
+        }
     }
+
     page.control("SH", ["SEE ALSO"]);
     page.text([bold("ppswd"), roman("(1), "), bold("ppswctl"), roman("(1)")]);
     Ok(page.render().into_bytes())
@@ -205,25 +212,31 @@ impl Section {
         }
     }
 
+    fn is_alternative(&self, setting: &Setting) -> bool {
+        self.alternatives.contains_key(setting.name)
+    }
+
+    /// Appends the section to the annotated file, followed by its further examples.
     fn write(&self, text: &mut String) {
         comment(text, self.text);
         // An uncommented heading without settings is valid: all defaults apply.
-        let heading = if self.form == Form::List { "#" } else { "" }.to_owned() + &self.heading();
+        let heading =
+            if self.form == Form::List { format!("#{}", self.heading()) } else { self.heading() };
         let hash = if self.form == Form::RequiredList { "" } else { "#" };
         line(text, &heading);
-        let is_alternative = |setting: &Setting| self.alternatives.contains_key(setting.name);
-        for setting in self.settings.iter().filter(|setting| !is_alternative(setting)) {
+        for setting in self.settings.iter().filter(|setting| !self.is_alternative(setting)) {
             comment(text, setting.text);
             if self.form == Form::Table && setting.kind == Kind::Optional {
                 text.push_str(OPTIONAL);
             }
             line(text, &format!("{hash}{} = {}", setting.name, setting.value));
         }
+
         for table in &self.more {
             line(text, &format!("\n{heading}"));
             for setting in &self.settings {
                 if let Some(value) = table.get(setting.name) {
-                    if is_alternative(setting) {
+                    if self.is_alternative(setting) {
                         comment(text, setting.text);
                     }
                     line(text, &format!("{hash}{} = {value}", setting.name));
@@ -238,12 +251,12 @@ impl Setting {
         page.control("TP", []);
         page.text([bold(self.name)]);
         page.text([roman(unwrapped(self.text))]);
-        let (word, value) = match self.kind {
-            Kind::Required => ("Required. Example:", self.value.as_str()),
-            Kind::Default => ("Default:", self.value.as_str()),
-            Kind::Optional => ("Not set by default. Example:", self.value.as_str()),
+        let label = match self.kind {
+            Kind::Required => "Required. Example:",
+            Kind::Default => "Default:",
+            Kind::Optional => "Not set by default. Example:",
         };
-        page.text([roman(format!("{word} ")), bold(value), roman(".")]);
+        page.text([roman(format!("{label} ")), bold(self.value.as_str()), roman(".")]);
     }
 }
 
@@ -262,14 +275,17 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
     for (name, form) in tables {
         let Some(at) = rest.iter().position(|setting| setting.name == name) else { continue };
         let text = rest.remove(at).text;
-        let tables = example.get(name).and_then(Value::as_array).into_iter().flatten();
-        let one = example.get(name).and_then(Value::as_table);
-        let mut tables: Vec<Table> =
-            tables.filter_map(Value::as_table).chain(one).cloned().collect();
+
+        let mut tables = match example.get(name) {
+            Some(Value::Array(all)) => all.iter().filter_map(Value::as_table).cloned().collect(),
+            Some(Value::Table(table)) => vec![table.clone()],
+            _ => Vec::new(),
+        };
         let mut first = if tables.is_empty() { Table::new() } else { tables.remove(0) };
         let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
         alternatives.retain(|name, _| !first.contains_key(name));
         first.extend(alternatives.clone());
+
         let settings = match name {
             "listener" => settings::<ListenerConfig>(&first, &Table::new()),
             "source" => settings::<SourceConfig>(&first, &Table::new()),
@@ -284,18 +300,21 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
 
 /// The settings of a type, in declaration order.
 fn settings<T: Documented + DeserializeOwned>(example: &Table, defaults: &Table) -> Vec<Setting> {
-    let setting = |&(name, text): &(&'static str, &'static str)| {
-        let given = |value: &&Value| value.as_array().is_none_or(|all| !all.is_empty());
-        let default = defaults.get(name).filter(given);
+    let mut settings = Vec::new();
+    for &(name, text) in T::FIELDS {
+        // An empty array counts as no default, so that an example is shown.
+        let default =
+            defaults.get(name).filter(|value| !value.as_array().is_some_and(Vec::is_empty));
         let kind = match default {
             _ if is_required::<T>(example, name) => Kind::Required,
             Some(_) => Kind::Default,
             None => Kind::Optional,
         };
         let value = if kind == Kind::Default { default } else { example.get(name) };
-        Setting { name, text, value: value.map(Value::to_string).unwrap_or_default(), kind }
-    };
-    T::FIELDS.iter().map(setting).collect()
+        let value = value.map(Value::to_string).unwrap_or_default();
+        settings.push(Setting { name, text, value, kind });
+    }
+    settings
 }
 
 /// The defaults of a type, together with its required settings.
@@ -308,6 +327,7 @@ where
     Table::try_from(least.try_into::<T>()?).map_err(serde::de::Error::custom)
 }
 
+/// Whether the example can no longer be parsed once a setting is removed from it.
 fn is_required<T: DeserializeOwned>(example: &Table, name: &str) -> bool {
     let mut without = example.clone();
     without.remove(name).is_some() && without.try_into::<T>().is_err()

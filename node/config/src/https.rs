@@ -82,38 +82,43 @@ impl Default for HttpsConfig {
     }
 }
 
+/// A value in `[https_domains]` that is out of range.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum HttpsError {
+    #[error(
+        "https_domains: {name} = \"{}\": expected \"{}\" to \"{}\"",
+        format_duration(*.value),
+        format_duration(*.allowed.start()),
+        format_duration(*.allowed.end())
+    )]
+    Duration { name: &'static str, value: Duration, allowed: RangeInclusive<Duration> },
+    #[error("https_domains: size_max = {0}: expected {FETCH_BYTES_MIN} to {FETCH_BYTES_MAX}")]
+    Size(u64),
+}
+
 impl HttpsConfig {
     /// Checks that all values are within their limits.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let time = |name: &str, value: Duration, allowed: RangeInclusive<Duration>| {
-            if allowed.contains(&value) {
-                return Ok(());
-            }
-            let shown = format_duration;
-            Err(format!(
-                "https_domains: {name} = \"{}\": expected \"{}\" to \"{}\"",
-                shown(value),
-                shown(*allowed.start()),
-                shown(*allowed.end())
-            ))
-        };
-        time("period", self.period, FETCH_PERIOD_MIN..=FETCH_PERIOD_MAX)?;
-        let times = FETCH_TIME_MIN..=FETCH_TIME_MAX;
-        time("connect_time", self.connect_time, times.clone())?;
-        time("fetch_time", self.fetch_time, times)?;
-        let reports = REPORT_PERIOD_MIN..=REPORT_PERIOD_MAX;
-        time("report_period", self.report_period, reports)?;
-        let sizes = FETCH_BYTES_MIN..=FETCH_BYTES_MAX;
-        if !sizes.contains(&self.size_max) {
-            return Err(format!(
-                "https_domains: size_max = {}: expected {} to {}",
-                self.size_max,
-                sizes.start(),
-                sizes.end()
-            ));
+    pub(super) fn check(&self) -> Result<(), HttpsError> {
+        check_duration("period", self.period, FETCH_PERIOD_MIN..=FETCH_PERIOD_MAX)?;
+        check_duration("connect_time", self.connect_time, FETCH_TIME_MIN..=FETCH_TIME_MAX)?;
+        check_duration("fetch_time", self.fetch_time, FETCH_TIME_MIN..=FETCH_TIME_MAX)?;
+        check_duration("report_period", self.report_period, REPORT_PERIOD_MIN..=REPORT_PERIOD_MAX)?;
+        if !(FETCH_BYTES_MIN..=FETCH_BYTES_MAX).contains(&self.size_max) {
+            return Err(HttpsError::Size(self.size_max));
         }
         Ok(())
     }
+}
+
+fn check_duration(
+    name: &'static str,
+    value: Duration,
+    allowed: RangeInclusive<Duration>,
+) -> Result<(), HttpsError> {
+    if !allowed.contains(&value) {
+        return Err(HttpsError::Duration { name, value, allowed });
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -137,7 +142,7 @@ mod tests {
             ("report_period = \"1m\"", "report_period"),
             ("size_max = \"1G\"", "size_max"),
         ] {
-            let why = checked(text).unwrap_err();
+            let why = checked(text).unwrap_err().to_string();
             assert!(why.contains(expected), "{text}: {why}");
         }
         assert!(parsed("perid = \"1h\"").unwrap_err().contains("perid"));

@@ -4,6 +4,7 @@
 mod documented;
 
 mod annotated;
+mod check;
 mod https;
 mod manage;
 mod site;
@@ -19,8 +20,6 @@ use std::{
 };
 
 use ipnet::IpNet;
-use ppsw_base::units::format_duration;
-use ppsw_observe::otlp;
 use ppsw_policy::{Service, retry::RetryRule};
 use ppsw_sys::{files, sandbox::Access};
 use serde::{Deserialize, Serialize};
@@ -31,36 +30,11 @@ pub use manage::ManageConfig;
 pub use source::{SourceConfig, Sources};
 pub use table_source::TableSourceConfig;
 
-/// Maximum number of networks in `proxy_from` of one listener. Each connection is compared with all
-/// of them.
-const PROXY_NETWORKS_MAX: usize = 64;
-
-/// Maximum number of `source` sections. Each connection to another server is compared with all of
-/// them.
-const SOURCES_MAX: usize = 100;
-
-/// Maximum of `threads`. No machine has more CPUs, so a higher value is a typing error.
-const THREADS_MAX: usize = 1024;
-
 /// Default of `drain_notice`: balancers that check every second have noticed the drain by then.
 const DRAIN_NOTICE: Duration = Duration::from_secs(3);
 
-/// Maximum of `drain_notice`. With a longer one, a drain does not fit into the time that a service
-/// manager allows.
-const DRAIN_NOTICE_MAX: Duration = Duration::from_secs(60);
-
-/// Minimum of `log_max_bytes`. A lower value is probably a number without its unit.
-const LOG_BYTES_MIN: u64 = 1 << 20;
-
 /// Maximum size of `ppswd.toml`. A real one has a page or two of text.
 pub const NODE_CONFIG_BYTES_MAX: u64 = 256 * 1024;
-
-/// Minimum of `scrub_period`. At its rate, a scrub reads about 30 GB in an hour.
-const SCRUB_PERIOD_MIN: Duration = Duration::from_secs(3600);
-
-/// Maximum of `scrub_period`. With a longer one, a second disk may be damaged before anybody
-/// notices the first.
-const SCRUB_PERIOD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 documented! {
 /// Settings of one node of a ppswitch cluster.
@@ -301,6 +275,12 @@ pub enum ConfigError {
     Value { path: PathBuf, what: String },
 }
 
+impl ConfigError {
+    fn parse(path: &Path, what: String) -> Self {
+        Self::Parse { path: path.to_owned(), what }
+    }
+}
+
 impl NodeConfig {
     /// Reads a configuration file. Relative paths are resolved against its directory.
     ///
@@ -314,33 +294,34 @@ impl NodeConfig {
 
     /// Parses the content that the file `path` has, or is going to have.
     pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
-        let parse = |what: String| ConfigError::Parse { path: path.to_owned(), what };
-        let text = decode(bytes).map_err(parse)?;
-        let mut config: Self =
-            toml::from_str(&text).map_err(|error| parse(with_hint(&text, &error)))?;
-        config.check().map_err(|what| ConfigError::Value { path: path.to_owned(), what })?;
-        let base = path.parent().unwrap_or_else(|| Path::new("."));
-        for field in
-            [&mut config.data, &mut config.log, &mut config.config, &mut config.certificates]
-        {
-            *field = base.join(&*field);
+        let text = decode(bytes).map_err(|error| ConfigError::parse(path, error.to_string()))?;
+        let mut config: Self = toml::from_str(&text)
+            .map_err(|error| ConfigError::parse(path, with_hint(&text, &error)))?;
+        if let Err(error) = config.check() {
+            return Err(ConfigError::Value { path: path.to_owned(), what: error.to_string() });
         }
-        let optional_files = [
-            &mut config.sts_ca_file,
-            &mut config.https_ca_file,
-            &mut config.https_proxy_login_file,
-        ];
+
+        config.resolve(path.parent().unwrap_or_else(|| Path::new(".")));
+        Ok(config)
+    }
+
+    /// Resolves relative paths against the directory of the configuration file.
+    fn resolve(&mut self, base: &Path) {
+        for dir in [&mut self.data, &mut self.log, &mut self.config, &mut self.certificates] {
+            *dir = base.join(&*dir);
+        }
+        let optional_files =
+            [&mut self.sts_ca_file, &mut self.https_ca_file, &mut self.https_proxy_login_file];
         for file in optional_files.into_iter().flatten() {
             *file = base.join(&*file);
         }
-        config.manage.resolve(base);
-        Ok(config)
+        self.manage.resolve(base);
     }
 
     /// Interval between scrubs of the log; `None` if disabled.
     #[must_use]
     pub fn scrub_period(&self) -> Option<Duration> {
-        (!self.scrub_period.is_zero()).then_some(self.scrub_period)
+        if self.scrub_period.is_zero() { None } else { Some(self.scrub_period) }
     }
 
     /// Source addresses for connections to other mail servers.
@@ -384,138 +365,37 @@ impl NodeConfig {
             self.name
         ))
     }
-
-    fn check(&self) -> Result<(), String> {
-        let name_is_valid = !self.name.is_empty()
-            && self.name.len() <= 255
-            && self.name.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b));
-        if !name_is_valid {
-            return Err(format!(
-                "name {:?}: expected a host name (letters, digits, `.`, `-`)",
-                self.name
-            ));
-        }
-        if self.source.len() > SOURCES_MAX {
-            return Err(format!(
-                "source: expected at most {} entries, found {}",
-                SOURCES_MAX,
-                self.source.len()
-            ));
-        }
-        self.source.iter().try_for_each(SourceConfig::check)?;
-        if let Some(collector) = &self.otlp {
-            otlp::check(collector).map_err(|error| error.to_string())?;
-        }
-        if let Some(threads) = self.threads
-            && !(1..=THREADS_MAX).contains(&threads)
-        {
-            return Err(format!("threads = {threads}: expected 1 to {}", THREADS_MAX));
-        }
-        if let Some(bytes) = self.log_max_bytes
-            && bytes < LOG_BYTES_MIN
-        {
-            return Err(format!(
-                "log_max_bytes = {bytes}: expected at least {LOG_BYTES_MIN}; write a size such as \"4G\", or remove the \
-                 setting if another program rotates the logs"
-            ));
-        }
-        if self.drain_notice > DRAIN_NOTICE_MAX {
-            return Err(format!(
-                "drain_notice = \"{}\": expected at most \"{}\"",
-                format_duration(self.drain_notice),
-                format_duration(DRAIN_NOTICE_MAX)
-            ));
-        }
-        const SEGMENT_BYTES_MIN: u64 = 8 * 1024 * 1024;
-        if self.segment_bytes < SEGMENT_BYTES_MIN {
-            return Err(format!(
-                "segment_bytes = {}: expected at least {SEGMENT_BYTES_MIN}",
-                self.segment_bytes
-            ));
-        }
-        if let Some(local) = self.local_smtp
-            && !self.listener.iter().any(|l| l.accepts(local) && l.proxy_from.is_empty())
-        {
-            return Err(format!(
-                "local_smtp = \"{local}\": expected the address of a listener without proxy_from"
-            ));
-        }
-        if let Some(listener) =
-            self.listener.iter().find(|l| l.proxy_from.len() > PROXY_NETWORKS_MAX)
-        {
-            return Err(format!(
-                "proxy_from of {}: expected at most {} networks, found {}",
-                listener.address,
-                PROXY_NETWORKS_MAX,
-                listener.proxy_from.len()
-            ));
-        }
-        if let Some(period) = self.scrub_period()
-            && !(SCRUB_PERIOD_MIN..=SCRUB_PERIOD_MAX).contains(&period)
-        {
-            return Err(format!(
-                "scrub_period = \"{}\": expected \"{}\" to \"{}\", or \"0s\" to disable scrubs",
-                format_duration(period),
-                format_duration(SCRUB_PERIOD_MIN),
-                format_duration(SCRUB_PERIOD_MAX)
-            ));
-        }
-        // New segments, and those that wait for a checkpoint, must not trigger rewrites.
-        let floor_min = self.segment_bytes.saturating_mul(4);
-        if self.log_floor < floor_min {
-            return Err(format!(
-                "log_floor = {}: expected at least {floor_min}, four times segment_bytes",
-                self.log_floor
-            ));
-        }
-        if let Some(command) = &self.acme_dns_command
-            && !command.first().is_some_and(|program| program.starts_with('/'))
-        {
-            return Err("acme_dns_command: expected the full path of a program".to_owned());
-        }
-        self.https_domains.check()?;
-        self.manage.check(self.http)?;
-        self.table_source.iter().try_for_each(TableSourceConfig::check)?;
-        let mut seen = std::collections::BTreeSet::new();
-        let own = [self.control, self.http].into_iter().chain(self.agent);
-        let own = own.chain(self.acme_http).chain(self.mta_sts_https);
-        for address in self.listener.iter().map(|l| l.address).chain(own) {
-            if !seen.insert(address) {
-                return Err(format!(
-                    "{address} is used twice; each listener, control, http and agent need their own address and port"
-                ));
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Decodes a file. Tolerates other encodings than UTF-8 in comments.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let text = files::text(bytes).and_then(|text| match text.contains('\0') {
-        true => Err(files::NoText { line: 1, what: files::control_character('\0') }),
-        false => Ok(text),
-    });
-    text.or_else(|error| {
-        let text = String::from_utf8_lossy(bytes);
-        let values = toml::from_str::<toml::Table>(&text).map(|table| table.to_string());
-        match values {
-            Ok(values) if !values.contains(char::REPLACEMENT_CHARACTER) => Ok(text),
-            _ => Err(error.to_string()),
-        }
-    })
+fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, files::NoText> {
+    let error = match files::text(bytes) {
+        Ok(text) if !text.contains('\0') => return Ok(text),
+        Ok(_) => files::NoText { line: 1, what: files::control_character('\0') },
+        Err(error) => error,
+    };
+
+    // If no key or value is damaged by a lossy decoding, the bad bytes are all in comments.
+    let text = String::from_utf8_lossy(bytes);
+    let values = toml::from_str::<toml::Table>(&text).map(|table| table.to_string());
+    match values {
+        Ok(values) if !values.contains(char::REPLACEMENT_CHARACTER) => Ok(text),
+        _ => Err(error),
+    }
+}
+
+/// Returns the line of the text in which a TOML error begins.
+fn line_with_error<'a>(text: &'a str, error: &toml::de::Error) -> Option<&'a str> {
+    let before = text.get(..error.span()?.start)?;
+    let start = before.rfind('\n').map_or(0, |at| at + 1);
+    text.get(start..)?.lines().next()
 }
 
 /// Adds a hint to a TOML error if the line has typographic characters, which word processors and web
 /// pages insert.
 fn with_hint(text: &str, error: &toml::de::Error) -> String {
-    let said = error.to_string();
-    let Some(line) = error.span().and_then(|span| {
-        let begin = text.get(..span.start)?.rfind('\n').map_or(0, |at| at + 1);
-        text.get(begin..)?.lines().next()
-    }) else {
-        return said;
-    };
+    let message = error.to_string();
+    let Some(line) = line_with_error(text, error) else { return message };
     let hint = if let Some(c) = files::typographic_quote(line) {
         format!("{c} is not a valid quotation mark in TOML; use plain ones: \"…\"")
     } else if let Some(c) = line.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
@@ -524,9 +404,9 @@ fn with_hint(text: &str, error: &toml::de::Error) -> String {
             u32::from(c)
         )
     } else {
-        return said;
+        return message;
     };
-    format!("{}\n{hint}", said.trim_end())
+    format!("{}\n{hint}", message.trim_end())
 }
 
 const fn default_segment_bytes() -> u64 {

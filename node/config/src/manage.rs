@@ -75,23 +75,34 @@ impl Default for ManageConfig {
     }
 }
 
+/// A mistake in `[manage]`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ManageError {
+    #[error(
+        "manage: address = \"{0}\": expected a different port from that of `http`, because passwords need TLS"
+    )]
+    WithoutTls(SocketAddr),
+    #[error("manage: url = \"{0}\": expected a URL such as \"https://mail.example.org\"")]
+    Url(String),
+    #[error("manage: {name} needs {missing}: expected both or none")]
+    Incomplete { name: &'static str, missing: &'static str },
+}
+
 impl ManageConfig {
     /// Checks that the settings fit together.
-    pub(super) fn check(&self, http: SocketAddr) -> Result<(), String> {
+    pub(super) fn check(&self, http: SocketAddr) -> Result<(), ManageError> {
         let Some(address) = self.address else { return Ok(()) };
         if address == http && !http.ip().is_loopback() {
-            return Err(format!(
-                "manage: address = \"{address}\": expected a different port from that of `http`, because passwords need TLS"
-            ));
+            return Err(ManageError::WithoutTls(address));
         }
-        self.host()?;
-        let together = [
+        self.parse_host()?;
+
+        check_all_or_none(&[
             ("oidc_issuer", self.oidc_issuer.is_some()),
             ("oidc_client_id", self.oidc_client_id.is_some()),
             ("oidc_secret_file", self.oidc_secret_file.is_some()),
-        ];
-        complete(&together)?;
-        complete(&[
+        ])?;
+        check_all_or_none(&[
             ("front_field", self.front_field.is_some()),
             ("front_key_file", self.front_key_file.is_some()),
         ])
@@ -100,20 +111,21 @@ impl ManageConfig {
     /// Returns the host name in `url`, which is also the name of the certificate.
     ///
     /// # Errors
-    /// A text that names the expected form.
+    /// `url` is missing, or is not the root of an HTTP or HTTPS server.
     pub fn host(&self) -> Result<String, String> {
+        self.parse_host().map_err(|error| error.to_string())
+    }
+
+    fn parse_host(&self) -> Result<String, ManageError> {
         let text = self.url.as_deref().unwrap_or_default();
-        let expected = || {
-            format!("manage: url = \"{text}\": expected a URL such as \"https://mail.example.org\"")
-        };
-        let url = Url::parse(text).map_err(|_| expected())?;
+        let url = Url::parse(text).map_err(|_| ManageError::Url(text.to_owned()))?;
         let is_plain = url.path() == "/" && url.query().is_none() && !text.ends_with('/');
         match url.host() {
             Some(Host::Domain(host)) if is_plain && url.scheme() == "https" => Ok(host.to_owned()),
             Some(host) if is_plain && matches!(url.scheme(), "http" | "https") => {
                 Ok(host.to_string())
             }
-            _ => Err(expected()),
+            _ => Err(ManageError::Url(text.to_owned())),
         }
     }
 
@@ -125,19 +137,20 @@ impl ManageConfig {
             &mut self.front_key_file,
             &mut self.auth_key_file,
         ];
-        files.into_iter().flatten().for_each(|file| *file = base.join(&*file));
+        for file in files.into_iter().flatten() {
+            *file = base.join(&*file);
+        }
     }
 }
 
-/// Some settings work only together.
-fn complete(settings: &[(&str, bool)]) -> Result<(), String> {
-    let missing = settings.iter().find(|(_, is_set)| !is_set);
-    match (settings.iter().find(|(_, is_set)| *is_set), missing) {
-        (Some((name, _)), Some((missing, _))) => {
-            Err(format!("manage: {name} needs {missing}: expected both or none"))
-        }
-        _ => Ok(()),
+/// Checks settings that work only together. Each is given with its name, and whether it is set.
+fn check_all_or_none(settings: &[(&'static str, bool)]) -> Result<(), ManageError> {
+    if let Some((name, _)) = settings.iter().find(|(_, is_set)| *is_set)
+        && let Some((missing, _)) = settings.iter().find(|(_, is_set)| !is_set)
+    {
+        return Err(ManageError::Incomplete { name, missing });
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -168,7 +181,7 @@ mod tests {
                 "front_key_file needs front_field",
             ),
         ] {
-            let why = check(text, outside).unwrap_err();
+            let why = check(text, outside).unwrap_err().to_string();
             assert!(why.contains(expected), "{text}: {why}");
         }
     }

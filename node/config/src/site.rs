@@ -1,4 +1,5 @@
-//! The site of a node, and what follows from being a witness.
+//! The site of a node, which is the place whose machines may fail together. A witness is a node that
+//! stores mail and votes, but neither accepts nor delivers any.
 
 use ppsw_proto::control::Location;
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,8 @@ use super::{ListenerConfig, NodeConfig};
 /// Longest name of a site. The names appear in tables and in one line of `ppswctl status`.
 const SITE_BYTES_MAX: usize = 63;
 
-/// A witness is of use only in a place of its own, so it does not share the site of other nodes that name none.
+/// The default site of a witness. A witness is useful only in a place of its own, so it must not
+/// share the unnamed site of the other nodes.
 const WITNESS_SITE: &str = "witness";
 
 /// The name of a site, in lower case: two spellings must not make one site count as two.
@@ -48,9 +50,11 @@ impl NodeConfig {
     /// Returns a warning if a witness has listeners.
     #[must_use]
     pub fn unused_listeners(&self) -> Option<String> {
-        (self.witness && !self.listener.is_empty()).then(|| {
-            "a witness takes no mail, so its listeners stay closed: remove them from ppswd.toml"
-                .to_owned()
-        })
+        if !self.witness || self.listener.is_empty() {
+            return None;
+        }
+        let warning =
+            "a witness takes no mail, so its listeners stay closed: remove them from ppswd.toml";
+        Some(warning.to_owned())
     }
 }

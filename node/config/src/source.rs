@@ -4,6 +4,9 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
+/// The longest host name (RFC 5321 §4.5.3.1.2).
+pub(super) const HOST_NAME_BYTES_MAX: usize = 255;
+
 documented! {
 /// A source address for connections to other mail servers.
 #[derive(Clone, Debug, Deserialize)]
@@ -25,34 +28,42 @@ pub struct SourceConfig {
 }
 }
 
+/// A mistake in a `[[source]]`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error("source {0}: expected a `personality` or a `name`, which say what uses it")]
+    Unused(IpAddr),
+    #[error("source {address}: expected a host name as `helo_name`, found {name:?}")]
+    HeloName { address: IpAddr, name: String },
+}
+
 impl SourceConfig {
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), SourceError> {
         let address = self.address;
         if self.personality.is_none() && self.name.is_none() {
-            return Err(format!(
-                "source {address}: expected a `personality` or a `name`, which say what uses it"
-            ));
+            return Err(SourceError::Unused(address));
         }
-        let is_host = |name: &str| {
-            !name.is_empty()
-                && name.len() <= 255
-                && name.bytes().all(|b| b.is_ascii_alphanumeric() || b".-".contains(&b))
-        };
-        match self.helo_name.as_deref().filter(|name| !is_host(name)) {
-            Some(name) => Err(format!(
-                "source {address}: expected a host name as `helo_name`, found {name:?}"
-            )),
-            None => Ok(()),
+        if let Some(name) = &self.helo_name
+            && !is_host_name(name)
+        {
+            return Err(SourceError::HeloName { address, name: name.clone() });
         }
+        Ok(())
     }
+}
+
+fn is_host_name(name: &str) -> bool {
+    !name.is_empty()
+        && name.len() <= HOST_NAME_BYTES_MAX
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b".-".contains(&b))
 }
 
 /// All sources of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Sources(pub Vec<SourceConfig>);
 
-/// A transport names a source that cannot reach the host. Another address would spoil the
-/// reputation that the source is meant to protect.
+/// A transport names a source that this node does not have in the host's address family. There is
+/// no fallback, because another address would spoil the reputation that the source should protect.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node has no source {name:?} for {family}; add a [[source]] with that name to its ppswd.toml"
@@ -75,18 +86,27 @@ impl Sources {
         personality: &str,
         to: IpAddr,
     ) -> Result<Option<&SourceConfig>, NoSource> {
-        let fitting =
-            || self.0.iter().filter(move |source| source.address.is_ipv4() == to.is_ipv4());
         let Some(name) = name else {
-            let of =
-                |wanted| fitting().find(|source| source.personality.as_deref() == Some(wanted));
             // A filter on this machine usually admits only loopback addresses.
-            let default = of("*").filter(|it| !to.is_loopback() || it.address.is_loopback());
-            return Ok(of(personality).or(default));
+            let default = self
+                .for_personality("*", to)
+                .filter(|it| !to.is_loopback() || it.address.is_loopback());
+            return Ok(self.for_personality(personality, to).or(default));
         };
+
         let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
-        let found = fitting().find(|source| source.name.as_deref() == Some(name));
-        found.map(Some).ok_or_else(|| NoSource { name: name.to_owned(), family })
+        match self.in_family_of(to).find(|source| source.name.as_deref() == Some(name)) {
+            Some(source) => Ok(Some(source)),
+            None => Err(NoSource { name: name.to_owned(), family }),
+        }
+    }
+
+    fn for_personality(&self, personality: &str, to: IpAddr) -> Option<&SourceConfig> {
+        self.in_family_of(to).find(|source| source.personality.as_deref() == Some(personality))
+    }
+
+    fn in_family_of(&self, to: IpAddr) -> impl Iterator<Item = &SourceConfig> {
+        self.0.iter().filter(move |source| source.address.is_ipv4() == to.is_ipv4())
     }
 }
 

@@ -36,25 +36,36 @@ pub struct TableSourceConfig {
 }
 }
 
+/// A mistake in a `[[table_source]]`.
+#[derive(Debug, thiserror::Error)]
+#[error("table_source {table:?}: expected {expected}")]
+pub(super) struct TableSourceError {
+    table: String,
+    expected: &'static str,
+}
+
 impl TableSourceConfig {
-    pub(super) fn check(&self) -> Result<(), String> {
-        let expected = |what: &str| Err(format!("table_source {:?}: expected {what}", self.table));
-        match self.command.first() {
-            Some(program) if program.starts_with('/') => {}
-            _ => return expected("the full path of a program in `command`"),
+    /// Checks that the settings fit together.
+    pub(super) fn check(&self) -> Result<(), TableSourceError> {
+        if !self.command.first().is_some_and(|program| program.starts_with('/')) {
+            return Err(self.expected("the full path of a program in `command`"));
         }
         if self.every < EVERY_MIN {
-            return expected("at least 1 second in `every`");
+            return Err(self.expected("at least 1 second in `every`"));
         }
         if self.ldif_value.is_some() && self.ldif_key.is_none() {
-            return expected("`ldif_key` with `ldif_value`");
+            return Err(self.expected("`ldif_key` with `ldif_value`"));
         }
         if self.entries.is_some() && self.ldif_key.is_some() {
-            return expected("either `entries` or `ldif_key`, not both");
+            return Err(self.expected("either `entries` or `ldif_key`, not both"));
         }
         if self.key_domains.is_some() && self.entries.is_none() {
-            return expected("`entries` with `key_domains`");
+            return Err(self.expected("`entries` with `key_domains`"));
         }
         Ok(())
+    }
+
+    fn expected(&self, expected: &'static str) -> TableSourceError {
+        TableSourceError { table: self.table.clone(), expected }
     }
 }

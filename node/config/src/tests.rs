@@ -44,7 +44,7 @@ fn scrub_is_disabled_only_by_zero() {
     assert_eq!(daily.scrub_period(), Some(Duration::from_secs(86_400)));
     assert_eq!(parsed("scrub_period = \"0s\"").unwrap().scrub_period(), None);
     assert_eq!(parsed("scrub_period = \"0\"").unwrap().scrub_period(), None);
-    let often = parsed("scrub_period = \"1s\"").unwrap().check().unwrap_err();
+    let often = parsed("scrub_period = \"1s\"").unwrap().check().unwrap_err().to_string();
     assert!(often.contains("1s") && often.contains("disable"), "{often}");
     let text = parsed("scrub_period = \"weekly\"").unwrap_err().to_string();
     assert!(text.contains("weekly") && text.contains("7days"), "{text}");
@@ -82,7 +82,7 @@ fn log_limit_is_optional_and_has_a_minimum() {
     assert_eq!(with("").log_max_bytes, None);
     assert_eq!(with("log_max_bytes = \"4G\"").log_max_bytes, Some(4 << 30));
     with("log_max_bytes = 1048576").check().unwrap();
-    let error = with("log_max_bytes = 4096").check().unwrap_err();
+    let error = with("log_max_bytes = 4096").check().unwrap_err().to_string();
     assert!(error.contains("log_max_bytes = 4096: expected at least 1048576"), "{error}");
 }
 
@@ -95,7 +95,7 @@ fn threads_are_limited() {
         config.check().unwrap();
     }
     for line in ["threads = 0", "threads = 1025"] {
-        let error = with(line).check().unwrap_err();
+        let error = with(line).check().unwrap_err().to_string();
         assert!(error.contains(line) && error.contains("1 to 1024"), "{error}");
     }
 }
@@ -103,7 +103,7 @@ fn threads_are_limited() {
 #[test]
 fn duplicate_address_is_refused() {
     let config: NodeConfig = toml::from_str(&GOOD.replace("2580", "2590")).unwrap();
-    assert!(config.check().unwrap_err().contains("used twice"));
+    assert!(config.check().unwrap_err().to_string().contains("used twice"));
 }
 
 #[test]

@@ -65,11 +65,12 @@ pub(super) fn memory<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize
 
 /// Prints a size in the largest unit that gives a whole number.
 pub(super) fn show_bytes<S: Serializer>(bytes: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    let whole = |(_, shift): &&(&str, u32)| *bytes > 0 && bytes.trailing_zeros() >= *shift;
-    match UNITS.iter().find(whole) {
-        Some((unit, shift)) => serializer.collect_str(&format_args!("{}{unit}", bytes >> shift)),
-        None => serializer.serialize_u64(*bytes),
+    for (unit, shift) in UNITS {
+        if *bytes > 0 && bytes.trailing_zeros() >= shift {
+            return serializer.collect_str(&format_args!("{}{unit}", bytes >> shift));
+        }
     }
+    serializer.serialize_u64(*bytes)
 }
 
 pub(super) fn show_memory<S: Serializer>(bytes: &usize, serializer: S) -> Result<S::Ok, S::Error> {
