@@ -3,8 +3,12 @@
 //!
 //! One failure here and one success there prove nothing, because the server may drop connections at random. So the node
 //! checks such a server again and again, and each time has the peer do the same.
+//!
+//! A *detour* is such a server, together with the *lender*: the peer whose address it accepts. A
+//! peer *rests* when it is not asked about a server for a while, because it had trouble there too.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
@@ -66,7 +70,7 @@ pub struct Carried<T> {
 struct Detour<T> {
     last: Carried<T>,
     used: Instant,
-    /// The checks or the refusals that have pointed to this node, with nothing in between that has not.
+    /// How many checks or refusals in a row have pointed to a fault of this node.
     evidence: u32,
     /// The peer has failed the last check.
     has_peer_failed: bool,
@@ -82,13 +86,21 @@ pub struct Check<T> {
     pub peer: NodeId,
 }
 
-/// A peer, a server, and a domain if the failure may concern only that.
-type Rested = (NodeId, SocketAddr, Option<String>);
+/// Identifies the rest of one peer at one server.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct RestKey {
+    peer: NodeId,
+    server: SocketAddr,
+    /// The recipient's domain, if the failure may concern only that.
+    domain: Option<String>,
+}
 
+/// The detours of a node. `T` is the caller's description of how to connect to a server.
 #[derive(Debug)]
 pub struct Detours<T> {
     detours: BTreeMap<Ends, Detour<T>>,
-    rests: Cache<Rested, (Instant, Outcome)>,
+    /// The end of each rest, and the outcome that has caused it.
+    rests: Cache<RestKey, (Instant, Outcome)>,
 }
 
 impl<T> Default for Detours<T> {
@@ -102,7 +114,12 @@ impl<T> Detour<T> {
         now < self.used + CURRENT_FOR
     }
 
-    fn is(&self, obstacle: Obstacle, now: Instant) -> bool {
+    fn is_check_due(&self, now: Instant) -> bool {
+        self.avoids(Obstacle::Unreachable, now) && self.next_check <= now
+    }
+
+    /// Whether the detour is current, and leads around this kind of obstacle.
+    fn avoids(&self, obstacle: Obstacle, now: Instant) -> bool {
         self.last.obstacle == obstacle && self.is_current(now)
     }
 }
@@ -117,29 +134,34 @@ impl<T: Clone> Detours<T> {
     #[must_use]
     pub fn lender(&self, ends: Ends, now: Instant) -> Option<NodeId> {
         let detour = self.detours.get(&ends)?;
-        detour.is_current(now).then_some(detour.last.through)
+        if detour.is_current(now) { Some(detour.last.through) } else { None }
     }
 
     /// Whether this node has not reached a server since a peer has.
     #[must_use]
     pub fn is_unreachable(&self, ends: Ends, now: Instant) -> bool {
-        self.detours.get(&ends).is_some_and(|detour| detour.is(Obstacle::Unreachable, now))
+        self.detours.get(&ends).is_some_and(|detour| detour.avoids(Obstacle::Unreachable, now))
     }
 
-    /// Notes the only thing that proves a path. Returns whether the detour is new.
+    /// Notes that a server has accepted a message from a peer's address, which is the only proof
+    /// that a path works. Returns whether the detour is new.
     pub fn carried(&mut self, ends: Ends, mut last: Carried<T>, now: Instant) -> bool {
         if self.detours.len() >= SERVERS_MAX && !self.detours.contains_key(&ends) {
             let oldest = self.detours.iter().min_by_key(|(_, detour)| detour.used);
-            let oldest = oldest.map(|(ends, _)| *ends);
-            oldest.and_then(|ends| self.detours.remove(&ends));
+            if let Some((&oldest, _)) = oldest {
+                self.detours.remove(&oldest);
+            }
         }
-        let known = self.detours.remove(&ends).filter(|detour| detour.is(last.obstacle, now));
-        if let Some(known) = &known {
-            // The last lender comes first, so the others were not asked this time.
-            let was_turned_away = |node: &NodeId| !known.last.untried.contains(node);
-            let is_same = known.last.through == last.through;
-            last.untried.retain(|node| !(is_same && was_turned_away(node)));
+
+        let known = self.detours.remove(&ends).filter(|detour| detour.avoids(last.obstacle, now));
+        if let Some(known) = &known
+            && known.last.through == last.through
+        {
+            // The last lender is asked first, so the others were not asked this time. Those that
+            // were turned away earlier must not count as untried.
+            last.untried.retain(|node| known.last.untried.contains(node));
         }
+
         let refusals = u32::from(last.obstacle == Obstacle::Blocked);
         let evidence = known.as_ref().map_or(0, |known| known.evidence).saturating_add(refusals);
         let next_check = known.as_ref().map_or(now, |known| known.next_check);
@@ -166,7 +188,8 @@ impl<T: Clone> Detours<T> {
             && self.detours.remove(&ends).is_some()
     }
 
-    /// Forgets the detours that an operator has named, and returns them. With `keeps`, it only returns them.
+    /// Returns the detours that an operator has named, each with the time that it has left. Unless
+    /// `keeps` is set, forgets them and ends all rests.
     pub fn list_or_clear_hints(
         &mut self,
         is_named: impl Fn(Ends, &Carried<T>) -> bool,
@@ -188,12 +211,21 @@ impl<T: Clone> Detours<T> {
     }
 
     /// Lets a peer rest that has met an obstacle or a rate limit. Its own mail would suffer if ours went on.
-    pub fn rest(&mut self, peer: NodeId, to: SocketAddr, domain: &str, met: Outcome, now: Instant) {
-        let is_blocked = matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
-        self.rests.insert((peer, to, is_blocked.then(|| domain.to_owned())), (now + REST, met));
+    pub fn rest(
+        &mut self,
+        peer: NodeId,
+        to: SocketAddr,
+        domain: &str,
+        outcome: Outcome,
+        now: Instant,
+    ) {
+        let is_blocked =
+            matches!(outcome, Outcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
+        let domain = if is_blocked { Some(domain.to_owned()) } else { None };
+        self.rests.insert(RestKey { peer, server: to, domain }, (now + REST, outcome));
     }
 
-    /// Returns what a peer has met at a server, if it still rests.
+    /// Returns the outcome because of which a peer rests at a server, if it still does.
     #[must_use]
     pub fn resting(
         &self,
@@ -202,27 +234,39 @@ impl<T: Clone> Detours<T> {
         domain: &str,
         now: Instant,
     ) -> Option<Outcome> {
-        let rests = [None, Some(domain.to_owned())].map(|it| self.rests.get(&(peer, to, it)));
-        rests.into_iter().flatten().find(|(until, _)| now < *until).map(|(_, met)| met)
+        let for_server = self.rests.get(&RestKey { peer, server: to, domain: None });
+        let for_domain =
+            self.rests.get(&RestKey { peer, server: to, domain: Some(domain.to_owned()) });
+        let (_, outcome) =
+            for_server.into_iter().chain(for_domain).find(|(until, _)| now < *until)?;
+        Some(outcome)
     }
 
     /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
     pub fn begin_checks(&mut self, now: Instant) -> Vec<Check<T>> {
         self.detours.retain(|_, detour| detour.is_current(now));
         let is_at_fault = self.has_fault(Obstacle::Unreachable, now);
-        let is_due =
-            |detour: &Detour<T>| detour.is(Obstacle::Unreachable, now) && detour.next_check <= now;
-        let mut due: Vec<_> = self.detours.iter_mut().filter(|(_, it)| is_due(it)).collect();
+
+        // The servers with the most evidence come first, to confirm a fault or to notice its end.
+        let mut due: Vec<_> =
+            self.detours.iter_mut().filter(|(_, it)| it.is_check_due(now)).collect();
         if is_at_fault {
             due.sort_by_key(|(_, detour)| (detour.evidence < CHECKS_FOR_FAULT, detour.next_check));
         } else {
-            due.sort_by_key(|(_, detour)| (u32::MAX - detour.evidence, detour.next_check));
+            due.sort_by_key(|(_, detour)| (Reverse(detour.evidence), detour.next_check));
         }
-        let begun = due.into_iter().take(CHECKS_AT_ONCE).map(|(ends, detour)| {
-            detour.next_check = now + if is_at_fault { CHECK_LATER } else { CHECK_SOON };
-            Check { ends: *ends, way: detour.last.way.clone(), peer: detour.last.through }
-        });
-        begun.collect()
+
+        let pause = if is_at_fault { CHECK_LATER } else { CHECK_SOON };
+        let mut checks = Vec::new();
+        for (ends, detour) in due.into_iter().take(CHECKS_AT_ONCE) {
+            detour.next_check = now + pause;
+            checks.push(Check {
+                ends: *ends,
+                way: detour.last.way.clone(),
+                peer: detour.last.through,
+            });
+        }
+        checks
     }
 
     /// Notes that this node has failed a check, and whether the peer has passed it. Returns whether the peer is back after a
@@ -232,6 +276,7 @@ impl<T: Clone> Detours<T> {
         let Some(detour) = detour.filter(|it| it.last.obstacle == Obstacle::Unreachable) else {
             return false;
         };
+
         let had_peer_failed = std::mem::replace(&mut detour.has_peer_failed, !has_peer_passed);
         if !has_peer_passed {
             if detour.evidence < CHECKS_FOR_FAULT {
@@ -240,17 +285,22 @@ impl<T: Clone> Detours<T> {
             return false;
         }
         detour.evidence = detour.evidence.saturating_add(1);
-        let rested = (detour.last.through, ends.1, None);
-        let is_unreachable = |(_, met): &(Instant, Outcome)| {
-            matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })
+
+        // The peer has just reached the server, which ends a rest for being unable to.
+        let (_, server) = ends;
+        let key = RestKey { peer: detour.last.through, server, domain: None };
+        let has_rested = match self.rests.get(&key) {
+            Some((_, Outcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })) => {
+                self.rests.remove(&key).is_some()
+            }
+            _ => false,
         };
-        let has_rested = self.rests.get(&rested).as_ref().is_some_and(is_unreachable)
-            && self.rests.remove(&rested).is_some();
         had_peer_failed || has_rested
     }
 
+    /// Whether there is enough evidence that an obstacle is this node's own fault.
     fn has_fault(&self, obstacle: Obstacle, now: Instant) -> bool {
-        let detours = self.detours.values().filter(|detour| detour.is(obstacle, now));
+        let detours = self.detours.values().filter(|detour| detour.avoids(obstacle, now));
         let mut evidence = detours.map(|detour| detour.evidence);
         match obstacle {
             _ if is_broken(Rule::Difference) => evidence.next().is_some(),
@@ -262,25 +312,33 @@ impl<T: Clone> Detours<T> {
     /// Describes the faults that are confirmed, in one sentence for each kind of obstacle.
     #[must_use]
     pub fn faults(&self, now: Instant) -> Vec<NodeFault> {
-        let describe = |obstacle| {
-            let found = self.detours.iter().filter(|(_, detour)| detour.is(obstacle, now));
-            let ((_, to), clearest) = found.clone().max_by_key(|(_, detour)| detour.evidence)?;
-            let hosts = match found.clone().count() - 1 {
-                0 => clearest.last.host.clone(),
-                more => format!("{} and {more} more", clearest.last.host),
-            };
-            let nodes: BTreeSet<NodeId> = found.map(|(_, detour)| detour.last.through).collect();
-            let (kind, text) = match obstacle {
-                Obstacle::Unreachable => {
-                    (FaultKind::Connect, format!("cannot connect to port {} of {hosts}", to.port()))
-                }
-                Obstacle::Blocked => (FaultKind::Blocked, format!("is blocked by {hosts}")),
-            };
-            let text = format!("{text}; that mail leaves through {}", fitness::nodes(&nodes));
-            Some(NodeFault { kind: kind.into(), text })
+        let mut faults = Vec::new();
+        for obstacle in [Obstacle::Unreachable, Obstacle::Blocked] {
+            if self.has_fault(obstacle, now) {
+                faults.extend(self.describe_fault(obstacle, now));
+            }
+        }
+        faults
+    }
+
+    /// Names the server with the most evidence for an obstacle, and the lenders in use.
+    fn describe_fault(&self, obstacle: Obstacle, now: Instant) -> Option<NodeFault> {
+        let found = self.detours.iter().filter(|(_, detour)| detour.avoids(obstacle, now));
+        let ((_, to), clearest) = found.clone().max_by_key(|(_, detour)| detour.evidence)?;
+        let hosts = match found.clone().count() - 1 {
+            0 => clearest.last.host.clone(),
+            more => format!("{} and {more} more", clearest.last.host),
         };
-        let obstacles = [Obstacle::Unreachable, Obstacle::Blocked].into_iter();
-        obstacles.filter(|obstacle| self.has_fault(*obstacle, now)).filter_map(describe).collect()
+        let nodes: BTreeSet<NodeId> = found.map(|(_, detour)| detour.last.through).collect();
+
+        let (kind, text) = match obstacle {
+            Obstacle::Unreachable => {
+                (FaultKind::Connect, format!("cannot connect to port {} of {hosts}", to.port()))
+            }
+            Obstacle::Blocked => (FaultKind::Blocked, format!("is blocked by {hosts}")),
+        };
+        let text = format!("{text}; that mail leaves through {}", fitness::nodes(&nodes));
+        Some(NodeFault { kind: kind.into(), text })
     }
 
     /// Returns the newest detours, from which the cluster learns which nodes it needs.
@@ -288,7 +346,7 @@ impl<T: Clone> Detours<T> {
     pub fn report(&self, now: Instant) -> Vec<pb::Detour> {
         let mut current: Vec<_> =
             self.detours.iter().filter(|(_, it)| it.is_current(now)).collect();
-        current.sort_by_key(|(_, detour)| std::cmp::Reverse(detour.used));
+        current.sort_by_key(|(_, detour)| Reverse(detour.used));
         let reported = current.into_iter().take(REPORTED_MAX).map(|((_, to), detour)| pb::Detour {
             address: to.to_string(),
             host: detour.last.host.clone(),

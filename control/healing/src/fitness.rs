@@ -1,7 +1,7 @@
-//! Decides whether a node stands aside.
+//! Decides whether a node *stands aside*, which means that it hands its partitions over to its peers.
 //!
 //! It does so only while its own mail is stuck, and a check of its disk or its links explains why. It gives way only to a
-//! peer that is ready and passes these checks, so nobody does if all have the same trouble, and the last ready node stays.
+//! peer that is ready and passes these checks. So no node stands aside if all have the same trouble, and the last ready node stays.
 //! Other failed checks are only reported, because they hinder only some of the mail.
 
 use std::{
@@ -66,11 +66,11 @@ pub struct Round<'a> {
 /// Why a node stands aside, and until when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aside {
-    /// A sentence without its subject, which is the node.
+    /// The cause in words that continue "This node", such as "has a disk that hangs".
     pub cause: String,
     /// How long its checks must pass.
     pub wait: Duration,
-    /// `None` while they fail.
+    /// When the node returns, or `None` while its checks still fail.
     pub returns_at: Option<Instant>,
 }
 
@@ -81,41 +81,51 @@ pub struct Fitness {
     pub faults: Vec<NodeFault>,
     /// For each check that has just failed: how long a peer has fared better.
     differing: BTreeMap<(FaultKind, String), Streak>,
+    /// How long the node's mail has been stuck.
     stuck: Streak,
+    /// How long the node has been unfit while a peer could take its place.
     outdone: Streak,
+    /// How long no peer has been able to take its place.
     needed: Streak,
     relapses: u32,
+    /// When the node last came back.
     returned: Option<Instant>,
 }
 
 impl Fitness {
-    /// Adds a round.
+    /// Adds a round of checks, after which the node may stand aside or return.
     pub fn update(&mut self, round: Round<'_>, now: Instant) {
         let Round { own, peers, is_mail_stuck, may_act } = round;
-        let is_fit = |checks: &[SelfCheck]| !checks.iter().any(stops_all_mail);
         let has_substitute = peers.values().any(|peer| peer.ready && is_fit(&peer.checks));
         let is_stuck = self.stuck.lasts(is_mail_stuck, PATIENCE, now);
         let is_outdone = self.outdone.lasts(has_substitute && !is_fit(own), Duration::ZERO, now);
         let is_needed = self.needed.lasts(!has_substitute, Duration::ZERO, now);
         let failed = own.iter().find(|check| stops_all_mail(check));
-        match (&mut self.aside, failed) {
-            (Some(_), _) if is_needed => self.come_back(now),
-            (Some(aside), Some(_)) => aside.returns_at = None,
-            (Some(aside), None) => {
-                if now >= *aside.returns_at.get_or_insert(now + aside.wait) {
-                    self.come_back(now);
-                }
+
+        if let Some(aside) = &mut self.aside {
+            if is_needed {
+                self.come_back(now);
+            } else if failed.is_some() {
+                aside.returns_at = None;
+            } else if now >= *aside.returns_at.get_or_insert(now + aside.wait) {
+                self.come_back(now);
             }
-            (None, Some(check)) if is_stuck && is_outdone && may_act => {
-                let is_relapse = self.returned.is_some_and(|at| now < at + RELAPSE_TIME);
-                self.relapses = if is_relapse { RELAPSES_MAX.min(self.relapses + 1) } else { 0 };
-                let cause = problem(check);
-                let wait = RECOVERY * (1 << self.relapses);
-                self.aside = Some(Aside { cause, wait, returns_at: None });
-            }
-            (None, _) => {}
+        } else if let Some(check) = failed
+            && is_stuck
+            && is_outdone
+            && may_act
+        {
+            self.stand_aside(check, now);
         }
+
         self.find_faults(own, peers, now);
+    }
+
+    fn stand_aside(&mut self, failed: &SelfCheck, now: Instant) {
+        let is_relapse = self.returned.is_some_and(|at| now < at + RELAPSE_TIME);
+        self.relapses = if is_relapse { RELAPSES_MAX.min(self.relapses + 1) } else { 0 };
+        let wait = RECOVERY * (1 << self.relapses);
+        self.aside = Some(Aside { cause: problem(failed), wait, returns_at: None });
     }
 
     /// Ends the wait at an operator's request. If mail is stuck again, the node stands aside again.
@@ -131,17 +141,21 @@ impl Fitness {
         self.returned = Some(now);
     }
 
+    /// Lists the failed checks that are this node's own fault: those of its disk, and those that
+    /// its peers keep passing.
     fn find_faults(&mut self, own: &[SelfCheck], peers: &Checkups, now: Instant) {
         let mut before = std::mem::take(&mut self.differing);
         self.faults.clear();
         for check in own.iter().filter(|check| !check.passed) {
             let passing = peers.iter().filter(|(_, peer)| passes(&peer.checks, check));
             let passing: BTreeSet<NodeId> = passing.map(|(node, _)| *node).collect();
-            let is_confirmed = !passing.is_empty() && is_conclusive(check) || passing.len() >= 2;
+            let is_confirmed = passing.len() >= 2 || (!passing.is_empty() && is_conclusive(check));
+
             let key = (check.kind(), check.subject.clone());
             let mut streak = before.remove(&key).unwrap_or_default();
             let is_lasting = streak.lasts(is_confirmed, PATIENCE, now);
             self.differing.insert(key, streak);
+
             let explains_absence =
                 is_confirmed && self.aside.as_ref().is_some_and(|it| it.cause == problem(check));
             if is_lasting || explains_absence || check.kind() == FaultKind::Disk {
@@ -150,6 +164,10 @@ impl Fitness {
         }
         self.faults.dedup_by_key(|fault| fault.kind);
     }
+}
+
+fn is_fit(checks: &[SelfCheck]) -> bool {
+    !checks.iter().any(stops_all_mail)
 }
 
 /// Whether this is a failed check of something that every message needs, and that no peer can do for the node.
@@ -163,7 +181,7 @@ fn is_conclusive(check: &SelfCheck) -> bool {
     check.kind() != FaultKind::Resolver || matches!(check.subject.as_str(), "." | MISSING_NAME)
 }
 
-/// Returns the checks that one node fails by its own fault, as another one shows.
+/// Returns the conclusive checks that one node fails although the other passes them.
 pub fn falls_short<'a>(
     one: &'a [SelfCheck],
     other: &'a [SelfCheck],
@@ -171,22 +189,27 @@ pub fn falls_short<'a>(
     one.iter().filter(|check| !check.passed && is_conclusive(check) && passes(other, check))
 }
 
+/// Whether a node with these results has passed the same check as `wanted`.
 fn passes(checks: &[SelfCheck], wanted: &SelfCheck) -> bool {
     // A resolver that invents addresses finds every name.
     let invents = checks.iter().any(|it| !it.passed && it.subject == MISSING_NAME);
-    let is_wanted = |it: &SelfCheck| it.kind == wanted.kind && it.subject == wanted.subject;
-    !(invents && wanted.kind() == FaultKind::Resolver)
-        && checks.iter().any(|it| it.passed && is_wanted(it))
+    if invents && wanted.kind() == FaultKind::Resolver {
+        return false;
+    }
+    checks.iter().any(|it| it.passed && it.kind == wanted.kind && it.subject == wanted.subject)
 }
 
 fn problem(check: &SelfCheck) -> String {
-    match (check.kind(), check.subject.as_str()) {
-        (FaultKind::Disk, _) => "has a disk that hangs".to_owned(),
-        (FaultKind::Links, _) => "cannot exchange large packets with its peers".to_owned(),
-        (FaultKind::Scanner, name) => format!("cannot use the scanner {name}"),
-        (_, MISSING_NAME) => "has a resolver that invents addresses for missing names".to_owned(),
-        (_, ".") => "has a resolver that cannot find the root zone".to_owned(),
-        (_, name) => format!("has a resolver that cannot find {name}"),
+    let name = check.subject.as_str();
+    match check.kind() {
+        FaultKind::Disk => "has a disk that hangs".to_owned(),
+        FaultKind::Links => "cannot exchange large packets with its peers".to_owned(),
+        FaultKind::Scanner => format!("cannot use the scanner {name}"),
+        _ if name == MISSING_NAME => {
+            "has a resolver that invents addresses for missing names".to_owned()
+        }
+        _ if name == "." => "has a resolver that cannot find the root zone".to_owned(),
+        _ => format!("has a resolver that cannot find {name}"),
     }
 }
 

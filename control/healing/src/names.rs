@@ -1,4 +1,7 @@
 //! Decides whose answer counts when a node's resolver has no records for a name.
+//!
+//! The node then asks up to two peers. A *denial* says that the name or its records do not exist. It
+//! is *fatal* if mail would be refused or returned because of it.
 
 use ppsw_base::NodeId;
 
@@ -9,7 +12,9 @@ use crate::rules::{Rule, is_broken};
 pub enum Answer {
     /// There is no answer, or none that can be trusted.
     Failure,
+    /// The name does not exist (NXDOMAIN).
     NoName,
+    /// The name exists, but has no records of this type (NODATA).
     NoRecord,
     Records,
     /// Mail hosts that have nothing in common with those that the other peer has found.
@@ -38,8 +43,10 @@ pub struct Question {
     pub needs_records: bool,
 }
 
+/// Whose answer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// The answer of the node's own resolver counts.
     Own,
     /// The answer of this peer counts.
     Borrowed(NodeId),
@@ -51,39 +58,51 @@ impl Question {
     /// Whether the answers of further peers could not change the verdict.
     #[must_use]
     pub fn is_settled(&self, peers: &[(NodeId, Answer)]) -> bool {
-        let is_confirmed = |(_, answer): &(NodeId, Answer)| self.confirms(*answer);
-        self.is_believed() && peers.iter().any(is_confirmed) && !is_broken(Rule::Difference)
+        self.is_believed()
+            && peers.iter().any(|(_, answer)| self.confirms(*answer))
+            && !is_broken(Rule::Difference)
     }
 
     /// Judges the answers of the peers that were asked, which are at most two.
     #[must_use]
     pub fn judge(&self, peers: &[(NodeId, Answer)]) -> Verdict {
-        let finder = peers.iter().find(|(_, it)| *it == Answer::Records).map(|(node, _)| *node);
         if is_broken(Rule::Difference) {
-            return finder.map_or(Verdict::Own, Verdict::Borrowed);
+            return peer_with_records(peers).map_or(Verdict::Own, Verdict::Borrowed);
         }
+        if self.is_believed() { self.judge_believed(peers) } else { self.judge_doubted(peers) }
+    }
+
+    /// Lets the node's own answer stand, unless both peers agree in contradicting it.
+    fn judge_believed(&self, peers: &[(NodeId, Answer)]) -> Verdict {
         let objectors: Vec<_> = peers.iter().filter(|(_, it)| self.contradicts(*it)).collect();
-        if self.is_believed() {
-            return match objectors[..] {
-                [(node, first), (_, second)] if first == second => Verdict::Borrowed(*node),
-                // Without a majority, mail must not fail for good.
-                [_, ..] if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
-                _ => Verdict::Own,
-            };
+        match objectors[..] {
+            [(node, first), (_, second)] if first == second => Verdict::Borrowed(*node),
+            // Without a majority, mail must not fail for good.
+            [_, ..] if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
+            _ => Verdict::Own,
         }
-        if let (None, Some((node, _))) = (finder, objectors.first()) {
-            return Verdict::Borrowed(*node);
-        }
+    }
+
+    /// Prefers the answer of a peer, unless it is disputed or would make mail fail.
+    fn judge_doubted(&self, peers: &[(NodeId, Answer)]) -> Verdict {
         let denier = peers.iter().find(|(_, answer)| is_denial(*answer));
-        let is_disputed = peers.iter().any(|(_, answer)| *answer == Answer::OtherRecords);
-        match (finder, denier) {
-            (Some(node), None) if !is_disputed => Verdict::Borrowed(node),
-            (None, Some(_)) if is_denial(self.own) => Verdict::Own,
-            (None, Some((node, answer))) if !self.is_fatal(*answer) => Verdict::Borrowed(*node),
-            (None, Some((node, _))) if is_broken(Rule::BorrowedPath) => Verdict::Borrowed(*node),
-            _ if self.own == Answer::Failure => Verdict::Own,
-            _ => Verdict::Unknown,
+        if let Some(node) = peer_with_records(peers) {
+            let is_disputed = peers.iter().any(|(_, answer)| *answer == Answer::OtherRecords);
+            if denier.is_none() && !is_disputed {
+                return Verdict::Borrowed(node);
+            }
+        } else if let Some((node, _)) = peers.iter().find(|(_, it)| self.contradicts(*it)) {
+            return Verdict::Borrowed(*node);
+        } else if let Some((node, denial)) = denier {
+            if is_denial(self.own) {
+                return Verdict::Own;
+            }
+            if !self.is_fatal(*denial) || is_broken(Rule::BorrowedPath) {
+                return Verdict::Borrowed(*node);
+            }
         }
+
+        if self.own == Answer::Failure { Verdict::Own } else { Verdict::Unknown }
     }
 
     /// Whether the node's own answer stands unless a majority contradicts it.
@@ -109,7 +128,7 @@ impl Question {
 
     /// Whether a peer has fared like this node. A peer that fails does not confirm a denial.
     fn confirms(&self, answer: Answer) -> bool {
-        is_denial(answer) && !self.contradicts(answer) || answer == self.own
+        answer == self.own || (is_denial(answer) && !self.contradicts(answer))
     }
 
     const fn is_fatal(&self, answer: Answer) -> bool {
@@ -119,6 +138,10 @@ impl Question {
             Answer::Failure | Answer::Records | Answer::OtherRecords => false,
         }
     }
+}
+
+fn peer_with_records(peers: &[(NodeId, Answer)]) -> Option<NodeId> {
+    peers.iter().find(|(_, answer)| *answer == Answer::Records).map(|(node, _)| *node)
 }
 
 const fn is_denial(answer: Answer) -> bool {

@@ -1,7 +1,8 @@
 //! Decides by which paths a message tries its destination, and whose answer counts for each recipient.
 //!
-//! A node does all that it would do alone. The address of a peer is only a further try, for the recipients that this node's
-//! own address cannot serve. So a peer's answer counts only if it is an acceptance.
+//! A node always makes the attempts that it would make without peers. The address of a peer is only
+//! an additional attempt, for the recipients that the node's own address cannot serve. So an answer
+//! through a peer counts only if the server has accepted the message, or may have.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,7 @@ pub enum Path {
     Through(NodeId),
 }
 
-/// A failure that may concern only the address that has met it.
+/// A failure that another source address might not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// No server has spoken.
@@ -44,7 +45,7 @@ pub enum Outcome {
 /// The result that counts for a recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// That of this path, as it is.
+    /// The result of this path, unchanged.
     Of(Path),
     /// The refusal of the direct path, but as a temporary one, because a peer may be accepted later.
     Wait,
@@ -52,11 +53,12 @@ pub enum Choice {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Recipient {
+    /// The outcome of the direct path, once that has been tried.
     own: Option<Outcome>,
     /// The peer whose answer has ended the search.
     settled_by: Option<NodeId>,
     /// A peer has failed only temporarily, or is away.
-    has_hope: bool,
+    peer_may_succeed: bool,
 }
 
 /// The search for a path, for one message and one destination.
@@ -67,7 +69,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// Begins a search. The direct path comes last if it is known to be unreachable, because it may take long to fail.
+    /// Begins a search. `lenders` are the peers whose addresses may be used, in order. The direct
+    /// path comes last if it is known to be unreachable, because it may take long to fail.
     #[must_use]
     pub fn new(recipients: usize, lenders: &[NodeId], is_unreachable: bool) -> Self {
         let mut paths: VecDeque<Path> = lenders.iter().copied().map(Path::Through).collect();
@@ -81,9 +84,10 @@ impl Search {
 
     /// Returns the next path, and the indexes of the recipients that need it.
     pub fn next_path(&mut self) -> Option<(Path, Vec<usize>)> {
-        let is_open = |index: &usize| self.recipients[*index].is_open();
-        let open: Vec<usize> = (0..self.recipients.len()).filter(is_open).collect();
-        self.paths.pop_front().filter(|_| !open.is_empty()).map(|path| (path, open))
+        let indexes = 0..self.recipients.len();
+        let open: Vec<usize> = indexes.filter(|index| self.recipients[*index].is_open()).collect();
+        let path = self.paths.pop_front()?;
+        if open.is_empty() { None } else { Some((path, open)) }
     }
 
     /// Takes the result of a path for the recipient at an index.
@@ -98,14 +102,16 @@ impl Search {
             Outcome::Declined { obstacle: None, .. } if is_broken(Rule::BorrowedPath) => {
                 recipient.settled_by = Some(node);
             }
-            Outcome::Declined { is_permanent, .. } => recipient.has_hope |= !is_permanent,
+            Outcome::Declined { is_permanent, .. } => recipient.peer_may_succeed |= !is_permanent,
             Outcome::Unavailable => {}
         }
     }
 
     /// Notes that a peer is away. Its address may be the only one that the destination accepts.
     pub fn await_peer(&mut self) {
-        self.recipients.iter_mut().for_each(|recipient| recipient.has_hope = true);
+        for recipient in &mut self.recipients {
+            recipient.peer_may_succeed = true;
+        }
     }
 
     /// Returns the obstacle that the direct path has met.
@@ -121,19 +127,22 @@ impl Search {
     #[must_use]
     pub fn choice(&self, index: usize) -> Choice {
         let recipient = self.recipients[index];
-        match (recipient.settled_by, recipient.own) {
-            (Some(node), _) => Choice::Of(Path::Through(node)),
-            (None, Some(Outcome::Declined { is_permanent: true, obstacle: Some(_) }))
-                if recipient.has_hope =>
+        if let Some(node) = recipient.settled_by {
+            return Choice::Of(Path::Through(node));
+        }
+        match recipient.own {
+            Some(Outcome::Declined { is_permanent: true, obstacle: Some(_) })
+                if recipient.peer_may_succeed =>
             {
                 Choice::Wait
             }
-            (None, _) => Choice::Of(Path::Direct),
+            _ => Choice::Of(Path::Direct),
         }
     }
 }
 
 impl Recipient {
+    /// Whether a further path may still help this recipient.
     const fn is_open(&self) -> bool {
         self.settled_by.is_none()
             && matches!(self.own, None | Some(Outcome::Declined { obstacle: Some(_), .. }))

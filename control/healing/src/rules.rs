@@ -1,10 +1,12 @@
-//! Lets builds with debug assertions break a rule on purpose, which shows that the comparison with doing nothing notices it.
+//! Lets debug builds break a safety rule of self-healing on purpose. This tests that
+//! `ppsw-chaos compare` notices when healing does worse than doing nothing.
 
+/// A safety rule that can be switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// A difference does not show who is wrong.
+    /// When two nodes get different results, that alone does not show which of them is at fault.
     Difference,
-    /// A borrowed path can only help.
+    /// A failure through a peer must never make a result worse than the node's own.
     BorrowedPath,
 }
 
