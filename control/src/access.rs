@@ -22,7 +22,7 @@ use tonic::{
 
 use crate::{
     pki::{self, Peer, Role},
-    state::{State, operate::Wanted},
+    state::{State, operate::QueueAction},
 };
 
 /// Metadata key that marks the refusal of a removed node.
@@ -192,7 +192,7 @@ fn roles_for(method: &str) -> &'static [Role] {
 }
 
 /// Lets only administrators send mail to another address. Whoever can do that can read it.
-pub(crate) fn may_want(role: Role, wanted: &Wanted) -> Result<(), Status> {
+pub(crate) fn may_want(role: Role, wanted: &QueueAction) -> Result<(), Status> {
     if role != Role::Admin && wanted.verb.new_address().is_some() {
         return Err(wrong_role(&[Role::Admin], role));
     }

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tonic::Status;
 
 use crate::{
-    state::{Suspension, operate::Wanted},
+    state::{Suspension, operate::QueueAction},
     versions::Files,
 };
 
@@ -196,7 +196,7 @@ pub trait SharedStateHooks: Send + Sync + 'static {
 
 /// The action on the state that a node has learned about a destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recall {
+pub enum DestinationAction {
     Show,
     Forget,
 }
@@ -225,14 +225,14 @@ pub trait QueueHooks: Send + Sync + 'static {
         partition: Partition,
         message: MessageId,
         recipients: &[u32],
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<(), String>;
     /// Logs that a message of another cluster has entered the queue under the id `message`.
     fn imported(&self, message: MessageId, import: &Import);
     /// Forgets which hosts were unreachable, because an operator wants to retry.
     fn forget_hosts(&self);
     /// Returns what this node has learned about a destination, or about all if `name` is empty.
-    fn destination(&self, _name: &str, _recall: Recall) -> Vec<pb::Remembered> {
+    fn destination(&self, _name: &str, _recall: DestinationAction) -> Vec<pb::Remembered> {
         Vec::new()
     }
     /// Runs a program on this machine for another node.

@@ -11,7 +11,7 @@ use ppsw_proto::control as pb;
 use ppsw_spool::{
     group::{PeerChannel, Position, Reply},
     limits::IMPORTS_MAX,
-    queue::{AcceptError, Former, Import, Partition},
+    queue::{AcceptError, FormerId, Import, Partition},
 };
 use tokio::time::timeout;
 use tonic::{Response, Status, Streaming};
@@ -142,13 +142,13 @@ async fn has(partition: &Partition, id: MessageId, message: &pb::FormerMessage) 
 }
 
 /// Parses the ids that the messages had in their former cluster.
-fn former_ids(request: &pb::FindImportedRequest) -> Result<Vec<Former>, Status> {
+fn former_ids(request: &pb::FindImportedRequest) -> Result<Vec<FormerId>, Status> {
     if request.messages.len() > MESSAGES_MAX {
         return Err(Status::invalid_argument(format!("expected at most {MESSAGES_MAX} messages")));
     }
     let mut ids = Vec::new();
     for message in &request.messages {
-        ids.push(Former { cluster: request.cluster.clone(), id: read_id(&message.id)? });
+        ids.push(FormerId { cluster: request.cluster.clone(), id: read_id(&message.id)? });
     }
     Ok(ids)
 }

@@ -63,9 +63,9 @@ pub use error::PlaneError;
 pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;
 pub use hooks::{
-    Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
-    HealingHooks, HookError, NodeHooks, QueueHooks, Recall, SharedStateHooks, StatusHooks,
-    Unanswered, Unconfigured,
+    Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction, DiagnosticHooks,
+    DrainHooks, DryRun, HealingHooks, HookError, NodeHooks, QueueHooks, SharedStateHooks,
+    StatusHooks, Unanswered, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};
@@ -78,7 +78,7 @@ pub use serve::{
     view::ClusterView,
 };
 pub use state::{
-    ActiveRules, Cause, Locks, Order, Pattern, Suspension, Verb, Wanted, lock_text, no_leader,
+    ActiveRules, Cause, Locks, Order, Pattern, QueueAction, Suspension, Verb, lock_text, no_leader,
     unknown_partitions,
 };
 pub use tally::Tally;

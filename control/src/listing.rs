@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
+use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientState};
 use serde_json::{Value, json};
 
 use crate::{
@@ -85,7 +85,7 @@ pub fn scheduler_state(item: &pb::QueueItem) -> Option<&'static str> {
     }
 }
 
-fn recipient(attempt: &Attempt) -> pb::QueueRecipient {
+fn recipient(attempt: &RecipientEntry) -> pb::QueueRecipient {
     let state = match attempt.state {
         RecipientState::New => "new",
         RecipientState::Deferred => "deferred",

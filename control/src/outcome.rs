@@ -13,8 +13,8 @@ use ppsw_spool::queue::{read_reason, take_obstacle, write_reason_at};
 use ppsw_spool::{
     group::ProposeError,
     queue::{
-        Created, Delivered, FinalAddress, Outcome, RecordError, Verdict, decode_provenance,
-        encode_provenance,
+        AddressOutcome, AddressStatus, AttemptOutcome, Created, FinalAddress, RecordError,
+        decode_provenance, encode_provenance,
     },
 };
 use prost::Message as _;
@@ -55,7 +55,7 @@ pub(crate) enum WireError {
 pub(crate) async fn forward(
     context: &Context,
     partition: PartitionId,
-    outcome: &Outcome,
+    outcome: &AttemptOutcome,
 ) -> Result<(), WireError> {
     let wire = to_proto(outcome)?;
     let mut hint = None;
@@ -113,7 +113,7 @@ async fn record_at(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
-    outcome: &Outcome,
+    outcome: &AttemptOutcome,
     wire: &pb::Outcome,
 ) -> Result<(), Option<NodeId>> {
     if node == context.node {
@@ -148,10 +148,10 @@ async fn record_at(
 }
 
 /// Decodes an outcome.
-fn from_proto(outcome: pb::Outcome) -> Result<Outcome, WireError> {
+fn from_proto(outcome: pb::Outcome) -> Result<AttemptOutcome, WireError> {
     let results = outcome.results.into_iter().map(read_result).collect::<Result<_, _>>()?;
     let creates = outcome.creates.into_iter().map(read_created).collect::<Result<_, _>>()?;
-    Ok(Outcome {
+    Ok(AttemptOutcome {
         message: read_id(&outcome.message)?,
         results,
         finished: outcome.finished,
@@ -163,7 +163,7 @@ fn from_proto(outcome: pb::Outcome) -> Result<Outcome, WireError> {
 }
 
 /// Encodes an outcome. Fails rather than leave out what this format cannot say.
-fn to_proto(outcome: &Outcome) -> Result<pb::Outcome, WireError> {
+fn to_proto(outcome: &AttemptOutcome) -> Result<pb::Outcome, WireError> {
     Ok(pb::Outcome {
         message: outcome.message.to_string(),
         results: outcome.results.iter().map(write_result).collect(),
@@ -202,12 +202,12 @@ fn read_id(text: &str) -> Result<MessageId, WireError> {
     text.parse().map_err(|_| WireError::InvalidId(text.to_owned()))
 }
 
-fn write_result(result: &Delivered) -> pb::AddressResult {
+fn write_result(result: &AddressOutcome) -> pb::AddressResult {
     use pb::address_result::Verdict as Wire;
     let (verdict, next_due_ms) = match result.verdict {
-        Verdict::Delivered => (Wire::Delivered, 0),
-        Verdict::Failed => (Wire::Failed, 0),
-        Verdict::Deferred { next_due } => (Wire::Deferred, next_due.0),
+        AddressStatus::Delivered => (Wire::Delivered, 0),
+        AddressStatus::Failed => (Wire::Failed, 0),
+        AddressStatus::Deferred { next_due } => (Wire::Deferred, next_due.0),
     };
     pb::AddressResult {
         recipient: result.recipient,
@@ -224,17 +224,17 @@ fn write_result(result: &Delivered) -> pb::AddressResult {
     }
 }
 
-fn read_result(result: pb::AddressResult) -> Result<Delivered, WireError> {
+fn read_result(result: pb::AddressResult) -> Result<AddressOutcome, WireError> {
     use pb::address_result::Verdict as Wire;
     let verdict = match result.verdict() {
-        Wire::Delivered => Verdict::Delivered,
-        Wire::Failed => Verdict::Failed,
-        Wire::Deferred => Verdict::Deferred { next_due: UnixMs(result.next_due_ms) },
+        Wire::Delivered => AddressStatus::Delivered,
+        Wire::Failed => AddressStatus::Failed,
+        Wire::Deferred => AddressStatus::Deferred { next_due: UnixMs(result.next_due_ms) },
         Wire::Unspecified => return Err(WireError::UnknownVerdict),
     };
     let reason = result.reason.map(ppsw_proto::queue::Reason::decode).transpose();
     let mut reason = reason.map_err(WireError::InvalidReason)?;
-    Ok(Delivered {
+    Ok(AddressOutcome {
         recipient: result.recipient,
         address: result.address,
         verdict,
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn outcomes_survive_the_wire_format() {
         let id = MessageId { second: 1_700_000_000, counter: 7, node: 2 };
-        let result = |verdict| Delivered {
+        let result = |verdict| AddressOutcome {
             obstacle: None,
             reason: ppsw_base::Reason::Other,
             recipient: 1,
@@ -401,12 +401,12 @@ mod tests {
             provenance: Some(ppsw_base::Provenance::notice("postmaster@example.org".to_owned())),
             ..Envelope::default()
         };
-        let outcome = Outcome {
+        let outcome = AttemptOutcome {
             message: id,
             results: vec![
-                result(Verdict::Delivered),
-                result(Verdict::Failed),
-                result(Verdict::Deferred { next_due: UnixMs(99) }),
+                result(AddressStatus::Delivered),
+                result(AddressStatus::Failed),
+                result(AddressStatus::Deferred { next_due: UnixMs(99) }),
             ],
             finished: vec![0, 2],
             creates: vec![Created::new(id, envelope, Bytes::from_static(b"body"))],

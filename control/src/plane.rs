@@ -61,7 +61,7 @@ use crate::{
     },
     state::{
         CONTROL_GROUP, ControlMachine, State, Versions,
-        operate::Wanted,
+        operate::QueueAction,
         rules::{ActiveRules, RuleCache},
     },
     tunnel,
@@ -350,7 +350,7 @@ impl Plane {
     pub async fn forward_outcome(
         &self,
         partition: PartitionId,
-        outcome: queue::Outcome,
+        outcome: queue::AttemptOutcome,
         deadline: Duration,
     ) -> Result<(), PlaneError> {
         let work = outcome::forward(&self.context, partition, &outcome);
@@ -545,7 +545,10 @@ impl Plane {
     ///
     /// # Errors
     /// `Refused` if the change is not allowed. `Unable` if it is not possible now.
-    pub async fn change(&self, new: NewContents) -> Result<versions::Outcome, VersionError> {
+    pub async fn change(
+        &self,
+        new: NewContents,
+    ) -> Result<versions::ActivationOutcome, VersionError> {
         change::change(&self.context, new).await
     }
 
@@ -600,7 +603,7 @@ impl Plane {
         &self,
         id: String,
         recipient: String,
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<bool, String> {
         held::decide(&self.context, id, recipient, wanted).await.map_err(|error| error.to_string())
     }

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use measure::measure;
 use ppsw_mail::smtp::{ContentReader, LineEnds};
 use ppsw_policy::{
-    Answer, Callouts, Configuration, Connection, EvaluationContext, LoadMetrics, Question, Service,
-    Stage, Transaction,
+    Answer, CalloutRequest, Callouts, Configuration, Connection, EvaluationContext, LoadMetrics,
+    Service, Stage, Transaction,
     clients::Clients,
     dns::FixedDns,
     rate::Rates,
@@ -30,7 +30,7 @@ struct Quiet;
 
 #[async_trait]
 impl Callouts for Quiet {
-    async fn ask(&self, _: Question<'_>) -> Answer {
+    async fn ask(&self, _: CalloutRequest<'_>) -> Answer {
         Answer::Yes
     }
 }

@@ -262,7 +262,7 @@ fn explode(smtp: Option<SocketAddr>) -> ExitCode {
 
     let posting = Posting { smtp: smtp.or(posting.smtp), ..posting };
     let Ok(input) = explode::standard_input() else { return ExitCode::from(EX_TEMPFAIL) };
-    let ended = runtime.block_on(posting.pass_on(input));
+    let ended = runtime.block_on(posting.resubmit(input));
     // Do not wait for the thread that reads standard input.
     runtime.shutdown_background();
     report_result(&ended)

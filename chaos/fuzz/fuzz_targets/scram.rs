@@ -29,16 +29,16 @@ const PIECES: &[&str] = &[
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let text = generate(data, PIECES);
     let mut lines = text.splitn(2, |byte| *byte == b'\n');
-    let Some(first) = lines.next().and_then(scram::First::parse) else { return };
+    let Some(first) = lines.next().and_then(scram::ClientFirst::parse) else { return };
     let answer = lines.next().unwrap_or_default();
     let key = STANDARD.encode([7; 32]);
     let hash = format!("{{SCRAM-SHA-256}}4096,c2FsdHNhbHRzYWx0c2FsdA==,{key},{key}");
-    assert!(scram::Stored::parse(&hash).is_some(), "the user has no keys");
+    assert!(scram::StoredKeys::parse(&hash).is_some(), "the user has no keys");
     exchange(first.clone(), Some(hash), answer);
     exchange(first, None, answer);
 });
 
-fn exchange(first: scram::First, hash: Option<String>, answer: &[u8]) {
+fn exchange(first: scram::ClientFirst, hash: Option<String>, answer: &[u8]) {
     let (client, challenge) = first.challenge(hash, &Decoy::default()).expect("a challenge");
     let fields: Vec<&str> = challenge.split(',').collect();
     assert_eq!(fields.len(), 3, "the client has added a field to {challenge}");

@@ -47,7 +47,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             send(&text);
         }
         let input = [ENVELOPE, &text, b"\r\n.\r\n"].concat();
-        let accept = |dialogue::Dictated { sender, recipients, content }| {
+        let accept = |dialogue::SubmittedMessage { sender, recipients, content }| {
             send(&content);
             format!("250 {sender} {}", recipients.len())
         };

@@ -10,8 +10,8 @@ use ppsw_base::NodeId;
 use ppsw_healing::{
     detours::{Carried, Detours, Ends},
     fitness::{self, Checkups, Fitness, MISSING_NAME, Round},
-    names::{Answer, Health, Question, Verdict},
-    paths::{Choice, Obstacle, Outcome, Path, Search},
+    names::{DnsAnswer, Health, Question, ResolverChoice},
+    paths::{Choice, Obstacle, Path, PathOutcome, Search},
 };
 use ppsw_proto::control::{CheckupReply, FaultKind, SelfCheck};
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
@@ -27,8 +27,8 @@ const ROUND_TICKS: u32 = 4;
 /// Long enough for a node to return, and for every message to get past the flaky server.
 const TICKS: u32 = 600;
 
-const UNREACHABLE: Outcome =
-    Outcome::Declined { is_permanent: false, obstacle: Some(Obstacle::Unreachable) };
+const UNREACHABLE: PathOutcome =
+    PathOutcome::Declined { is_permanent: false, obstacle: Some(Obstacle::Unreachable) };
 
 #[derive(Default)]
 struct Node {
@@ -195,11 +195,11 @@ impl Cluster<'_> {
     }
 
     /// Returns the answer of a node's own resolver.
-    fn look_up(&self, node: u16, domain: Domain) -> (Answer, Option<Server>) {
+    fn look_up(&self, node: u16, domain: Domain) -> (DnsAnswer, Option<Server>) {
         match self.schedule.mail_host(node, domain) {
-            _ if self.has(node, Trouble::DeadResolver) => (Answer::Failure, None),
-            Some(server) => (Answer::Records, Some(server)),
-            None => (Answer::NoName, None),
+            _ if self.has(node, Trouble::DeadResolver) => (DnsAnswer::Failure, None),
+            Some(server) => (DnsAnswer::Records, Some(server)),
+            None => (DnsAnswer::NoName, None),
         }
     }
 
@@ -208,12 +208,13 @@ impl Cluster<'_> {
     fn route(&mut self, node: u16, domain: Domain) -> Result<Server, MessageState> {
         let (own, server) = match self.look_up(node, domain) {
             (_, Some(Server::Wrong)) if self.heals && self.schedule.view(node) == View::Invents => {
-                (Answer::Failure, None)
+                (DnsAnswer::Failure, None)
             }
             view => view,
         };
-        let fate = if own == Answer::NoName { MessageState::Failed } else { MessageState::Waiting };
-        if !self.heals || own == Answer::Records {
+        let fate =
+            if own == DnsAnswer::NoName { MessageState::Failed } else { MessageState::Waiting };
+        if !self.heals || own == DnsAnswer::Records {
             return server.ok_or(fate);
         }
         let health = self.node(node).health;
@@ -226,9 +227,9 @@ impl Cluster<'_> {
                 continue;
             }
             let (answer, server) = match self.look_up(peer, domain) {
-                _ if self.schedule.view(peer) == View::Invents => (Answer::Failure, None),
+                _ if self.schedule.view(peer) == View::Invents => (DnsAnswer::Failure, None),
                 (_, Some(server)) if found.is_some_and(|it| it != server) => {
-                    (Answer::OtherRecords, None)
+                    (DnsAnswer::OtherRecords, None)
                 }
                 view => view,
             };
@@ -236,9 +237,9 @@ impl Cluster<'_> {
             answers.push((peer.into(), answer));
         }
         match question.judge(&answers) {
-            Verdict::Own => Err(fate),
-            Verdict::Unknown => Err(MessageState::Waiting),
-            Verdict::Borrowed(peer) => {
+            ResolverChoice::Own => Err(fate),
+            ResolverChoice::Unknown => Err(MessageState::Waiting),
+            ResolverChoice::Borrowed(peer) => {
                 self.blame(node, "names");
                 self.look_up(number(peer), domain).1.ok_or(MessageState::Failed)
             }
@@ -250,18 +251,18 @@ impl Cluster<'_> {
         !(self.has(node, Trouble::ClosedPort) || self.has(node, Trouble::SilentPort) || is_dropped)
     }
 
-    fn transact(&mut self, node: u16, server: Server) -> Outcome {
+    fn transact(&mut self, node: u16, server: Server) -> PathOutcome {
         if !self.connects(node, server) {
             return UNREACHABLE;
         }
         match self.schedule.reputation(node) {
-            _ if server != Server::Strict => Outcome::Accepted,
-            Reputation::Good => Outcome::Accepted,
+            _ if server != Server::Strict => PathOutcome::Accepted,
+            Reputation::Good => PathOutcome::Accepted,
             Reputation::Listed => {
-                Outcome::Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) }
+                PathOutcome::Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) }
             }
-            Reputation::OutsideSpf => Outcome::Declined { is_permanent: true, obstacle: None },
-            Reputation::TurnedAway => Outcome::Declined { is_permanent: false, obstacle: None },
+            Reputation::OutsideSpf => PathOutcome::Declined { is_permanent: true, obstacle: None },
+            Reputation::TurnedAway => PathOutcome::Declined { is_permanent: false, obstacle: None },
         }
     }
 
@@ -282,8 +283,10 @@ impl Cluster<'_> {
         }
         let Choice::Of(path) = search.choice(0) else { return MessageState::Waiting };
         match outcomes.into_iter().find(|(tried, _)| *tried == path) {
-            Some((_, Outcome::Accepted)) => {}
-            Some((_, Outcome::Declined { is_permanent: true, .. })) => return MessageState::Failed,
+            Some((_, PathOutcome::Accepted)) => {}
+            Some((_, PathOutcome::Declined { is_permanent: true, .. })) => {
+                return MessageState::Failed;
+            }
             _ => return MessageState::Waiting,
         }
         if let Path::Through(through) = path {
@@ -300,12 +303,12 @@ impl Cluster<'_> {
         MessageState::Arrived(server)
     }
 
-    fn try_path(&mut self, node: u16, path: Path, server: Server) -> Outcome {
+    fn try_path(&mut self, node: u16, path: Path, server: Server) -> PathOutcome {
         let now = self.now();
         let ends = ends(server);
         let Path::Through(peer) = path else {
             let outcome = self.transact(node, server);
-            if outcome == Outcome::Accepted {
+            if outcome == PathOutcome::Accepted {
                 self.node(node).detours.accepted(ends, "");
             } else if outcome != UNREACHABLE {
                 self.node(node).detours.reached(ends);
@@ -316,7 +319,7 @@ impl Cluster<'_> {
             return met;
         }
         let outcome = self.transact(number(peer), server);
-        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) {
+        if matches!(outcome, PathOutcome::Declined { obstacle: Some(_), .. }) {
             self.node(node).detours.rest(peer, ends.1, "", outcome, now);
         }
         outcome

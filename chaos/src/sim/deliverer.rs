@@ -9,7 +9,8 @@ use ppsw_spool::{
     group::ProposeError,
     log::LogError,
     queue::{
-        Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Turn, Verdict,
+        AddressOutcome, AddressStatus, AttemptOutcome, Created, Partition, QueuedMessage,
+        RecipientEntry, RecordError, Turn,
     },
 };
 use rand::RngExt as _;
@@ -68,13 +69,13 @@ impl Reply {
     }
 
     /// Converts the reply to the result that the queue records for a recipient.
-    fn result_for(self, recipient: u32) -> Delivered {
+    fn result_for(self, recipient: u32) -> AddressOutcome {
         let verdict = match self {
-            Self::Taken => Verdict::Delivered,
-            Self::Refused => Verdict::Failed,
-            Self::Later(at) | Self::Cut(at) => Verdict::Deferred { next_due: UnixMs(at) },
+            Self::Taken => AddressStatus::Delivered,
+            Self::Refused => AddressStatus::Failed,
+            Self::Later(at) | Self::Cut(at) => AddressStatus::Deferred { next_due: UnixMs(at) },
         };
-        Delivered {
+        AddressOutcome {
             recipient,
             address: format!("r{recipient}@sink.example"),
             verdict,
@@ -109,8 +110,8 @@ impl AttemptReport {
     }
 
     /// Converts this to the form that the queue records. Returns `None` if an id is malformed.
-    fn outcome(&self) -> Option<Outcome> {
-        Some(Outcome {
+    fn outcome(&self) -> Option<AttemptOutcome> {
+        Some(AttemptOutcome {
             message: self.message.parse().ok()?,
             results: self.replies.iter().map(|(number, reply)| reply.result_for(*number)).collect(),
             finished: self.finished(),
@@ -218,7 +219,7 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
 
 /// Returns for each recipient whether it still awaits delivery.
 fn open_flags(message: &QueuedMessage) -> Vec<bool> {
-    message.recipients.iter().map(Attempt::is_open).collect()
+    message.recipients.iter().map(RecipientEntry::is_open).collect()
 }
 
 async fn read(partition: &Partition, message: &QueuedMessage) -> Result<Vec<u8>, LogError> {

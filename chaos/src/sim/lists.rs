@@ -7,7 +7,10 @@ use bytes::Bytes;
 use ppsw_base::{Clock as _, Envelope, Quarantine, Reason, Recipient};
 use ppsw_spool::{
     group::ProposeError,
-    queue::{Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Verdict},
+    queue::{
+        AddressOutcome, AddressStatus, AttemptOutcome, Created, Partition, QueuedMessage,
+        RecipientEntry, RecordError,
+    },
 };
 use rand::RngExt as _;
 
@@ -19,12 +22,12 @@ use crate::traffic::{
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
-pub(super) fn is_list(attempt: &Attempt) -> bool {
+pub(super) fn is_list(attempt: &RecipientEntry) -> bool {
     attempt.recipient.address.ends_with(lists::DOMAIN)
 }
 
 /// Whether a recipient is a list whose copies have not been queued yet.
-fn awaits_copies(attempt: &Attempt) -> bool {
+fn awaits_copies(attempt: &RecipientEntry) -> bool {
     is_list(attempt) && attempt.is_open() && !attempt.done.contains(&attempt.recipient.address)
 }
 
@@ -88,8 +91,8 @@ struct Job<'a> {
 
 impl Job<'_> {
     /// Records one outcome for these recipients.
-    async fn queue(&self, recipients: &[(u32, &Attempt)]) -> Option<()> {
-        let mut outcome = Outcome {
+    async fn queue(&self, recipients: &[(u32, &RecipientEntry)]) -> Option<()> {
+        let mut outcome = AttemptOutcome {
             message: self.message.id,
             results: Vec::new(),
             finished: Vec::new(),
@@ -105,10 +108,10 @@ impl Job<'_> {
                 last.about.push((recipient, address.clone()));
             }
             outcome.creates.append(&mut made);
-            outcome.results.push(Delivered {
+            outcome.results.push(AddressOutcome {
                 recipient,
                 address,
-                verdict: Verdict::Delivered,
+                verdict: AddressStatus::Delivered,
                 text: String::new(),
                 obstacle: None,
                 reason: Reason::Other,

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use ppsw_base::{Clock as _, Quarantine, Reason};
-use ppsw_spool::queue::{Created, Delivered, Outcome, Partition, QueuedMessage, Verdict};
+use ppsw_spool::queue::{
+    AddressOutcome, AddressStatus, AttemptOutcome, Created, Partition, QueuedMessage,
+};
 use rand::RngExt as _;
 use tokio::time::sleep;
 
@@ -89,22 +91,22 @@ async fn decide(process: &Process, partition: &Partition, message: &QueuedMessag
 }
 
 /// The outcome that ends all recipients of a message.
-fn give_up(message: &QueuedMessage, creates: Option<Created>) -> Outcome {
+fn give_up(message: &QueuedMessage, creates: Option<Created>) -> AttemptOutcome {
     let results: Vec<_> = (0..)
         .zip(&message.recipients)
-        .map(|(recipient, attempt)| Delivered {
+        .map(|(recipient, attempt)| AddressOutcome {
             obstacle: None,
             reason: Reason::Other,
             recipient,
             address: attempt.recipient.address.clone(),
-            verdict: Verdict::Failed,
+            verdict: AddressStatus::Failed,
             text: "unwanted".to_owned(),
             host: String::new(),
             began: None,
             has_siblings: false,
         })
         .collect();
-    Outcome {
+    AttemptOutcome {
         message: message.id,
         finished: results.iter().map(|result| result.recipient).collect(),
         results,

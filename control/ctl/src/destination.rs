@@ -1,6 +1,6 @@
 //! `destination`: what the cluster has learned about other mail servers.
 
-use ppsw_control::{Recall, report::Destinations};
+use ppsw_control::{DestinationAction, report::Destinations};
 use ppsw_proto::control::DestinationRequest;
 
 use crate::{Failure, address::Admin, args::DestinationCommand};
@@ -13,11 +13,12 @@ pub(crate) async fn run(
     let (reply, recall) = match command {
         DestinationCommand::Show { name } => {
             let request = DestinationRequest { name: name.unwrap_or_default() };
-            (admin.show_destination(request).await?, Recall::Show)
+            (admin.show_destination(request).await?, DestinationAction::Show)
         }
-        DestinationCommand::Forget { name } => {
-            (admin.forget_destination(DestinationRequest { name }).await?, Recall::Forget)
-        }
+        DestinationCommand::Forget { name } => (
+            admin.forget_destination(DestinationRequest { name }).await?,
+            DestinationAction::Forget,
+        ),
     };
     let report = Destinations::new(reply.into_inner(), recall);
     crate::print(&report, as_json);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use ppsw_import::{Author, Outcome};
+use ppsw_import::{Author, RowStatus};
 use ppsw_policy::{
     files::{self, FileError},
     tables::TableError,
@@ -46,11 +46,11 @@ impl Import {
         for remark in &remarks {
             let text = remark.text.clone();
             match remark.outcome {
-                Outcome::Invalid => self.errors.push(row_error(path, remark.row, text)),
-                Outcome::Skipped => {
+                RowStatus::Invalid => self.errors.push(row_error(path, remark.row, text)),
+                RowStatus::Skipped => {
                     self.warnings.push(row_error(path, remark.row, format!("skipped: {text}")))
                 }
-                Outcome::Used => self.warnings.push(row_error(path, remark.row, text)),
+                RowStatus::Used => self.warnings.push(row_error(path, remark.row, text)),
             }
         }
 

@@ -3,7 +3,7 @@
 use std::{fmt, process::ExitCode};
 
 use ppsw_base::units::counted;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_proto::control::{OperateRequest, Operated};
 use serde::Serialize;
 
@@ -126,7 +126,7 @@ fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
     if dry_run && request.reason.is_empty() {
         request.reason = "a dry run".to_owned();
     }
-    Wanted::new(&request)?;
+    QueueAction::new(&request)?;
     Ok(())
 }
 

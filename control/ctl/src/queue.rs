@@ -380,7 +380,7 @@ pub(crate) async fn prepare(
 
     // An older node would silently ignore a condition that it does not know.
     let settings = status.settings.unwrap_or_default();
-    state::understood(&filter, &settings).map_err(Failure::Refused)?;
+    state::check_filter_supported(&filter, &settings).map_err(Failure::Refused)?;
     Ok((LeadersBefore::new(status), filter))
 }
 

@@ -19,7 +19,7 @@ use ppsw_proto::control::{self as pb, FaultKind, NodeFault};
 
 use crate::{
     fitness,
-    paths::{Obstacle, Outcome},
+    paths::{Obstacle, PathOutcome},
     rules::{Rule, is_broken},
 };
 
@@ -100,7 +100,7 @@ struct RestKey {
 pub struct Detours<T> {
     detours: BTreeMap<Ends, Detour<T>>,
     /// The end of each rest, and the outcome that has caused it.
-    rests: Cache<RestKey, (Instant, Outcome)>,
+    rests: Cache<RestKey, (Instant, PathOutcome)>,
 }
 
 impl<T> Default for Detours<T> {
@@ -216,11 +216,11 @@ impl<T: Clone> Detours<T> {
         peer: NodeId,
         to: SocketAddr,
         domain: &str,
-        outcome: Outcome,
+        outcome: PathOutcome,
         now: Instant,
     ) {
         let is_blocked =
-            matches!(outcome, Outcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
+            matches!(outcome, PathOutcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
         let domain = if is_blocked { Some(domain.to_owned()) } else { None };
         self.rests.insert(RestKey { peer, server: to, domain }, (now + REST, outcome));
     }
@@ -233,7 +233,7 @@ impl<T: Clone> Detours<T> {
         to: SocketAddr,
         domain: &str,
         now: Instant,
-    ) -> Option<Outcome> {
+    ) -> Option<PathOutcome> {
         let for_server = self.rests.get(&RestKey { peer, server: to, domain: None });
         let for_domain =
             self.rests.get(&RestKey { peer, server: to, domain: Some(domain.to_owned()) });
@@ -290,7 +290,7 @@ impl<T: Clone> Detours<T> {
         let (_, server) = ends;
         let key = RestKey { peer: detour.last.through, server, domain: None };
         let has_rested = match self.rests.get(&key) {
-            Some((_, Outcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })) => {
+            Some((_, PathOutcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })) => {
                 self.rests.remove(&key).is_some()
             }
             _ => false,

@@ -9,7 +9,7 @@ use crate::rules::{Rule, is_broken};
 
 /// The kind of answer that a resolver has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Answer {
+pub enum DnsAnswer {
     /// There is no answer, or none that can be trusted.
     Failure,
     /// The name does not exist (NXDOMAIN).
@@ -35,7 +35,7 @@ pub enum Health {
 /// A question for which a node's own resolver has no records.
 #[derive(Clone, Copy, Debug)]
 pub struct Question {
-    pub own: Answer,
+    pub own: DnsAnswer,
     pub health: Health,
     /// Mail is refused or returned if the name does not exist.
     pub needs_name: bool,
@@ -45,7 +45,7 @@ pub struct Question {
 
 /// Whose answer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ResolverChoice {
     /// The answer of the node's own resolver counts.
     Own,
     /// The answer of this peer counts.
@@ -57,7 +57,7 @@ pub enum Verdict {
 impl Question {
     /// Whether the answers of further peers could not change the verdict.
     #[must_use]
-    pub fn is_settled(&self, peers: &[(NodeId, Answer)]) -> bool {
+    pub fn is_settled(&self, peers: &[(NodeId, DnsAnswer)]) -> bool {
         self.is_believed()
             && peers.iter().any(|(_, answer)| self.confirms(*answer))
             && !is_broken(Rule::Difference)
@@ -65,44 +65,46 @@ impl Question {
 
     /// Judges the answers of the peers that were asked, which are at most two.
     #[must_use]
-    pub fn judge(&self, peers: &[(NodeId, Answer)]) -> Verdict {
+    pub fn judge(&self, peers: &[(NodeId, DnsAnswer)]) -> ResolverChoice {
         if is_broken(Rule::Difference) {
-            return peer_with_records(peers).map_or(Verdict::Own, Verdict::Borrowed);
+            return peer_with_records(peers).map_or(ResolverChoice::Own, ResolverChoice::Borrowed);
         }
         if self.is_believed() { self.judge_believed(peers) } else { self.judge_doubted(peers) }
     }
 
     /// Lets the node's own answer stand, unless both peers agree in contradicting it.
-    fn judge_believed(&self, peers: &[(NodeId, Answer)]) -> Verdict {
+    fn judge_believed(&self, peers: &[(NodeId, DnsAnswer)]) -> ResolverChoice {
         let objectors: Vec<_> = peers.iter().filter(|(_, it)| self.contradicts(*it)).collect();
         match objectors[..] {
-            [(node, first), (_, second)] if first == second => Verdict::Borrowed(*node),
+            [(node, first), (_, second)] if first == second => ResolverChoice::Borrowed(*node),
             // Without a majority, mail must not fail for good.
-            [_, ..] if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
-            _ => Verdict::Own,
+            [_, ..] if !self.is_settled(peers) && self.is_fatal(self.own) => {
+                ResolverChoice::Unknown
+            }
+            _ => ResolverChoice::Own,
         }
     }
 
     /// Prefers the answer of a peer, unless it is disputed or would make mail fail.
-    fn judge_doubted(&self, peers: &[(NodeId, Answer)]) -> Verdict {
+    fn judge_doubted(&self, peers: &[(NodeId, DnsAnswer)]) -> ResolverChoice {
         let denier = peers.iter().find(|(_, answer)| is_denial(*answer));
         if let Some(node) = peer_with_records(peers) {
-            let is_disputed = peers.iter().any(|(_, answer)| *answer == Answer::OtherRecords);
+            let is_disputed = peers.iter().any(|(_, answer)| *answer == DnsAnswer::OtherRecords);
             if denier.is_none() && !is_disputed {
-                return Verdict::Borrowed(node);
+                return ResolverChoice::Borrowed(node);
             }
         } else if let Some((node, _)) = peers.iter().find(|(_, it)| self.contradicts(*it)) {
-            return Verdict::Borrowed(*node);
+            return ResolverChoice::Borrowed(*node);
         } else if let Some((node, denial)) = denier {
             if is_denial(self.own) {
-                return Verdict::Own;
+                return ResolverChoice::Own;
             }
             if !self.is_fatal(*denial) || is_broken(Rule::BorrowedPath) {
-                return Verdict::Borrowed(*node);
+                return ResolverChoice::Borrowed(*node);
             }
         }
 
-        if self.own == Answer::Failure { Verdict::Own } else { Verdict::Unknown }
+        if self.own == DnsAnswer::Failure { ResolverChoice::Own } else { ResolverChoice::Unknown }
     }
 
     /// Whether the node's own answer stands unless a majority contradicts it.
@@ -118,41 +120,46 @@ impl Question {
     /// Whether a peer has found more than this node. The name alone can be enough: a domain without MX records takes
     /// mail at its own address (RFC 5321 §5.1).
     #[must_use]
-    pub const fn contradicts(&self, answer: Answer) -> bool {
+    pub const fn contradicts(&self, answer: DnsAnswer) -> bool {
         match answer {
-            Answer::Records => true,
-            Answer::NoRecord => self.is_fatal(self.own) && !self.is_fatal(answer),
-            Answer::Failure | Answer::NoName | Answer::OtherRecords => false,
+            DnsAnswer::Records => true,
+            DnsAnswer::NoRecord => self.is_fatal(self.own) && !self.is_fatal(answer),
+            DnsAnswer::Failure | DnsAnswer::NoName | DnsAnswer::OtherRecords => false,
         }
     }
 
     /// Whether a peer has fared like this node. A peer that fails does not confirm a denial.
-    fn confirms(&self, answer: Answer) -> bool {
+    fn confirms(&self, answer: DnsAnswer) -> bool {
         answer == self.own || (is_denial(answer) && !self.contradicts(answer))
     }
 
-    const fn is_fatal(&self, answer: Answer) -> bool {
+    const fn is_fatal(&self, answer: DnsAnswer) -> bool {
         match answer {
-            Answer::NoName => self.needs_name,
-            Answer::NoRecord => self.needs_records,
-            Answer::Failure | Answer::Records | Answer::OtherRecords => false,
+            DnsAnswer::NoName => self.needs_name,
+            DnsAnswer::NoRecord => self.needs_records,
+            DnsAnswer::Failure | DnsAnswer::Records | DnsAnswer::OtherRecords => false,
         }
     }
 }
 
-fn peer_with_records(peers: &[(NodeId, Answer)]) -> Option<NodeId> {
-    peers.iter().find(|(_, answer)| *answer == Answer::Records).map(|(node, _)| *node)
+fn peer_with_records(peers: &[(NodeId, DnsAnswer)]) -> Option<NodeId> {
+    peers.iter().find(|(_, answer)| *answer == DnsAnswer::Records).map(|(node, _)| *node)
 }
 
-const fn is_denial(answer: Answer) -> bool {
-    matches!(answer, Answer::NoName | Answer::NoRecord)
+const fn is_denial(answer: DnsAnswer) -> bool {
+    matches!(answer, DnsAnswer::NoName | DnsAnswer::NoRecord)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer::*, Health::*, Verdict::*, *};
+    use super::{DnsAnswer::*, Health::*, ResolverChoice::*, *};
 
-    fn judge(own: Answer, health: Health, needs_name: bool, peers: &[Answer]) -> Verdict {
+    fn judge(
+        own: DnsAnswer,
+        health: Health,
+        needs_name: bool,
+        peers: &[DnsAnswer],
+    ) -> ResolverChoice {
         let peers: Vec<_> = (2..).zip(peers.iter().copied()).collect();
         Question { own, health, needs_name, needs_records: false }.judge(&peers)
     }

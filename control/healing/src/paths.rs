@@ -29,7 +29,7 @@ pub enum Obstacle {
 
 /// The result of one path for one recipient, after all hosts were tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PathOutcome {
     Accepted,
     /// The server may have the message, or this node must stop. Nothing more may be tried.
     Uncertain,
@@ -54,7 +54,7 @@ pub enum Choice {
 #[derive(Clone, Copy, Debug, Default)]
 struct Recipient {
     /// The outcome of the direct path, once that has been tried.
-    own: Option<Outcome>,
+    own: Option<PathOutcome>,
     /// The peer whose answer has ended the search.
     settled_by: Option<NodeId>,
     /// A peer has failed only temporarily, or is away.
@@ -91,19 +91,21 @@ impl Search {
     }
 
     /// Takes the result of a path for the recipient at an index.
-    pub fn hear(&mut self, index: usize, path: Path, outcome: Outcome) {
+    pub fn hear(&mut self, index: usize, path: Path, outcome: PathOutcome) {
         let recipient = &mut self.recipients[index];
         let Path::Through(node) = path else {
             recipient.own = Some(outcome);
             return;
         };
         match outcome {
-            Outcome::Accepted | Outcome::Uncertain => recipient.settled_by = Some(node),
-            Outcome::Declined { obstacle: None, .. } if is_broken(Rule::BorrowedPath) => {
+            PathOutcome::Accepted | PathOutcome::Uncertain => recipient.settled_by = Some(node),
+            PathOutcome::Declined { obstacle: None, .. } if is_broken(Rule::BorrowedPath) => {
                 recipient.settled_by = Some(node);
             }
-            Outcome::Declined { is_permanent, .. } => recipient.peer_may_succeed |= !is_permanent,
-            Outcome::Unavailable => {}
+            PathOutcome::Declined { is_permanent, .. } => {
+                recipient.peer_may_succeed |= !is_permanent
+            }
+            PathOutcome::Unavailable => {}
         }
     }
 
@@ -118,7 +120,7 @@ impl Search {
     #[must_use]
     pub fn obstacle(&self, index: usize) -> Option<Obstacle> {
         match self.recipients[index].own? {
-            Outcome::Declined { obstacle, .. } => obstacle,
+            PathOutcome::Declined { obstacle, .. } => obstacle,
             _ => None,
         }
     }
@@ -131,7 +133,7 @@ impl Search {
             return Choice::Of(Path::Through(node));
         }
         match recipient.own {
-            Some(Outcome::Declined { is_permanent: true, obstacle: Some(_) })
+            Some(PathOutcome::Declined { is_permanent: true, obstacle: Some(_) })
                 if recipient.peer_may_succeed =>
             {
                 Choice::Wait
@@ -145,22 +147,22 @@ impl Recipient {
     /// Whether a further path may still help this recipient.
     const fn is_open(&self) -> bool {
         self.settled_by.is_none()
-            && matches!(self.own, None | Some(Outcome::Declined { obstacle: Some(_), .. }))
+            && matches!(self.own, None | Some(PathOutcome::Declined { obstacle: Some(_), .. }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Choice::*, Outcome::*, Path::*, *};
+    use super::{Choice::*, Path::*, PathOutcome::*, *};
 
-    const UNREACHABLE: Outcome =
+    const UNREACHABLE: PathOutcome =
         Declined { is_permanent: false, obstacle: Some(Obstacle::Unreachable) };
-    const LISTED: Outcome = Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) };
-    const REFUSED: Outcome = Declined { is_permanent: true, obstacle: None };
-    const DEFERRED: Outcome = Declined { is_permanent: false, obstacle: None };
+    const LISTED: PathOutcome = Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) };
+    const REFUSED: PathOutcome = Declined { is_permanent: true, obstacle: None };
+    const DEFERRED: PathOutcome = Declined { is_permanent: false, obstacle: None };
 
     /// Returns the choice and the number of tries. The outcomes are those of the direct path, and of nodes 1 and 2.
-    fn search(outcomes: [Outcome; 3], is_unreachable: bool) -> (Choice, usize) {
+    fn search(outcomes: [PathOutcome; 3], is_unreachable: bool) -> (Choice, usize) {
         let mut search = Search::new(1, &[1, 2], is_unreachable);
         let mut tries = 0;
         while let Some((path, _)) = search.next_path() {

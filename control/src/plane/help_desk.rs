@@ -13,7 +13,7 @@ use crate::{
     error::PlaneError,
     hooks::Compiled,
     serve::{held, operator::Operator, quarantine, search, users},
-    state::operate::Wanted,
+    state::operate::QueueAction,
     versions::{VersionError, people},
 };
 
@@ -57,7 +57,7 @@ impl Plane {
         &self,
         id: String,
         recipient: Option<String>,
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<bool, PlaneError> {
         self.require_accounts()?;
         let filter = pb::QueueFilter { ids: vec![id], recipient, ..pb::QueueFilter::default() };

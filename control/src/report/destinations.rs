@@ -6,7 +6,7 @@ use ppsw_base::{NodeId, units::format_duration};
 use ppsw_proto::control as pb;
 use serde::Serialize;
 
-use crate::hooks::Recall;
+use crate::hooks::DestinationAction;
 
 /// What the nodes have learned about destinations, or have just forgotten.
 #[derive(Clone, Debug, Serialize)]
@@ -17,7 +17,7 @@ pub struct Destinations {
     /// The nodes that have not answered.
     pub silent: Vec<NodeId>,
     #[serde(skip)]
-    recall: Recall,
+    recall: DestinationAction,
 }
 
 /// Something that a node has learned about a destination.
@@ -32,7 +32,7 @@ pub struct Remembered {
 
 impl Destinations {
     #[must_use]
-    pub fn new(reply: pb::DestinationReply, recall: Recall) -> Self {
+    pub fn new(reply: pb::DestinationReply, recall: DestinationAction) -> Self {
         let mut remembered = Vec::new();
         for pb::Remembered { node, kind, subject, reason, seconds_left } in reply.remembered {
             remembered.push(Remembered { node, kind, subject, reason, seconds_left });
@@ -66,8 +66,8 @@ impl fmt::Display for Destinations {
         for entry in &self.remembered {
             let Remembered { node, kind, subject, reason, .. } = entry;
             let state = match self.recall {
-                Recall::Show => entry.validity(),
-                Recall::Forget => "forgotten".to_owned(),
+                DestinationAction::Show => entry.validity(),
+                DestinationAction::Forget => "forgotten".to_owned(),
             };
             writeln!(f, "node {node}: {kind}: {subject} ({state})\n    {reason}")?;
         }

@@ -27,7 +27,7 @@ const TRIES: usize = 5;
 
 /// Why a certificate cannot be shown to clients.
 #[derive(Debug, thiserror::Error)]
-pub enum Unfit {
+pub enum UnusableCertificate {
     #[error("expected certificates in PEM form, that of the server first")]
     NoCertificate,
     #[error("expected an unencrypted private key in PEM form")]
@@ -54,14 +54,14 @@ pub enum Unfit {
 ///
 /// # Errors
 /// If they do not belong together, or TLS cannot use them.
-pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, Unfit> {
+pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, UnusableCertificate> {
     let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| Unfit::NoKey)?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| UnusableCertificate::NoKey)?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => Unfit::OtherKey,
-        rustls::Error::General(_) => Unfit::UnsupportedKey,
-        error => Unfit::Unusable(error),
+        rustls::Error::InconsistentKeys(_) => UnusableCertificate::OtherKey,
+        rustls::Error::General(_) => UnusableCertificate::UnsupportedKey,
+        error => UnusableCertificate::Unusable(error),
     })
 }
 
@@ -80,37 +80,38 @@ pub fn read(
     chain: &[u8],
     key: &[u8],
     now_ms: u64,
-) -> Result<pb::IssuedCertificate, Unfit> {
+) -> Result<pb::IssuedCertificate, UnusableCertificate> {
     let pem = separated(&String::from_utf8_lossy(chain));
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let ders = ders.map_err(|_| Unfit::NoCertificate)?;
-    let own = ders.first().ok_or(Unfit::NoCertificate)?;
-    let (_, fields) = X509Certificate::from_der(own).map_err(|_| Unfit::NoCertificate)?;
+    let ders = ders.map_err(|_| UnusableCertificate::NoCertificate)?;
+    let own = ders.first().ok_or(UnusableCertificate::NoCertificate)?;
+    let (_, fields) =
+        X509Certificate::from_der(own).map_err(|_| UnusableCertificate::NoCertificate)?;
     let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
 
     certified(&chain, key)?;
     if !super::portable::is_portable(fields.public_key()) {
-        return Err(Unfit::UnsupportedKey);
+        return Err(UnusableCertificate::UnsupportedKey);
     }
 
-    let parsed = ParsedCertificate::try_from(own).map_err(Unfit::Unusable)?;
+    let parsed = ParsedCertificate::try_from(own).map_err(UnusableCertificate::Unusable)?;
     for name in names {
         let server = ServerName::try_from(name.as_str());
         if !server.is_ok_and(|server| verify_server_name(&parsed, &server).is_ok()) {
-            return Err(Unfit::OtherName(name.clone()));
+            return Err(UnusableCertificate::OtherName(name.clone()));
         }
     }
     if let Ok(Some(usages)) = fields.extended_key_usage()
         && !usages.value.server_auth
         && !usages.value.any
     {
-        return Err(Unfit::NotForServers);
+        return Err(UnusableCertificate::NotForServers);
     }
 
     let valid_from_ms = seconds_to_ms(fields.validity().not_before.timestamp());
     let expires_ms = seconds_to_ms(fields.validity().not_after.timestamp());
     if expires_ms <= now_ms.max(valid_from_ms) {
-        return Err(Unfit::Expired);
+        return Err(UnusableCertificate::Expired);
     }
 
     let key_sha256 = Bytes::copy_from_slice(digest(&SHA256, fields.public_key().raw).as_ref());
@@ -258,18 +259,24 @@ mod tests {
         // A key in the same file must not be stored with the chain.
         let both = format!("{key}{chain}");
         assert_eq!(check(name, &both, &both, 0).unwrap().chain, [made.cert.der().to_vec()]);
-        assert!(matches!(check(name, &key, &key, 0), Err(Unfit::NoCertificate)));
-        assert!(matches!(check(name, &chain, &chain, 0), Err(Unfit::NoKey)));
-        assert!(matches!(check(name, &chain, &other, 0), Err(Unfit::OtherKey)));
-        assert!(matches!(check("example.org", &chain, &key, 0), Err(Unfit::OtherName(_))));
-        assert!(matches!(check(name, &chain, &key, u64::MAX), Err(Unfit::Expired)));
+        assert!(matches!(check(name, &key, &key, 0), Err(UnusableCertificate::NoCertificate)));
+        assert!(matches!(check(name, &chain, &chain, 0), Err(UnusableCertificate::NoKey)));
+        assert!(matches!(check(name, &chain, &other, 0), Err(UnusableCertificate::OtherKey)));
+        assert!(matches!(
+            check("example.org", &chain, &key, 0),
+            Err(UnusableCertificate::OtherName(_))
+        ));
+        assert!(matches!(check(name, &chain, &key, u64::MAX), Err(UnusableCertificate::Expired)));
         let joined = format!("\u{feff}{}{chain}", chain.trim_end());
         assert_eq!(check(name, &joined, &key, 0).unwrap().chain.len(), 2);
         let unknown = "-----BEGIN PRIVATE KEY-----\nMAAA\n-----END PRIVATE KEY-----\n";
-        assert!(matches!(check(name, &chain, unknown, 0), Err(Unfit::UnsupportedKey)));
+        assert!(matches!(
+            check(name, &chain, unknown, 0),
+            Err(UnusableCertificate::UnsupportedKey)
+        ));
         let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
         let client = params.self_signed(&made.signing_key).unwrap().pem();
-        assert!(matches!(check(name, &client, &key, 0), Err(Unfit::NotForServers)));
+        assert!(matches!(check(name, &client, &key, 0), Err(UnusableCertificate::NotForServers)));
     }
 }

@@ -15,11 +15,11 @@ use super::{
 use crate::{
     access,
     context::Context,
-    hooks::Recall,
+    hooks::DestinationAction,
     import, limits,
     pki::{self, Peer},
     secrets,
-    state::{operate::Wanted, understood},
+    state::{check_filter_supported, operate::QueueAction},
     token::{self, Token},
 };
 
@@ -133,7 +133,7 @@ impl Admin for Service {
     ) -> Result<Response<pb::StandingRule>, Status> {
         let by = caller(&request);
         if let Some(order) = &request.get_ref().order {
-            access::may_want(peer(&request)?.role, &Wanted::new(order)?)?;
+            access::may_want(peer(&request)?.role, &QueueAction::new(order)?)?;
         }
         standing::add(&self.0, by, request.into_inner()).await.map(Response::new)
     }
@@ -241,7 +241,12 @@ impl Admin for Service {
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
         let request = request.into_inner();
-        let asking = destination::everywhere(&self.0, request, Recall::Show, limits::QUEUE_TIMEOUT);
+        let asking = destination::everywhere(
+            &self.0,
+            request,
+            DestinationAction::Show,
+            limits::QUEUE_TIMEOUT,
+        );
         Ok(Response::new(asking.await))
     }
 
@@ -255,8 +260,12 @@ impl Admin for Service {
             "destination forgotten"
         );
         let request = request.into_inner();
-        let asking =
-            destination::everywhere(&self.0, request, Recall::Forget, limits::QUEUE_TIMEOUT);
+        let asking = destination::everywhere(
+            &self.0,
+            request,
+            DestinationAction::Forget,
+            limits::QUEUE_TIMEOUT,
+        );
         Ok(Response::new(asking.await))
     }
 
@@ -715,7 +724,7 @@ impl Service {
         let request = pb::OperateRequest { by, ..request };
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
-        access::may_want(role, &Wanted::new(&request)?)?;
+        access::may_want(role, &QueueAction::new(&request)?)?;
         let nodes = self.nodes_for(request.filter.as_ref())?;
         Ok(operate::everywhere(&self.0, nodes, request))
     }
@@ -724,7 +733,7 @@ impl Service {
     fn nodes_for(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
         let settings = self.0.state().settings;
         if let Some(filter) = filter {
-            understood(filter, &settings).map_err(Status::failed_precondition)?;
+            check_filter_supported(filter, &settings).map_err(Status::failed_precondition)?;
         }
         self.nodes(filter.map_or(0, |filter| filter.node))
     }

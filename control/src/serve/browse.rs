@@ -58,7 +58,8 @@ pub(super) async fn everywhere(
     // Checked here, so that a mistake does not look like nodes that are down.
     context.filter(request.filter.clone())?;
     if let Some(conditions) = &request.filter {
-        filter::understood(conditions, &state.settings).map_err(Status::failed_precondition)?;
+        filter::check_filter_supported(conditions, &state.settings)
+            .map_err(Status::failed_precondition)?;
     }
     start(&request)?;
 

@@ -15,7 +15,7 @@ use crate::{
     https::Url,
     limits,
     secrets::{
-        certificates::{Unfit, keys, read, separated, update},
+        certificates::{UnusableCertificate, keys, read, separated, update},
         vault::{Purpose, Vault},
     },
 };
@@ -238,7 +238,7 @@ fn seal(vault: &Vault, purpose: Purpose<'_>, plain: &[u8]) -> Result<Bytes, Stat
 /// Explains why a key cannot sign the request for a certificate.
 fn unusable_key(pem: &str) -> Status {
     if pem.trim_start().starts_with("-----BEGIN PRIVATE KEY") {
-        return Status::invalid_argument(Unfit::UnsupportedKey.to_string());
+        return Status::invalid_argument(UnusableCertificate::UnsupportedKey.to_string());
     }
     Status::invalid_argument(
         "expected an unencrypted key in PKCS #8 form (BEGIN PRIVATE KEY): convert it with \

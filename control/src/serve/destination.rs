@@ -8,14 +8,18 @@ use tonic::{Response, Status};
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
-    hooks::Recall,
+    hooks::DestinationAction,
 };
 
 /// The most entries that one node reports.
 const ENTRIES_MAX: usize = 1_000;
 
-/// Returns what this node has learned. With [`Recall::Forget`], it also forgets that.
-pub(super) fn here(context: &Context, name: &str, recall: Recall) -> pb::DestinationReply {
+/// Returns what this node has learned. With [`DestinationAction::Forget`], it also forgets that.
+pub(super) fn here(
+    context: &Context,
+    name: &str,
+    recall: DestinationAction,
+) -> pb::DestinationReply {
     let mut remembered = context.hooks.destination(name, recall);
     let omitted = remembered.len().saturating_sub(ENTRIES_MAX) as u64;
     remembered.truncate(ENTRIES_MAX);
@@ -25,7 +29,7 @@ pub(super) fn here(context: &Context, name: &str, recall: Recall) -> pb::Destina
     pb::DestinationReply { remembered, omitted, silent: Vec::new() }
 }
 
-impl Question for (pb::DestinationRequest, Recall) {
+impl Question for (pb::DestinationRequest, DestinationAction) {
     type Answer = pb::DestinationReply;
 
     async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
@@ -35,8 +39,8 @@ impl Question for (pb::DestinationRequest, Recall) {
 
     async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
         match self {
-            (request, Recall::Show) => client.show_destination(request).await,
-            (request, Recall::Forget) => client.forget_destination(request).await,
+            (request, DestinationAction::Show) => client.show_destination(request).await,
+            (request, DestinationAction::Forget) => client.forget_destination(request).await,
         }
     }
 }
@@ -45,7 +49,7 @@ impl Question for (pb::DestinationRequest, Recall) {
 pub(super) async fn everywhere(
     context: &Context,
     request: pb::DestinationRequest,
-    recall: Recall,
+    recall: DestinationAction,
     limit: Duration,
 ) -> pb::DestinationReply {
     let answers = context.ask_all(&context.started_members(), &(request, recall), limit).await;

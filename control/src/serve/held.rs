@@ -10,7 +10,7 @@ use super::{admin::queue_of, operate, standing::cat_anywhere};
 use crate::{
     context::Context,
     state::{
-        operate::{Verb, Wanted},
+        operate::{QueueAction, Verb},
         overview::group_status,
     },
 };
@@ -68,7 +68,7 @@ pub(crate) async fn decide(
     context: &Arc<Context>,
     id: String,
     recipient: String,
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) -> Result<bool, ApplyError> {
     let filter = pb::QueueFilter {
         ids: vec![id],
@@ -83,7 +83,7 @@ pub(crate) async fn decide(
 pub(crate) async fn apply(
     context: &Arc<Context>,
     filter: pb::QueueFilter,
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) -> Result<bool, ApplyError> {
     let rejection = match &wanted.verb {
         Verb::Reject { explanation } => Some(explanation.clone()),
@@ -100,7 +100,7 @@ pub(crate) async fn apply(
         only_quarantined: wanted.verb == Verb::ReleaseQuarantined,
         ..pb::OperateRequest::default()
     };
-    Wanted::new(&request).map_err(ApplyError::InvalidRequest)?;
+    QueueAction::new(&request).map_err(ApplyError::InvalidRequest)?;
 
     let mut pages = operate::everywhere(context, nodes(context), request);
     let mut silent = Vec::new();

@@ -2,7 +2,7 @@
 
 use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, kept_log::Reason};
-use ppsw_spool::queue::{Kept, KeptFor};
+use ppsw_spool::queue::{PinReason, PinnedRange};
 use tonic::{Response, Status};
 
 use crate::{
@@ -45,20 +45,20 @@ pub(super) async fn everywhere(context: &Context) -> pb::LogReply {
     pb::LogReply { nodes: answers.by_node.into_values().collect(), silent: answers.silent }
 }
 
-fn kept_to_proto(kept: Kept, now_ms: u64) -> pb::KeptLog {
+fn kept_to_proto(kept: PinnedRange, now_ms: u64) -> pb::KeptLog {
     let reason = match kept.reason {
-        KeptFor::Message { id, received } => Some(Reason::Message(pb::KeptMessage {
+        PinReason::Message { id, received } => Some(Reason::Message(pb::KeptMessage {
             id: id.to_string(),
             received_ms: received.0,
             age_ms: now_ms.saturating_sub(received.0),
         })),
-        KeptFor::Upload { id } => Some(Reason::Upload(id.to_string())),
-        KeptFor::History => Some(Reason::History(true)),
-        KeptFor::Checkpoint { entries } => Some(Reason::Checkpoint(entries)),
-        KeptFor::Voter { node, silent_ms } => {
+        PinReason::Upload { id } => Some(Reason::Upload(id.to_string())),
+        PinReason::History => Some(Reason::History(true)),
+        PinReason::Checkpoint { entries } => Some(Reason::Checkpoint(entries)),
+        PinReason::Voter { node, silent_ms } => {
             Some(Reason::Voter(pb::KeptVoter { node, silent_ms }))
         }
-        KeptFor::Other => None,
+        PinReason::Other => None,
     };
     pb::KeptLog {
         group: kept.group,

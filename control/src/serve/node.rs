@@ -9,14 +9,14 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{destination, join, log, membership, operate, quarantine, queue, standing, watch};
 use crate::{
     context::{Context, ask::Question as _},
-    hooks::Recall,
+    hooks::DestinationAction,
     import, limits, outcome,
     pki::{
         self, Peer,
         issue::{self, Caller},
     },
     secrets,
-    state::{BlobHash, operate::Wanted},
+    state::{BlobHash, operate::QueueAction},
     tunnel,
     versions::{edit, impact, prepare, transfer},
 };
@@ -96,14 +96,22 @@ impl Node for Service {
         &self,
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
-        Ok(Response::new(destination::here(&self.0, &request.get_ref().name, Recall::Show)))
+        Ok(Response::new(destination::here(
+            &self.0,
+            &request.get_ref().name,
+            DestinationAction::Show,
+        )))
     }
 
     async fn forget_destination(
         &self,
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
-        Ok(Response::new(destination::here(&self.0, &request.get_ref().name, Recall::Forget)))
+        Ok(Response::new(destination::here(
+            &self.0,
+            &request.get_ref().name,
+            DestinationAction::Forget,
+        )))
     }
 
     async fn appearance(
@@ -152,7 +160,7 @@ impl Node for Service {
     ) -> Result<Response<Self::OperateStream>, Status> {
         let request = request.into_inner();
         let filter = self.0.filter(request.filter.clone())?;
-        let pages = operate::here(Arc::clone(&self.0), filter, Wanted::new(&request)?);
+        let pages = operate::here(Arc::clone(&self.0), filter, QueueAction::new(&request)?);
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 

@@ -16,7 +16,7 @@ use crate::{
     scan::scan,
     state::{
         filter::{self, Filter},
-        operate::{Verb, Wanted},
+        operate::{QueueAction, Verb},
         unknown::are_down,
     },
 };
@@ -60,7 +60,7 @@ fn on_node(
     let silent = pb::OperatePage { silent: vec![node], ..pb::OperatePage::default() };
     if node == context.node {
         if let Ok(filter) = context.filter(request.filter.clone())
-            && let Ok(wanted) = Wanted::new(&request)
+            && let Ok(wanted) = QueueAction::new(&request)
         {
             return here(context, filter, wanted).boxed();
         }
@@ -74,9 +74,9 @@ fn on_node(
 pub(super) fn here(
     context: Arc<Context>,
     filter: Filter,
-    wanted: Wanted,
+    wanted: QueueAction,
 ) -> impl Stream<Item = pb::OperatePage> + Send + 'static {
-    let Wanted { verb, by, reason } = &wanted;
+    let QueueAction { verb, by, reason } = &wanted;
     tracing::info!(?verb, by, reason, "operator changes messages");
     if matches!(verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         context.hooks.forget_hosts();
@@ -136,7 +136,7 @@ fn no_majority(partition: &Partition) -> Option<String> {
 }
 
 /// Applies the verb to one message, and counts the deliveries that it came too late for.
-async fn apply(context: Arc<Context>, target: Target, wanted: Arc<Wanted>) -> pb::Operated {
+async fn apply(context: Arc<Context>, target: Target, wanted: Arc<QueueAction>) -> pb::Operated {
     let Target { partition, message, recipients } = target;
     let key = (partition.id(), message.id);
     let done = match no_majority(&partition) {

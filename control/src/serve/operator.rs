@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::{admin::Service, browse, destination, standing, users, view};
 use crate::{
     context::Context,
-    hooks::{HookError, Recall},
+    hooks::{DestinationAction, HookError},
     limits,
     pki::Role,
     report::{Destinations, QueueGroups, Traffic},
@@ -107,9 +107,13 @@ impl Operator {
     /// Returns what the nodes have learned about a destination, or about all if `name` is empty.
     pub async fn destinations(&self, name: &str) -> Destinations {
         let request = pb::DestinationRequest { name: name.to_owned() };
-        let asking =
-            destination::everywhere(&self.context, request, Recall::Show, limits::REPORT_TIMEOUT);
-        Destinations::new(asking.await, Recall::Show)
+        let asking = destination::everywhere(
+            &self.context,
+            request,
+            DestinationAction::Show,
+            limits::REPORT_TIMEOUT,
+        );
+        Destinations::new(asking.await, DestinationAction::Show)
     }
 
     pub async fn slowed(&self) -> Vec<Slowed> {

@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_base::{NodeId, PartitionId, Reason, UnixMs};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
+use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientState};
 use prost::Message;
 use tonic::{Response, Status};
 
@@ -101,7 +101,7 @@ pub(super) fn replicas_to_ask(
 
 /// Whether a recipient has no error that still holds. A suspension or a lock has ended when its
 /// mail is due again.
-fn only_waits_for_its_turn(recipient: &Attempt, now: UnixMs) -> bool {
+fn only_waits_for_its_turn(recipient: &RecipientEntry, now: UnixMs) -> bool {
     let was_paused = matches!(recipient.reason, Reason::Suspended { .. } | Reason::Locked);
     let is_due = recipient.is_open() && recipient.next_due <= now;
     recipient.state == RecipientState::New || (was_paused && is_due)

@@ -17,7 +17,7 @@ use crate::{
     limits,
     state::{
         filter::{self, Filter, Pattern, comparable},
-        operate::{Verb, Wanted},
+        operate::{QueueAction, Verb},
     },
 };
 
@@ -122,10 +122,11 @@ fn check_reason(reason: &str) -> Result<(), Status> {
 /// Checks a rule that applies a verb to future messages, and parses its conditions.
 fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRequest, Status> {
     let filter = filter::read(order.filter.clone())?;
-    filter::understood(&filter, &context.state().settings).map_err(Status::failed_precondition)?;
+    filter::check_filter_supported(&filter, &context.state().settings)
+        .map_err(Status::failed_precondition)?;
     Filter::known(filter.clone(), context.now())?;
     let order = pb::OperateRequest { filter: Some(filter.clone()), ..order };
-    let wanted = Wanted::new(&order)?;
+    let wanted = QueueAction::new(&order)?;
     if matches!(wanted.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         return Err(Status::invalid_argument(
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",

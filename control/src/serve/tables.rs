@@ -18,7 +18,7 @@ use crate::{
     events, limits,
     state::{BlobHash, Refusal, State, is_bookkeeping},
     versions::{
-        Expected, NewContent, NewContents, Outcome, VersionError, backup, change,
+        ActivationOutcome, Expected, NewContent, NewContents, VersionError, backup, change,
         files::{self, ActiveFiles},
         manifest::Manifest,
         prepare,
@@ -150,7 +150,7 @@ fn reply(
     context: &Context,
     kind: &'static str,
     by: String,
-    done: Result<Outcome, VersionError>,
+    done: Result<ActivationOutcome, VersionError>,
 ) -> Result<pb::ActivateReply, Status> {
     let open_relay = matches!(done, Err(VersionError::OpenRelay(_)));
     let done = done.map_err(|error| match error {
@@ -159,9 +159,9 @@ fn reply(
         other => other,
     });
     let (result, answer) = match done {
-        Ok(Outcome::Activated(activated)) => ("done", Ok(Wire::Activated(activated))),
-        Ok(Outcome::Unchanged(active)) => ("unchanged", Ok(Wire::Unchanged(active))),
-        Ok(Outcome::Unconfirmed(revived)) => {
+        Ok(ActivationOutcome::Activated(activated)) => ("done", Ok(Wire::Activated(activated))),
+        Ok(ActivationOutcome::Unchanged(active)) => ("unchanged", Ok(Wire::Unchanged(active))),
+        Ok(ActivationOutcome::Unconfirmed(revived)) => {
             return Ok(pb::ActivateReply { result: Some(Wire::Unconfirmed(revived)) });
         }
         Err(VersionError::Refused { lines, forcible }) => {

@@ -8,7 +8,9 @@ use ppsw_base::{
 };
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Attempt, Class, MessageState, QueuedMessage, RecipientState, Recipients};
+use ppsw_spool::queue::{
+    Class, MessageState, QueuedMessage, RecipientEntry, RecipientState, Recipients,
+};
 use tonic::Status;
 
 use super::{Locks, require_level};
@@ -238,12 +240,12 @@ impl Filter {
     }
 
     /// Returns why an open recipient waits.
-    pub(crate) fn cause(&self, message: &QueuedMessage, recipient: &Attempt) -> Cause {
+    pub(crate) fn cause(&self, message: &QueuedMessage, recipient: &RecipientEntry) -> Cause {
         let lock = self.locks.of(&message.envelope.origin.authenticated, self.now);
         Cause::of(message, recipient, lock.is_some())
     }
 
-    fn matches_recipient(&self, message: &QueuedMessage, attempt: &Attempt) -> bool {
+    fn matches_recipient(&self, message: &QueuedMessage, attempt: &RecipientEntry) -> bool {
         let address = &attempt.recipient.address;
         self.recipient.as_ref().is_none_or(|p| p.matches(address))
             && self.within.as_ref().is_none_or(|found| found.has(message.id, attempt))
@@ -339,7 +341,10 @@ fn check_ages(older: u64, younger: u64) -> Result<(), Status> {
 ///
 /// # Errors
 /// The step that the operator must take first.
-pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
+pub fn check_filter_supported(
+    filter: &pb::QueueFilter,
+    settings: &pb::Settings,
+) -> Result<(), String> {
     if filter.user.as_deref() == Some(Pattern::NOBODY) {
         return require_level(settings, NO_USER_LEVEL);
     }
@@ -385,7 +390,7 @@ pub(crate) mod tests {
     ) -> QueuedMessage {
         let recipients = to
             .iter()
-            .map(|(address, state)| Attempt {
+            .map(|(address, state)| RecipientEntry {
                 recipient: Recipient { address: (*address).to_owned(), ..Recipient::default() },
                 state: *state,
                 attempts: 0,
@@ -436,8 +441,11 @@ pub(crate) mod tests {
         assert_eq!(matches(|f| f.client = some("192.0.2.0/24")), [true, true]);
         let user = pb::QueueFilter { user: some("anna"), ..Default::default() };
         let level = |feature_level| pb::Settings { feature_level, ..Default::default() };
-        assert!(understood(&user, &level(0)).is_err() && understood(&user, &level(1)).is_ok());
-        assert!(understood(&pb::QueueFilter::default(), &level(0)).is_ok());
+        assert!(
+            check_filter_supported(&user, &level(0)).is_err()
+                && check_filter_supported(&user, &level(1)).is_ok()
+        );
+        assert!(check_filter_supported(&pb::QueueFilter::default(), &level(0)).is_ok());
     }
 
     #[test]

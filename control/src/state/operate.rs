@@ -17,7 +17,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 
 /// A verb of `ppswctl queue`, and who wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct QueueAction {
     pub verb: Verb,
     /// Name in the operator's certificate.
     pub by: String,
@@ -54,7 +54,7 @@ pub enum Verb {
     ExpireSilently,
 }
 
-impl Wanted {
+impl QueueAction {
     /// Checks the request of an operator.
     ///
     /// # Errors
@@ -198,14 +198,14 @@ mod tests {
     fn irreversible_verbs_need_a_reason() {
         use pb::QueueVerb as V;
         for verb in [V::Retry, V::Hold, V::Release, V::Bounce, V::Drop, V::Redirect] {
-            let wanted = Wanted::new(&request(verb)).unwrap();
+            let wanted = QueueAction::new(&request(verb)).unwrap();
             assert_eq!((wanted.by.as_str(), wanted.reason.as_str()), ("anna", "spam"));
             let without = pb::OperateRequest { reason: " ".to_owned(), ..request(verb) };
-            assert_eq!(Wanted::new(&without).is_err(), wanted.verb.is_about_recipients());
+            assert_eq!(QueueAction::new(&without).is_err(), wanted.verb.is_about_recipients());
         }
         let long = pb::OperateRequest { reason: "x".repeat(501), ..request(V::Hold) };
-        assert!(Wanted::new(&long).is_err());
-        assert!(Wanted::new(&request(V::Unspecified)).is_err());
+        assert!(QueueAction::new(&long).is_err());
+        assert!(QueueAction::new(&request(V::Unspecified)).is_err());
     }
 
     #[test]
@@ -215,18 +215,18 @@ mod tests {
             all,
             ..request(pb::QueueVerb::Hold)
         };
-        assert!(Wanted::new(&all(true)).is_ok());
-        assert!(Wanted::new(&all(false)).unwrap_err().message().contains("--all"));
+        assert!(QueueAction::new(&all(true)).is_ok());
+        assert!(QueueAction::new(&all(false)).unwrap_err().message().contains("--all"));
         let old = pb::QueueFilter { older_than_ms: Some(0), ..Default::default() };
         let old = pb::OperateRequest { filter: Some(old), ..all(false) };
-        assert!(Wanted::new(&old).unwrap_err().message().contains("--all"));
+        assert!(QueueAction::new(&old).unwrap_err().message().contains("--all"));
     }
 
     #[test]
     fn redirections_need_a_valid_address() {
         let to = |to: &str| {
             let request = request(pb::QueueVerb::Redirect);
-            Wanted::new(&pb::OperateRequest { to: to.to_owned(), ..request })
+            QueueAction::new(&pb::OperateRequest { to: to.to_owned(), ..request })
         };
         let verb = Verb::Redirect { to: "a@b.example".to_owned() };
         assert_eq!(to("a@b.example").unwrap().verb, verb);

@@ -16,7 +16,7 @@ use super::{
     State,
     filter::{Filter, Pattern, comparable},
     locks::Locks,
-    operate::{Verb, Wanted},
+    operate::{QueueAction, Verb},
 };
 
 /// The standing rules and user locks that are in force.
@@ -37,7 +37,7 @@ struct Rule {
 #[derive(Debug)]
 enum RuleKind {
     /// Applies a queue verb to the matching messages.
-    Order { filter: Box<Filter>, wanted: Wanted },
+    Order { filter: Box<Filter>, wanted: QueueAction },
     /// Pauses deliveries to a domain or host.
     Suspend { destination: Pattern, text: String },
     /// Refuses a share of the sessions of a personality.
@@ -51,7 +51,7 @@ enum RuleKind {
 pub struct Order {
     /// Number of the rule.
     pub rule: u64,
-    pub wanted: Wanted,
+    pub wanted: QueueAction,
     /// Numbers of the recipients.
     pub recipients: Vec<u32>,
 }
@@ -159,7 +159,7 @@ impl Rule {
             RuleKind::SoftBounce
         } else if let Some(order) = rule.order {
             RuleKind::Order {
-                wanted: Wanted::new(&order).ok()?,
+                wanted: QueueAction::new(&order).ok()?,
                 // Standing rules have no conditions for the age, so the time does not matter.
                 filter: Filter::known(order.filter.unwrap_or_default(), UnixMs(0)).ok()?.into(),
             }

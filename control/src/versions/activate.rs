@@ -8,7 +8,7 @@ use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use super::{Outcome, VersionError, checks, files, members, prepare};
+use super::{ActivationOutcome, VersionError, checks, files, members, prepare};
 use crate::{
     context::{CommandError, Context},
     hooks::Compiled,
@@ -162,7 +162,10 @@ pub(super) fn shrunk(
     checks::shrunk(&before, &new.tables())
 }
 
-pub(super) fn unchanged(state: &State) -> Outcome {
+pub(super) fn unchanged(state: &State) -> ActivationOutcome {
     let versions = &state.versions;
-    Outcome::Unchanged(pb::Activated { generation: versions.generation, version: versions.active })
+    ActivationOutcome::Unchanged(pb::Activated {
+        generation: versions.generation,
+        version: versions.active,
+    })
 }

@@ -13,7 +13,7 @@ use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 
 use super::{
-    Outcome, VersionError,
+    ActivationOutcome, VersionError,
     activate::{self, TRIES, prepare_here, up_to_date_state},
     assessed::Assessed,
     files::{self, ActiveFiles},
@@ -133,7 +133,7 @@ pub(crate) async fn restore(
     context: &Arc<Context>,
     by: String,
     request: pb::RestoreRequest,
-) -> Result<Outcome, VersionError> {
+) -> Result<ActivationOutcome, VersionError> {
     let backup = request.backup.unwrap_or_default();
     if backup.version != limits::BACKUP_VERSION {
         let found = backup.version;
@@ -170,7 +170,7 @@ pub(crate) async fn restore(
         }
         let done = try_restore(context, &state, &backup.files, &credit, command.clone()).await?;
         if let Some(done) = done {
-            return Ok(Outcome::Activated(done));
+            return Ok(ActivationOutcome::Activated(done));
         }
     }
     Err(activate::gave_up())

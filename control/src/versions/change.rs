@@ -10,7 +10,7 @@ use ppsw_base::{Review, levels::JOURNAL_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 
 use super::{
-    NewContents, Outcome, VersionError,
+    ActivationOutcome, NewContents, VersionError,
     activate::{self, TRIES, prepare_here, unchanged, up_to_date_state},
     checks, command_id,
     files::{self, ActiveFiles},
@@ -28,7 +28,7 @@ use crate::{
 pub(crate) async fn change(
     context: &Arc<Context>,
     new: NewContents,
-) -> Result<Outcome, VersionError> {
+) -> Result<ActivationOutcome, VersionError> {
     let _one_at_a_time = context.store.coordinating.lock().await;
     change_at_once(context, new).await
 }
@@ -37,7 +37,7 @@ pub(crate) async fn change(
 pub(super) async fn change_at_once(
     context: &Arc<Context>,
     new: NewContents,
-) -> Result<Outcome, VersionError> {
+) -> Result<ActivationOutcome, VersionError> {
     let credit = pb::Credit {
         by: new.by.clone(),
         author: new.author.clone(),
@@ -87,7 +87,7 @@ async fn try_change(
     new: &NewContents,
     credit: &pb::Credit,
     id: &Bytes,
-) -> Result<Option<Outcome>, VersionError> {
+) -> Result<Option<ActivationOutcome>, VersionError> {
     let state = &files.state;
     let contents = effective(files, new);
     if contents.is_empty() {
@@ -141,7 +141,7 @@ async fn try_change(
     });
     let entries = compiled.entries();
     let done = activate::everywhere(context, state, &file_set, blob.as_slice(), command).await?;
-    Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
+    Ok(done.map(|done| ActivationOutcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
 }
 
 /// Describes the replaced tables for the command, and stores their entry counts in the listing.

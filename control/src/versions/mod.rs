@@ -140,7 +140,7 @@ pub enum Expected {
 /// Result of a push, rollback or change.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "there is one for each activation")]
-pub enum Outcome {
+pub enum ActivationOutcome {
     Activated(pb::ActivatedEverywhere),
     /// The files were already active.
     Unchanged(pb::Activated),

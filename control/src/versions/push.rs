@@ -7,7 +7,7 @@ use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, comman
 use tokio::runtime::Handle;
 
 use super::{
-    Expected, NewContent, NewContents, Outcome, VersionError,
+    ActivationOutcome, Expected, NewContent, NewContents, VersionError,
     activate::{self, TRIES, prepare_here, unchanged, up_to_date_state},
     assessed::Assessed,
     change, edit,
@@ -39,7 +39,10 @@ pub(crate) struct Push {
 }
 
 /// Creates a version from files whose blobs are on this node, and activates it.
-pub(crate) async fn push(context: &Arc<Context>, mut push: Push) -> Result<Outcome, VersionError> {
+pub(crate) async fn push(
+    context: &Arc<Context>,
+    mut push: Push,
+) -> Result<ActivationOutcome, VersionError> {
     versions::check_credit(&push.credit).map_err(VersionError::refused)?;
     let manifest = Manifest::new(std::mem::take(&mut push.files))
         .map_err(|lines| VersionError::Refused { lines, forcible: false })?;
@@ -72,7 +75,7 @@ async fn try_push(
     before: Option<&ActiveFiles>,
     manifest: &Manifest,
     push: &Push,
-) -> Result<Option<Outcome>, VersionError> {
+) -> Result<Option<ActivationOutcome>, VersionError> {
     let encoded = manifest.encode();
     let hash = BlobHash::of(&encoded);
     if state.versions.manifest(state.versions.active) == Some(hash) {
@@ -108,7 +111,7 @@ async fn try_push(
 
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
     let done = done.map(|done| pb::ActivatedEverywhere { kept, entries, open_relays, ..done });
-    Ok(done.map(Outcome::Activated))
+    Ok(done.map(ActivationOutcome::Activated))
 }
 
 /// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
@@ -144,7 +147,7 @@ pub(crate) async fn roll_back(
     version: u64,
     credit: pb::Credit,
     asks_first: bool,
-) -> Result<Outcome, VersionError> {
+) -> Result<ActivationOutcome, VersionError> {
     versions::check_credit(&credit).map_err(VersionError::refused)?;
     let _one_at_a_time = context.store.coordinating.lock().await;
     let mut expected = None;
@@ -165,7 +168,7 @@ pub(crate) async fn roll_back(
         let entries = compiled.entries();
         let revived = revived_access(context, state, &compiled).await?;
         if asks_first && !revived.items.is_empty() {
-            return Ok(Outcome::Unconfirmed(revived));
+            return Ok(ActivationOutcome::Unconfirmed(revived));
         }
 
         let pushed = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
@@ -189,7 +192,7 @@ pub(crate) async fn roll_back(
             })?;
             let revived = Some(revived);
             let done = pb::ActivatedEverywhere { kept, entries, revived, ..done };
-            return Ok(Outcome::Activated(done));
+            return Ok(ActivationOutcome::Activated(done));
         }
     }
     Err(activate::gave_up())

@@ -7,7 +7,7 @@ use ppsw_control::{
     finish_rejoin, join, rejoin,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::Outcome;
+use ppsw_spool::queue::AttemptOutcome;
 
 use crate::support::{Cluster, free_address, patience, start, try_start, until};
 
@@ -54,7 +54,7 @@ async fn queue_outlives_a_removed_node() {
     let of_other = queued.iter().find(|item| item.id == other).unwrap();
     assert_ne!(of_other.partition, 3);
 
-    let outcome = Outcome {
+    let outcome = AttemptOutcome {
         message: id.parse().unwrap(),
         results: Vec::new(),
         finished: vec![0],

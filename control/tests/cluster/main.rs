@@ -23,7 +23,7 @@ use ppsw_control::{
     join,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::Outcome;
+use ppsw_spool::queue::AttemptOutcome;
 use tonic::Code;
 
 use support::{Cluster, free_address, patience, start, try_start, until};
@@ -93,7 +93,7 @@ async fn drain_survives_a_restart() {
     assert_eq!(list[0].expires_ms, 1_790_000_000_000 + 5 * 24 * 3_600_000);
 
     // An outcome of the drained node finds the partition's new leader.
-    let outcome = Outcome {
+    let outcome = AttemptOutcome {
         message: id,
         results: Vec::new(),
         finished: vec![0],

@@ -16,7 +16,7 @@ use futures::stream::BoxStream;
 use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
-    Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks, Wanted,
+    Plane, PlaneError, PlaneOptions, QueueAction, QueueHooks, SharedStateHooks, StatusHooks,
     client::{Credentials, Operator},
     init, join,
     versions::Files,
@@ -134,7 +134,7 @@ impl QueueHooks for Hooks {
         _: Partition,
         _: MessageId,
         _: &[u32],
-        _: &Wanted,
+        _: &QueueAction,
     ) -> Result<(), String> {
         Err("this node delivers nothing".to_owned())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ppsw_control::{
     client::{self, NewVersion},
-    versions::{BlobHash, Expected, NewContent, NewContents, Outcome, VersionError},
+    versions::{ActivationOutcome, BlobHash, Expected, NewContent, NewContents, VersionError},
 };
 use ppsw_proto::control::{self as pb, activate_reply::Result as Done};
 
@@ -80,7 +80,7 @@ async fn versions_are_activated_on_all_nodes() {
     let stale = plane.change(change("x", Expected::Nothing)).await.unwrap_err();
     assert!(matches!(stale, VersionError::Changed(_)), "{stale}");
     let done = plane.change(change("a\nb\nc\ne", Expected::Content(hash))).await.unwrap();
-    assert!(matches!(done, Outcome::Activated(_)), "{done:?}");
+    assert!(matches!(done, ActivationOutcome::Activated(_)), "{done:?}");
     let done = active(push(&cluster, &[("policy.kdl", "two"), first[1]]).await);
     assert_eq!(done.kept, [ALIASES]);
     let all = (1..=3).map(|node| runs(&cluster, node));

@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::NodeId;
 use ppsw_control::Lenders;
-pub use ppsw_dial::{Dialler, Stream, TcpConnector};
+pub use ppsw_dial::{Dialer, Stream, TcpConnector};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::Egress;
 use rustls::sign::SingleCertAndKey;
@@ -32,9 +32,9 @@ pub fn is_shared(address: SocketAddr) -> bool {
     !(ip.is_loopback() || ip.is_unspecified() || is_link_local)
 }
 
-/// A dialler that also knows the other ways to a mail server.
+/// A dialer that also knows the other ways to a mail server.
 #[async_trait]
-pub trait Connector: Dialler {
+pub trait Connector: Dialer {
     /// Returns the server that takes the place of all mail servers with this protocol, in a demo.
     fn sink(&self, _protocol: Protocol) -> Option<SocketAddr> {
         None
@@ -43,7 +43,7 @@ pub trait Connector: Dialler {
     /// Connects to a server on the machine of the node with this name.
     ///
     /// # Errors
-    /// Those of [`Dialler::connect`], and those of the connection to the other node.
+    /// Those of [`Dialer::connect`], and those of the connection to the other node.
     async fn connect_via(
         &self,
         node: &str,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, MutexExt as _, UnixMs, units::format_duration};
-use ppsw_control::Recall;
+use ppsw_control::DestinationAction;
 use ppsw_policy::retry::Cause;
 use ppsw_proto::control as pb;
 use ppsw_shared::cache::Record;
@@ -292,7 +292,11 @@ impl DownHosts {
     }
 
     /// Returns the hosts that concern a name, or all if it is empty. A host that is forgotten is asked again at once.
-    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: DestinationAction,
+    ) -> Vec<pb::Remembered> {
         let now = self.clock.instant();
         let mut found = Vec::new();
         for (address, down) in
@@ -316,7 +320,7 @@ impl DownHosts {
                 seconds_left: down.until.saturating_duration_since(now).as_secs(),
                 node: 0,
             });
-            if recall == Recall::Forget {
+            if recall == DestinationAction::Forget {
                 // Its mail still follows if the next probe succeeds.
                 down.since = now;
                 down.until = now;

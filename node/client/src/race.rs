@@ -13,7 +13,7 @@ use ppsw_healing::detours::Ends;
 use ppsw_policy::route::Protocol;
 use rustls::sign::SingleCertAndKey;
 
-use super::connect::{Connector, Dialler, Stream};
+use super::connect::{Connector, Dialer, Stream};
 
 /// A connector whose first connection is the result of a race.
 pub struct RacedConnector {
@@ -67,7 +67,7 @@ async fn attempt(
 }
 
 #[async_trait]
-impl Dialler for RacedConnector {
+impl Dialer for RacedConnector {
     async fn connect(
         &self,
         from: Option<IpAddr>,

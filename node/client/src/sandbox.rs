@@ -1,5 +1,5 @@
-//! The dialler of a node of `ppswd dev --policy`, which cuts it off from everything that its policy
-//! names. The node has no other dialler, so this also holds for policies that are pushed later.
+//! The dialer of a node of `ppswd dev --policy`, which cuts it off from everything that its policy
+//! names. The node has no other dialer, so this also holds for policies that are pushed later.
 
 use std::{
     io,
@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use ppsw_policy::route::Protocol;
 use serde::{Deserialize, Serialize};
 
-use super::connect::{Connector, Dialler, Stream, TcpConnector};
+use super::connect::{Connector, Dialer, Stream, TcpConnector};
 
 /// The addresses of the mail sink that replaces every destination.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -31,7 +31,7 @@ fn refusal() -> io::Error {
 }
 
 #[async_trait]
-impl Dialler for Sandbox {
+impl Dialer for Sandbox {
     async fn connect(
         &self,
         _from: Option<IpAddr>,

@@ -39,7 +39,7 @@ const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Result of a transaction.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct TransactionOutcome {
     /// One for each recipient, in their order.
     pub answers: Vec<RecipientResult>,
     pub session_state: SessionState,
@@ -70,7 +70,7 @@ pub async fn send(
     recipients: &[Rcpt],
     body: &mut dyn BodySource,
     fence: &dyn Fence,
-) -> Outcome {
+) -> TransactionOutcome {
     let room = surplus::announced_recipient_limit(session.extensions.limits, recipients);
     let (now, later) = recipients.split_at(room);
     let mut outcome = send_all(session, client, mail, now, body, fence).await;
@@ -95,13 +95,17 @@ async fn send_all(
     recipients: &[Rcpt],
     body: &mut dyn BodySource,
     fence: &dyn Fence,
-) -> Outcome {
+) -> TransactionOutcome {
     if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
         let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
         let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+        return TransactionOutcome {
+            answers,
+            session_state: SessionState::Reusable,
+            next_transaction: None,
+        };
     }
     if let Some(limit) = session.extensions.size_max
         && mail.size > limit
@@ -114,7 +118,11 @@ async fn send_all(
         let why = Diagnostic::local(Status::TOO_LARGE, &text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+        return TransactionOutcome {
+            answers,
+            session_state: SessionState::Reusable,
+            next_transaction: None,
+        };
     }
     let mut body = PeekableBody::new(body);
     let utf8_header = if mail.smtputf8 {
@@ -129,7 +137,7 @@ async fn send_all(
         Ok(found) => found,
         Err(error) => {
             let answers = vec![outcome_of_error(&error, fence); recipients.len()];
-            return Outcome {
+            return TransactionOutcome {
                 answers,
                 session_state: SessionState::Reusable,
                 next_transaction: None,
@@ -144,7 +152,11 @@ async fn send_all(
     };
     let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
     if sendable.is_empty() {
-        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+        return TransactionOutcome {
+            answers,
+            session_state: SessionState::Reusable,
+            next_transaction: None,
+        };
     }
     let sent = send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
     for (number, answer) in sendable.iter().zip(sent.answers) {
@@ -155,7 +167,7 @@ async fn send_all(
         next.recipients =
             next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
     }
-    Outcome { answers, session_state: sent.session_state, next_transaction: further }
+    TransactionOutcome { answers, session_state: sent.session_state, next_transaction: further }
 }
 
 /// Runs the transaction for everything that the server can accept.
@@ -166,7 +178,7 @@ async fn send_supported_recipients(
     recipients: &[Rcpt],
     body: &mut dyn BodySource,
     fence: &dyn Fence,
-) -> Outcome {
+) -> TransactionOutcome {
     session.transaction_count += 1;
     let offered = session.extensions;
     let mut run = Transaction {
@@ -410,7 +422,7 @@ impl Transaction<'_> {
 
     /// Sends the final dot, and reads the replies. From here on, a lost connection leaves the
     /// result unknown.
-    async fn send_final_dot(mut self, fence: &dyn Fence) -> Outcome {
+    async fn send_final_dot(mut self, fence: &dyn Fence) -> TransactionOutcome {
         let stage = END_OF_DATA;
         let rest = std::mem::take(&mut self.unsent_content);
         self.has_sent_content = true;
@@ -478,7 +490,7 @@ impl Transaction<'_> {
     }
 
     /// Resets a transaction that sent nothing, so that the session can be used again.
-    async fn reset(self) -> Outcome {
+    async fn reset(self) -> TransactionOutcome {
         if self.was_mail_deferred {
             return self.outcome(SessionState::Spent);
         }
@@ -488,7 +500,7 @@ impl Transaction<'_> {
     }
 
     /// Ends a transaction whose session failed before the final dot.
-    fn abort(mut self, error: &SessionError, fence: &dyn Fence) -> Outcome {
+    fn abort(mut self, error: &SessionError, fence: &dyn Fence) -> TransactionOutcome {
         self.answer_remaining(&outcome_of_error(error, fence));
         let after = match error {
             SessionError::Fenced | SessionError::Spool(_) => SessionState::Over,
@@ -537,10 +549,10 @@ impl Transaction<'_> {
         }
     }
 
-    fn outcome(self, after: SessionState) -> Outcome {
+    fn outcome(self, after: SessionState) -> TransactionOutcome {
         let mut answers: Vec<RecipientResult> =
             self.answers.into_iter().map(|answer| answer.unwrap_or_else(no_answer)).collect();
         let further = self.rcpt_replies.next_transaction(&mut answers);
-        Outcome { answers, session_state: after, next_transaction: further }
+        TransactionOutcome { answers, session_state: after, next_transaction: further }
     }
 }

@@ -12,7 +12,7 @@ use ppsw_control::{Lenders, Plane};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
-use crate::connect::{Connector, Dialler, ExitNode, Stream, TcpConnector};
+use crate::connect::{Connector, Dialer, ExitNode, Stream, TcpConnector};
 
 /// Finds the certificate that this node has for a name.
 type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
@@ -41,7 +41,7 @@ impl ClusterConnector {
 }
 
 #[async_trait]
-impl Dialler for ClusterConnector {
+impl Dialer for ClusterConnector {
     async fn connect(
         &self,
         from: Option<IpAddr>,

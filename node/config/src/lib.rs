@@ -368,10 +368,10 @@ impl NodeConfig {
 }
 
 /// Decodes a file. Tolerates other encodings than UTF-8 in comments.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, files::NoText> {
+fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, files::EncodingError> {
     let error = match files::text(bytes) {
         Ok(text) if !text.contains('\0') => return Ok(text),
-        Ok(_) => files::NoText { line: 1, what: files::control_character('\0') },
+        Ok(_) => files::EncodingError { line: 1, what: files::control_character('\0') },
         Err(error) => error,
     };
 

@@ -25,7 +25,9 @@ use ppsw_observe::{
     trace::Tracer,
 };
 use ppsw_signing::sign::Keys;
-use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_spool::queue::{
+    AddressStatus, AttemptOutcome, BodyReader, Created, QueuedMessage, Replica,
+};
 use ppsw_sys::load::Load;
 use tracing::warn;
 
@@ -196,21 +198,21 @@ impl DeliveryContext {
                 });
             }
             match result.verdict {
-                Verdict::Delivered => log.delivered(
+                AddressStatus::Delivered => log.delivered(
                     &event,
                     result.shares_transaction,
                     message.size,
                     attempted.age(),
                     result.duration,
                 ),
-                Verdict::Failed => {
+                AddressStatus::Failed => {
                     log.failed(&event);
                     self.note_bounce(message, result);
                     if message.envelope.sender.is_empty() {
                         log.bounce_dropped(message.id, attempted.age());
                     }
                 }
-                Verdict::Deferred { next_due } => log.deferred(&event, next_due),
+                AddressStatus::Deferred { next_due } => log.deferred(&event, next_due),
             }
         }
     }
@@ -219,7 +221,7 @@ impl DeliveryContext {
     pub(crate) fn trace(&self, message: &QueuedMessage, results: &[AddressResult]) {
         // A fenced delivery has no results.
         let Some(first) = results.first() else { return };
-        let failed = results.iter().find(|result| result.verdict != Verdict::Delivered);
+        let failed = results.iter().find(|result| result.verdict != AddressStatus::Delivered);
         let host = results.iter().find_map(|result| result.host.as_ref());
         let to = first.address.rcpt.address.as_str();
         self.deps.log.spans().delivery(&otlp::Delivery {
@@ -241,7 +243,7 @@ impl DeliveryContext {
         replica: &Arc<Replica>,
         attempted: &AttemptContext<'_>,
         results: &[AddressResult],
-        outcome: &mut Outcome,
+        outcome: &mut AttemptOutcome,
     ) -> Result<(), NoMessageId> {
         let wanted = attempted.reports(results);
         if wanted.is_empty() {

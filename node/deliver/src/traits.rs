@@ -33,7 +33,7 @@ use ppsw_shared::{
     grace::{CurrentGrace, Grace},
 };
 use ppsw_signing::provenance;
-use ppsw_spool::queue::{Created, Outcome, QueuedMessage, Replica, Spool};
+use ppsw_spool::queue::{AttemptOutcome, Created, QueuedMessage, Replica, Spool};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -184,7 +184,7 @@ pub trait Forward: Send + Sync + 'static {
     async fn forward(
         &self,
         partition: PartitionId,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         deadline: Duration,
     ) -> Result<(), String>;
     /// Whether a name means this node.
@@ -218,7 +218,7 @@ impl Forward for ppsw_control::Plane {
     async fn forward(
         &self,
         partition: PartitionId,
-        outcome: Outcome,
+        outcome: AttemptOutcome,
         deadline: Duration,
     ) -> Result<(), String> {
         self.forward_outcome(partition, outcome, deadline).await.map_err(|e| e.to_string())

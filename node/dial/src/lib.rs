@@ -1,6 +1,6 @@
 //! Opens the connections of a node to servers outside its cluster.
 //!
-//! A [`Dialler`] connects to one address, and [`TcpConnector`] is the one that really does so.
+//! A [`Dialer`] connects to one address, and [`TcpConnector`] is the one that really does so.
 //! [`race`] decides when the next address of a server gets its turn. [`dial`] joins the two for
 //! protocols that need nothing but a stream.
 
@@ -29,7 +29,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
 /// Opens connections. The demo's sandbox, tests and simulations implement their own.
 #[async_trait]
-pub trait Dialler: Send + Sync + 'static {
+pub trait Dialer: Send + Sync + 'static {
     /// Connects within `limit`, from the address `from` if there is one.
     ///
     /// # Errors
@@ -64,9 +64,9 @@ pub trait Dialler: Send + Sync + 'static {
     }
 }
 
-impl fmt::Debug for dyn Dialler {
+impl fmt::Debug for dyn Dialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dialler").finish_non_exhaustive()
+        f.debug_struct("Dialer").finish_non_exhaustive()
     }
 }
 
@@ -75,17 +75,17 @@ impl fmt::Debug for dyn Dialler {
 /// # Errors
 /// No address has accepted a connection.
 pub async fn dial(
-    dialler: &dyn Dialler,
+    dialer: &dyn Dialer,
     server: &str,
     limit: Duration,
 ) -> io::Result<Box<dyn Stream>> {
     let deadline = Instant::now() + limit;
     if server.starts_with('/') {
-        return timeout_at(deadline, dialler.connect_to_socket(server)).await?;
+        return timeout_at(deadline, dialer.connect_to_socket(server)).await?;
     }
 
-    let addresses = timeout_at(deadline, dialler.look_up(server)).await??;
-    let attempts = interleave(addresses).into_iter().map(|to| dialler.connect(None, to, limit));
+    let addresses = timeout_at(deadline, dialer.look_up(server)).await??;
+    let attempts = interleave(addresses).into_iter().map(|to| dialer.connect(None, to, limit));
     let raced = timeout_at(deadline, race(attempts)).await?;
     raced.map_err(|errors| most_informative(errors, server))
 }
@@ -105,7 +105,7 @@ mod tests {
     struct DualStack;
 
     #[async_trait]
-    impl Dialler for DualStack {
+    impl Dialer for DualStack {
         async fn connect(
             &self,
             _: Option<IpAddr>,

@@ -1,4 +1,4 @@
-//! The [`Dialler`] that opens real sockets. It first checks that this machine has a route, so that
+//! The [`Dialer`] that opens real sockets. It first checks that this machine has a route, so that
 //! a server is not blamed for a missing one.
 
 use std::{
@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use rustix::io::Errno;
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 
-use crate::{Dialler, Stream};
+use crate::{Dialer, Stream};
 
 /// Connects over TCP, from one of our addresses or from one that the operating system chooses.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +26,7 @@ impl From<IpAddr> for TcpConnector {
 }
 
 #[async_trait]
-impl Dialler for TcpConnector {
+impl Dialer for TcpConnector {
     async fn connect(
         &self,
         from: Option<IpAddr>,
@@ -46,10 +46,10 @@ impl Dialler for TcpConnector {
 }
 
 impl TcpConnector {
-    /// Like [`Dialler::connect`], for a caller that needs the socket itself.
+    /// Like [`Dialer::connect`], for a caller that needs the socket itself.
     ///
     /// # Errors
-    /// The same as those of [`Dialler::connect`].
+    /// The same as those of [`Dialer::connect`].
     #[allow(clippy::disallowed_methods, reason = "this module owns the sockets of this crate")]
     pub async fn open(
         from: Option<IpAddr>,

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use ppsw_dial::{Dialler, Stream, dial};
+use ppsw_dial::{Dialer, Stream, dial};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     time::{Instant, timeout_at},
@@ -10,17 +10,17 @@ use tokio::{
 
 use crate::failure::FilterError;
 
-/// Connects to `HOST:PORT` or to the path of a socket. With a confined dialler, mail passes all
+/// Connects to `HOST:PORT` or to the path of a socket. With a confined dialer, mail passes all
 /// filters and policy services, and logins that need a server fail temporarily.
 pub(crate) async fn connect(
-    dialler: &dyn Dialler,
+    dialer: &dyn Dialer,
     address: &str,
     max_wait: Duration,
 ) -> Result<Box<dyn Stream>, FilterError> {
-    if dialler.is_confined() {
+    if dialer.is_confined() {
         return Err(FilterError::SwitchedOff);
     }
-    dial(dialler, address, max_wait).await.map_err(|error| match error.kind() {
+    dial(dialer, address, max_wait).await.map_err(|error| match error.kind() {
         io::ErrorKind::TimedOut => FilterError::TimedOut,
         _ => FilterError::Connect(error),
     })
@@ -42,11 +42,11 @@ impl std::fmt::Debug for Connection {
 
 impl Connection {
     pub(crate) async fn open(
-        dialler: &dyn Dialler,
+        dialer: &dyn Dialer,
         address: &str,
         max_wait: Duration,
     ) -> Result<Self, FilterError> {
-        Ok(Self::over(connect(dialler, address, max_wait).await?, max_wait))
+        Ok(Self::over(connect(dialer, address, max_wait).await?, max_wait))
     }
 
     pub(crate) fn over(socket: Box<dyn Stream>, max_wait: Duration) -> Self {

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -76,7 +76,7 @@ impl Error {
 }
 
 /// Asks the servers in turn, until one gives a verdict.
-pub async fn check(dialler: &dyn Dialler, servers: &[String], request: &Request<'_>) -> Answer {
+pub async fn check(dialer: &dyn Dialer, servers: &[String], request: &Request<'_>) -> Answer {
     let Request { user, password, .. } = *request;
     // A NUL would move the borders between the fields of PLAIN.
     let has_nul = password.contains(&0) || user.as_bytes().contains(&0);
@@ -86,7 +86,7 @@ pub async fn check(dialler: &dyn Dialler, servers: &[String], request: &Request<
 
     let mut failure = Answer::Unavailable;
     for server in servers {
-        match ask(dialler, server, request).await {
+        match ask(dialer, server, request).await {
             Ok(answer) => return answer,
             Err(error) => {
                 metrics::counter!("ppsw_dovecot_failures_total").increment(1);
@@ -100,8 +100,8 @@ pub async fn check(dialler: &dyn Dialler, servers: &[String], request: &Request<
     failure
 }
 
-async fn ask(dialler: &dyn Dialler, server: &str, request: &Request<'_>) -> Result<Answer, Error> {
-    let socket = connect(dialler, server, CONNECT_TIMEOUT).await?;
+async fn ask(dialer: &dyn Dialer, server: &str, request: &Request<'_>) -> Result<Answer, Error> {
+    let socket = connect(dialer, server, CONNECT_TIMEOUT).await?;
     let mut connection = Connection::over(socket, ANSWER_TIMEOUT);
     let hello = format!("VERSION\t1\t1\nCPID\t{}\n", std::process::id());
     connection.write(hello.as_bytes()).await?;

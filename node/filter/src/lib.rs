@@ -30,7 +30,7 @@ use std::{fmt::Debug, net::SocketAddr};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-pub use milter::{Event, Message, Milters, Opinion};
+pub use milter::{Event, Message, MilterResult, Milters};
 pub use policy_service::PolicyServices;
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult};
 pub use scan::{Filters, Scan};
@@ -68,14 +68,14 @@ pub fn unchecked(filter: &Filter, why: &str) -> FilterResult {
 
 /// The content of a message that was not accepted yet.
 #[async_trait]
-pub trait Arrived: Debug + Send + Sync {
+pub trait StoredBody: Debug + Send + Sync {
     /// Returns the part with this number, from 0, or `None` behind the last one.
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String>;
 }
 
 /// Content in memory.
 #[async_trait]
-impl Arrived for Bytes {
+impl StoredBody for Bytes {
     async fn part(&self, number: usize) -> Result<Option<Self>, String> {
         Ok(if number == 0 { Some(self.clone()) } else { None })
     }

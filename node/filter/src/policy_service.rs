@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 
 use metrics::counter;
 use ppsw_base::{Cache, lru_cache};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_policy::{PolicyService, ServiceAnswer};
 use tokio::time::timeout;
 
@@ -24,14 +24,14 @@ const SERVERS_KNOWN_MAX: u64 = 1_000;
 /// The policy services that a node talks to.
 #[derive(Debug)]
 pub struct PolicyServices {
-    dialler: Arc<dyn Dialler>,
+    dialer: Arc<dyn Dialer>,
     servers: Cache<String, Arc<Server<Connection>>>,
 }
 
 impl PolicyServices {
     #[must_use]
-    pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self { dialler, servers: lru_cache(SERVERS_KNOWN_MAX) }
+    pub fn new(dialer: Arc<dyn Dialer>) -> Self {
+        Self { dialer, servers: lru_cache(SERVERS_KNOWN_MAX) }
     }
 
     /// Sends a complete request. Returns within the timeout of the service.
@@ -66,7 +66,7 @@ impl PolicyServices {
 
     fn server(&self, address: &str) -> Arc<Server<Connection>> {
         self.servers.get_with_by_ref(address, || {
-            Arc::new(Server::new(&self.dialler, address, CONNECTIONS_MAX))
+            Arc::new(Server::new(&self.dialer, address, CONNECTIONS_MAX))
         })
     }
 }
@@ -85,7 +85,7 @@ async fn ask(
             result => return result,
         }
     }
-    let connection = Connection::open(&*server.dialler, &server.address, service.timeout).await?;
+    let connection = Connection::open(&*server.dialer, &server.address, service.timeout).await?;
     exchange(server, connection, request).await
 }
 
@@ -159,7 +159,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_reused_until_the_service_closes_them() {
-        let services = PolicyServices::new(crate::testing::dialler());
+        let services = PolicyServices::new(crate::testing::dialer());
         let service = service(server(twice).await, Duration::from_secs(60));
         for number in [1, 2, 1] {
             let expected = ServiceAnswer::Action(format!("REJECT a={number}"));
@@ -173,8 +173,7 @@ mod tests {
         for address in [closing, cutting, server(garbage).await, server(hang).await, nobody().await]
         {
             let service = service(address, Duration::from_millis(200));
-            let answer =
-                PolicyServices::new(crate::testing::dialler()).ask(&service, REQUEST).await;
+            let answer = PolicyServices::new(crate::testing::dialer()).ask(&service, REQUEST).await;
             assert!(matches!(answer, ServiceAnswer::Failed(_)), "{answer:?}");
         }
     }

@@ -50,7 +50,7 @@ pub(crate) async fn check(
         }
     }
 
-    let socket = connect(&*server.dialler, &server.address, filter.timeout).await?;
+    let socket = connect(&*server.dialer, &server.address, filter.timeout).await?;
     let (link, driver) = http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
     // Ends when the link is dropped. Errors reach us through the link.
     tokio::spawn(driver);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_mail::AddrSpec;
 use zeroize::Zeroizing;
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks a password. The names `anna` and `anna@REALM` both log in as `anna`.
 pub async fn check(
-    dialler: &dyn Dialler,
+    dialer: &dyn Dialer,
     socket: &str,
     realm: &str,
     request: &Request<'_>,
@@ -30,7 +30,7 @@ pub async fn check(
 
     let fields = [user.as_bytes(), request.password, request.service.as_bytes(), realm.as_bytes()];
     let Some(question) = encode(fields) else { return Answer::Wrong };
-    match ask(dialler, socket, &question).await {
+    match ask(dialer, socket, &question).await {
         Ok(true) => Answer::Right(user.to_owned()),
         Ok(false) => Answer::Wrong,
         Err(error) => {
@@ -68,8 +68,8 @@ fn encode(fields: [&[u8]; 4]) -> Option<Zeroizing<Vec<u8>>> {
     Some(bytes)
 }
 
-async fn ask(dialler: &dyn Dialler, socket: &str, question: &[u8]) -> Result<bool, FilterError> {
-    let mut connection = Connection::open(dialler, socket, TIMEOUT).await?;
+async fn ask(dialer: &dyn Dialer, socket: &str, question: &[u8]) -> Result<bool, FilterError> {
+    let mut connection = Connection::open(dialer, socket, TIMEOUT).await?;
     connection.write(question).await?;
     let length = connection.read_exact(2).await?;
     let length = usize::from(u16::from_be_bytes([length[0], length[1]]));

@@ -14,12 +14,12 @@ use futures::{
 };
 use metrics::{counter, histogram};
 use ppsw_base::{Cache, lru_cache};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
 
 use crate::{
-    Arrived, Facts,
+    Facts, StoredBody,
     chunks::{Chunks, Sender},
     clamd,
     connection::Connection,
@@ -39,7 +39,7 @@ const TEST_MESSAGE: &[u8] =
 /// All filters that a node talks to.
 #[derive(Clone, Debug)]
 pub struct Filters {
-    dialler: Arc<dyn Dialler>,
+    dialer: Arc<dyn Dialer>,
     servers: Cache<(Protocol, String), AnyServer>,
     wrap: Option<fn(Check) -> Check>,
 }
@@ -67,14 +67,14 @@ pub struct Scan {
 
 impl Filters {
     #[must_use]
-    pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self { dialler, servers: lru_cache(SERVERS_KNOWN_MAX), wrap: None }
+    pub fn new(dialer: Arc<dyn Dialer>) -> Self {
+        Self { dialer, servers: lru_cache(SERVERS_KNOWN_MAX), wrap: None }
     }
 
-    /// Returns the dialler, which also serves for the servers that check passwords.
+    /// Returns the dialer, which also serves for the servers that check passwords.
     #[must_use]
-    pub fn dialler(&self) -> &dyn Dialler {
-        &*self.dialler
+    pub fn dialer(&self) -> &dyn Dialer {
+        &*self.dialer
     }
 
     /// Passes each task through `wrap` before it is spawned, so that it can become a part of the
@@ -92,7 +92,7 @@ impl Filters {
         filter: &Arc<Filter>,
         facts: &Arc<Facts>,
         header: &[u8],
-        body: Arc<dyn Arrived>,
+        body: Arc<dyn StoredBody>,
     ) -> Scan {
         let (sender, check) = self.prepare(filter, facts, header);
         let owned = Arc::clone(filter);
@@ -142,7 +142,7 @@ impl Filters {
     /// negotiates a connection. The test bypasses the connection limits and circuit breakers, on
     /// which strangers have an influence.
     pub async fn works(&self, filter: &Filter, facts: &Facts) -> bool {
-        if self.dialler.is_confined() {
+        if self.dialer.is_confined() {
             return true;
         }
         let tests = filter.servers.iter().map(|address| self.server_works(filter, address, facts));
@@ -151,13 +151,13 @@ impl Filters {
 
     async fn server_works(&self, filter: &Filter, address: &str, facts: &Facts) -> bool {
         if filter.protocol == Protocol::Milter {
-            let opened = Connection::open(self.dialler(), address, filter.timeout).await;
+            let opened = Connection::open(self.dialer(), address, filter.timeout).await;
             let Ok(connection) = opened else { return false };
             return Link::negotiate(connection, filter).await.is_ok();
         }
 
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
-        let server = Self::new(Arc::clone(&self.dialler)).server(filter, address);
+        let server = Self::new(Arc::clone(&self.dialer)).server(filter, address);
         sender.send(None).await.is_ok()
             && chunks.whole().await.is_ok()
             && server.ask(filter, facts, &mut chunks).await.is_ok()
@@ -187,9 +187,9 @@ impl Filters {
         let max = filter.connections_max;
         match filter.protocol {
             Protocol::Clamd | Protocol::Spamd | Protocol::Milter => {
-                AnyServer::Plain(Arc::new(Server::new(&self.dialler, address, max)))
+                AnyServer::Plain(Arc::new(Server::new(&self.dialer, address, max)))
             }
-            Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(&self.dialler, address, max))),
+            Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(&self.dialer, address, max))),
         }
     }
 }
@@ -265,7 +265,7 @@ async fn check(
 }
 
 /// Passes a body on, as far as the filter reads it.
-async fn feed(body: &dyn Arrived, sender: &Sender) -> Result<(), FilterError> {
+async fn feed(body: &dyn StoredBody, sender: &Sender) -> Result<(), FilterError> {
     for number in 0.. {
         let part = body.part(number).await.map_err(FilterError::unreadable)?;
         let is_last = part.is_none();
@@ -372,7 +372,7 @@ impl AnyServer {
             Self::Plain(server) => {
                 let _permit = server.permit(filter.timeout).await?;
                 let connection =
-                    Connection::open(&*server.dialler, &server.address, filter.timeout).await?;
+                    Connection::open(&*server.dialer, &server.address, filter.timeout).await?;
                 if filter.protocol == Protocol::Clamd {
                     clamd::check(connection, filter, chunks).await
                 } else {

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::testing::{check, close, dialler, filter, garbage, half, hang, nobody, server};
+use crate::testing::{check, close, dialer, filter, garbage, half, hang, nobody, server};
 
 /// Answers like clamd: a message of more than 1 MB is too large.
 async fn clamd(mut stream: TcpStream) {
@@ -80,7 +80,7 @@ const ALL: [Protocol; 4] = [Protocol::Clamd, Protocol::Rspamd, Protocol::Spamd, 
 
 #[tokio::test]
 async fn clamd_checks_short_and_long_messages() {
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let address = server(clamd).await;
     let filter = filter(Protocol::Clamd, &[&address]);
     for size in [0, 10, 500_000] {
@@ -105,7 +105,7 @@ async fn clamd_checks_short_and_long_messages() {
 
 #[tokio::test]
 async fn spamd_gives_a_score() {
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let address = server(spamd).await;
     for size in [10, 400_000] {
         let filter_result = check(&filters, &filter(Protocol::Spamd, &[&address]), size).await;
@@ -116,7 +116,7 @@ async fn spamd_gives_a_score() {
 
 #[tokio::test]
 async fn rspamd_is_asked_over_one_connection() {
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let address = server(rspamd).await;
     for size in [10, 100_000, 2_000_000, 10] {
         let filter_result = check(&filters, &filter(Protocol::Rspamd, &[&address]), size).await;
@@ -137,7 +137,7 @@ async fn broken_servers_lead_to_the_fallback_in_time() {
     for protocol in ALL {
         for address in &broken {
             for size in [10, 1_000_000] {
-                let filters = Filters::new(dialler());
+                let filters = Filters::new(dialer());
                 let filter = Filter {
                     size_max: u64::MAX,
                     unavailable: Fallback::Defer,
@@ -162,7 +162,7 @@ async fn broken_servers_lead_to_the_fallback_in_time() {
 #[tokio::test]
 async fn next_server_helps_out() {
     let (dead, good) = (server(close).await, server(clamd).await);
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let filter = filter(Protocol::Clamd, &[&dead, &good]);
     for _ in 0..10 {
         assert!(check(&filters, &filter, 10).await.checked);
@@ -171,7 +171,7 @@ async fn next_server_helps_out() {
 
 #[tokio::test]
 async fn hanging_server_is_left_alone_for_a_while() {
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let address = server(hang).await;
     let filter = filter(Protocol::Clamd, &[&address]);
     for _ in 0..3 {

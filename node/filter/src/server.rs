@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout},
@@ -25,7 +25,7 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 /// A server with its idle connections of the type `C`.
 #[derive(Debug)]
 pub(crate) struct Server<C> {
-    pub(crate) dialler: Arc<dyn Dialler>,
+    pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) address: String,
     pub(crate) connections_max: usize,
     permits: Semaphore,
@@ -34,9 +34,9 @@ pub(crate) struct Server<C> {
 }
 
 impl<C> Server<C> {
-    pub(crate) fn new(dialler: &Arc<dyn Dialler>, address: &str, connections_max: usize) -> Self {
+    pub(crate) fn new(dialer: &Arc<dyn Dialer>, address: &str, connections_max: usize) -> Self {
         Self {
-            dialler: Arc::clone(dialler),
+            dialer: Arc::clone(dialer),
             address: address.to_owned(),
             connections_max,
             permits: Semaphore::new(connections_max),

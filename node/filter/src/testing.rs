@@ -5,14 +5,14 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_dial::{Dialler, TcpConnector};
+use ppsw_dial::{Dialer, TcpConnector};
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult, Protocol};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
-use crate::{Arrived, Facts, Filters, Message, Milters, NewBodies, server::lock};
+use crate::{Facts, Filters, Message, Milters, NewBodies, StoredBody, server::lock};
 
 /// Starts a server that handles each connection with `serve`. Returns its address.
 pub(crate) async fn server<F>(serve: fn(TcpStream) -> F) -> String
@@ -97,7 +97,7 @@ pub(crate) fn facts() -> Facts {
 struct Filler(usize);
 
 #[async_trait]
-impl Arrived for Filler {
+impl StoredBody for Filler {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
         let Some(number) = number.checked_sub(1) else { return Ok(Some(Bytes::from("\r\n"))) };
         let size = self.0.saturating_sub(number << 16).min(1 << 16);
@@ -119,6 +119,6 @@ pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> Fi
     filters.scan(&filter, &Arc::new(facts()), header, Arc::new(Filler(size))).filter_result().await
 }
 
-pub(crate) fn dialler() -> Arc<dyn Dialler> {
+pub(crate) fn dialer() -> Arc<dyn Dialer> {
     Arc::new(TcpConnector::default())
 }

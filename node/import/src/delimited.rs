@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::error::Unreadable;
+use crate::error::ImportError;
 
 /// Maximum number of cells in a file. Each takes memory, even if it is empty. Address books have
 /// about a hundred in each row.
@@ -50,7 +50,7 @@ impl Row {
 }
 
 /// Returns the rows with content, up to `limit` of them.
-pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>, Unreadable> {
+pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>, ImportError> {
     let mut rows = Vec::new();
     let mut cells = Vec::new();
     let mut rest = text;
@@ -61,7 +61,7 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
     while !rest.is_empty() && rows.len() < limit {
         count += 1;
         if count > CELLS_MAX {
-            return Err(Unreadable::Cells(CELLS_MAX));
+            return Err(ImportError::Cells(CELLS_MAX));
         }
 
         let (content, length) = cell(rest, separator);

@@ -2,7 +2,7 @@
 
 /// Why a whole file is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum ImportError {
     #[error(
         "expected text, CSV or an Excel workbook (.xlsx), found {0}: save the addresses in one of these formats"
     )]

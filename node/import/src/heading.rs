@@ -2,8 +2,8 @@
 
 use crate::{
     delimited::{self, Row, SEPARATORS},
-    error::Unreadable,
-    report::{Outcome, Report, quoted},
+    error::ImportError,
+    report::{Report, RowStatus, quoted},
     source::Text,
 };
 
@@ -99,7 +99,7 @@ pub(crate) fn find<C>(
 pub(crate) fn separator<C>(
     text: &Text,
     columns: impl Fn(&Names, &[Row]) -> Option<C>,
-) -> Result<Option<char>, Unreadable> {
+) -> Result<Option<char>, ImportError> {
     if text.separator.is_some() {
         return Ok(text.separator);
     }
@@ -125,9 +125,9 @@ pub(crate) fn report_titles(rows: &[Row], report: &mut Report) {
             let text = format!(
                 "{text} has an address, but is above the heading; move it below, or remove it"
             );
-            report.add(row.number, Outcome::Invalid, text);
+            report.add(row.number, RowStatus::Invalid, text);
         } else {
-            report.add(row.number, Outcome::Skipped, format!("{text} is above the heading"));
+            report.add(row.number, RowStatus::Skipped, format!("{text} is above the heading"));
         }
     }
 }
@@ -156,7 +156,7 @@ impl Titles {
         for (row, text) in self.rows.drain(..) {
             report.add(
                 row,
-                Outcome::Skipped,
+                RowStatus::Skipped,
                 format!("{text} has no mail address, and is taken for a title"),
             );
         }
@@ -166,7 +166,7 @@ impl Titles {
     pub(crate) fn refuse(&mut self, report: &mut Report) {
         self.are_over = true;
         for (row, text) in self.rows.drain(..) {
-            report.add(row, Outcome::Invalid, format!("expected a mail address, found {text}"));
+            report.add(row, RowStatus::Invalid, format!("expected a mail address, found {text}"));
         }
     }
 }

@@ -26,9 +26,9 @@ mod workbook;
 
 pub use aliases::{UNTIL, alias_line, aliases};
 pub use delimited::visible;
-pub use error::Unreadable;
+pub use error::ImportError;
 pub use people::{people, words};
-pub use report::{Outcome, Remark, Report};
+pub use report::{Remark, Report, RowStatus};
 pub use scan::targets;
 pub use table::{Author, Line, Table};
 

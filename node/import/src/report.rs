@@ -10,7 +10,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 
 /// What became of a row. The worst case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outcome {
+pub enum RowStatus {
     /// It was meant as an entry, but has a mistake. Without a preview, the file should be refused.
     Invalid,
     /// It has no entry, like a title or a contact without an address.
@@ -24,7 +24,7 @@ pub enum Outcome {
 pub struct Remark {
     /// The number of the row or line, from 1, or `None` if the remark is about the whole file.
     pub row: Option<usize>,
-    pub outcome: Outcome,
+    pub outcome: RowStatus,
     pub text: String,
 }
 
@@ -49,7 +49,7 @@ impl Report {
     pub fn add(
         &mut self,
         row: impl Into<Option<usize>>,
-        outcome: Outcome,
+        outcome: RowStatus,
         text: impl Into<String>,
     ) {
         self.counts[outcome as usize] += 1;
@@ -67,7 +67,7 @@ impl Report {
     }
 
     #[must_use]
-    pub fn count(&self, outcome: Outcome) -> usize {
+    pub fn count(&self, outcome: RowStatus) -> usize {
         self.counts[outcome as usize]
     }
 

@@ -6,7 +6,7 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::{
     delimited::{CELLS_MAX, Row, visible},
-    error::Unreadable,
+    error::ImportError,
     report::Report,
     table::Author,
     workbook,
@@ -51,23 +51,23 @@ impl Source {
         file: &[u8],
         author: Author,
         report: &mut Report,
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, ImportError> {
         if file.starts_with(b"PK\x03\x04") {
             return workbook::read(file, author.rows_max(), report).map(Self::Sheet);
         }
         if let Some((_, name)) = OTHER_FORMATS.iter().find(|(start, _)| file.starts_with(start)) {
-            return Err(Unreadable::Format(name));
+            return Err(ImportError::Format(name));
         }
         let (text, is_guessed) = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
         if is_web_page(&text) {
-            return Err(Unreadable::Format("a web page"));
+            return Err(ImportError::Format("a web page"));
         }
         if text.lines().count() > author.rows_max() {
-            return Err(Unreadable::Rows(author.rows_max()));
+            return Err(ImportError::Rows(author.rows_max()));
         }
         if author == Author::Manager && text.matches([',', ';', '\t']).count() > CELLS_MAX {
-            return Err(Unreadable::Cells(CELLS_MAX));
+            return Err(ImportError::Cells(CELLS_MAX));
         }
         Ok(Self::Text(Text::new(&text, is_guessed)))
     }
@@ -131,17 +131,17 @@ fn is_binary(sample: &[u8]) -> bool {
 }
 
 /// Returns the text, and whether its encoding is a guess.
-fn decode(file: &[u8]) -> Result<(Cow<'_, str>, bool), Unreadable> {
+fn decode(file: &[u8]) -> Result<(Cow<'_, str>, bool), ImportError> {
     let sample = &file[..file.len().min(SAMPLE_BYTES)];
     let unmarked = unmarked_utf16(sample).map(|encoding| (encoding, 0));
     if let Some((encoding, bom_bytes)) = Encoding::for_bom(file).or(unmarked) {
         let text = encoding.decode_without_bom_handling_and_without_replacement(&file[bom_bytes..]);
-        let text = text.ok_or_else(|| Unreadable::Encoding(encoding.name()))?;
+        let text = text.ok_or_else(|| ImportError::Encoding(encoding.name()))?;
         return Ok((text, false));
     }
 
     if is_binary(sample) {
-        return Err(Unreadable::Format("binary data"));
+        return Err(ImportError::Format("binary data"));
     }
     Ok(match std::str::from_utf8(file) {
         Ok(text) => (Cow::Borrowed(text), false),

@@ -1,6 +1,6 @@
 //! The result of reading a file.
 
-use crate::report::{Outcome, Report, quoted};
+use crate::report::{Report, RowStatus, quoted};
 
 /// The kind of person who provides a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,12 +56,12 @@ impl Table {
             "the file is not in UTF-8, so it was read as Windows-1252; if names or notes look wrong, {advice}"
         );
         let Self { lines, report, refused } = self;
-        report.add(None, Outcome::Used, text);
+        report.add(None, RowStatus::Used, text);
         lines.retain(|line| {
             let Some(address) = non_ascii_address(&line.text) else { return true };
             let text =
                 format!("the letters of {} depend on the encoding; {advice}", quoted(address));
-            report.add(line.row, Outcome::Invalid, text);
+            report.add(line.row, RowStatus::Invalid, text);
             refused.extend(line.text.split([':', ' ', '\t']).next().map(str::to_owned));
             false
         });
@@ -84,7 +84,7 @@ pub(crate) fn report_comment(report: &mut Report, author: Author, row: usize, li
     if author == Author::Manager && line.contains('@') {
         report.add(
             row,
-            Outcome::Skipped,
+            RowStatus::Skipped,
             format!("{} is a comment, because it begins with #", quoted(line)),
         );
     }

@@ -9,7 +9,7 @@ use super::*;
 const DOMAIN: &str = "d.example";
 
 /// The rows with remarks, and their outcomes.
-fn remarks(table: &Table) -> Vec<(usize, Outcome)> {
+fn remarks(table: &Table) -> Vec<(usize, RowStatus)> {
     table.report.remarks().iter().map(|remark| (remark.row.unwrap_or(0), remark.outcome)).collect()
 }
 
@@ -74,7 +74,7 @@ fn names_become_comments() {
 
 #[test]
 fn rows_of_people_that_are_not_used_are_reported() {
-    use Outcome::{Invalid, Skipped, Used};
+    use RowStatus::{Invalid, Skipped, Used};
     for (file, expected) in [
         (
             "Spring term\n\nName,Email\nIda,ida@x.example\nPlumber,\n",
@@ -112,7 +112,11 @@ fn torn_addresses_are_reported() {
             "Name,Email\nBob,bob@example.co uk",
         ] {
             let table = read(file);
-            assert_eq!((table.lines.len(), table.report.count(Outcome::Invalid)), (0, 1), "{file}");
+            assert_eq!(
+                (table.lines.len(), table.report.count(RowStatus::Invalid)),
+                (0, 1),
+                "{file}"
+            );
         }
         for file in [
             "anna,smith@example.org",
@@ -151,7 +155,7 @@ fn people_who_should_get_no_mail_are_skipped() {
     ] {
         let table = members(&file);
         assert_eq!(addresses(&table), ["ida@x.example"], "{file}");
-        assert_eq!(remarks(&table), [(3, Outcome::Skipped)], "{file}");
+        assert_eq!(remarks(&table), [(3, RowStatus::Skipped)], "{file}");
     }
 }
 
@@ -160,7 +164,7 @@ fn rows_of_an_alias_must_have_the_same_last_day() {
     for (first, second) in [("2027-01-31", ""), ("", "2027-01-31"), ("2027-01-31", "2027-02-01")] {
         let table =
             domain(format!("alias,targets,until\nx,a@x.example,{first}\nx,b@x.example,{second}\n"));
-        assert_eq!(remarks(&table), [(3, Outcome::Invalid)], "{first} {second}");
+        assert_eq!(remarks(&table), [(3, RowStatus::Invalid)], "{first} {second}");
         assert_eq!(table.refused, ["x"]);
     }
 }
@@ -169,7 +173,7 @@ fn rows_of_an_alias_must_have_the_same_last_day() {
 fn indented_lines_continue_an_entry_of_postfix() {
     let line = "x: a@x.example, b@d.example, c@x.example\n";
     let table = domain("x@d.example a@x.example\n  b@d.example c@x.example\n");
-    assert_eq!((table.text().as_str(), remarks(&table)), (line, vec![(2, Outcome::Used)]));
+    assert_eq!((table.text().as_str(), remarks(&table)), (line, vec![(2, RowStatus::Used)]));
     let table = domain("x@d.example a@x.example\n# more\n\tb@d.example,c@x.example\n");
     assert_eq!((table.text(), table.report.total()), (format!("# more\n{line}"), 0));
     let table = domain("  x@d.example a@x.example\n  b@d.example c@x.example\n");
@@ -193,7 +197,7 @@ fn encodings_are_recognized() {
     }
     let table = members(b"Name,Email\nZo\xeb,zoe@x.example\nJo,jo@b\xfccher.example\n");
     assert_eq!(table.text(), "zoe@x.example  # Zoë\n");
-    assert_eq!(remarks(&table), [(3, Outcome::Invalid), (0, Outcome::Used)]);
+    assert_eq!(remarks(&table), [(3, RowStatus::Invalid), (0, RowStatus::Used)]);
 }
 
 #[test]
@@ -216,7 +220,7 @@ fn aliases_are_read_from_all_usual_texts() {
     ] {
         let table = domain(file);
         assert_eq!(table.text(), "desk: a@x.example, b@x.example\ngate: c@x.example\n", "{file}");
-        assert_eq!(table.report.count(Outcome::Invalid), 0, "{file}");
+        assert_eq!(table.report.count(RowStatus::Invalid), 0, "{file}");
     }
 }
 
@@ -258,7 +262,7 @@ fn rows_of_aliases_that_are_not_used_are_reported() {
         assert_eq!(table.text(), "desk: a@x.example\n", "{file}");
         let remarks = table.report.remarks();
         assert!(
-            matches!(remarks[..], [one] if one.outcome == Outcome::Invalid && one.text.contains(cause)),
+            matches!(remarks[..], [one] if one.outcome == RowStatus::Invalid && one.text.contains(cause)),
             "{file}: {remarks:?}"
         );
     }
@@ -274,13 +278,13 @@ fn tables_of_operators_stay_as_they_are() {
     let table = people(file.as_bytes(), Author::Operator).unwrap();
     assert_eq!((table.text().as_str(), table.report.total()), (file, 0));
     let table = aliases(b"front desk,a@x.example", DOMAIN, Author::Operator).unwrap();
-    assert_eq!(remarks(&table), [(1, Outcome::Used)]);
+    assert_eq!(remarks(&table), [(1, RowStatus::Used)]);
     let table = people(b"Email\nKim, Jo <jo@x.example>\n", Author::Operator).unwrap();
     assert_eq!(table.text(), "jo@x.example  # Kim, Jo\n");
     let table = people(b"ida, jo@x.example\n", Author::Operator).unwrap();
     assert_eq!(
         (table.text().as_str(), remarks(&table)),
-        ("ida\njo@x.example\n", vec![(1, Outcome::Used)])
+        ("ida\njo@x.example\n", vec![(1, RowStatus::Used)])
     );
 }
 
@@ -353,16 +357,16 @@ fn workbooks_are_read() {
 #[test]
 fn workbooks_cannot_take_much_memory() {
     let read = |file: Vec<u8>| people(&file, Author::Manager).unwrap_err();
-    assert!(matches!(read(workbook("", [""; 3], Some(u32::MAX))), Unreadable::Unpacked(_)));
+    assert!(matches!(read(workbook("", [""; 3], Some(u32::MAX))), ImportError::Unpacked(_)));
     assert!(
-        matches!(read(workbook("", [""; 3], Some(10))), Unreadable::Damaged(_)),
+        matches!(read(workbook("", [""; 3], Some(10))), ImportError::Damaged(_)),
         "more than it claims"
     );
     let long = format!("<si><t>{}</t></si>", "x".repeat(1 << 20));
     let repeated = "<row><c t=\"s\"><v>0</v></c></row>".repeat(100);
-    assert!(matches!(read(workbook(&long, [&repeated, "", ""], None)), Unreadable::Unpacked(_)));
+    assert!(matches!(read(workbook(&long, [&repeated, "", ""], None)), ImportError::Unpacked(_)));
     let far = "<row><c r=\"ZZZZ1\"><v>1</v></c></row>".repeat(20);
-    assert!(matches!(read(workbook("", [&far, "", ""], None)), Unreadable::Cells(_)));
+    assert!(matches!(read(workbook("", [&far, "", ""], None)), ImportError::Cells(_)));
 }
 
 /// If the time for any of these were quadratic, the test would take hours.
@@ -412,7 +416,7 @@ fn work_for_the_directory_of_an_archive_is_limited() {
     let false_ends = [workbook("", [""; 3], None), false_end.repeat(2_900)].concat();
     for file in [long_names, false_ends] {
         let error = people(&file, Author::Manager).unwrap_err();
-        assert_eq!(error, Unreadable::Damaged("its list of parts is too long"));
+        assert_eq!(error, ImportError::Damaged("its list of parts is too long"));
     }
 }
 

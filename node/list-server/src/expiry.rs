@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, stream};
 use metrics::{describe_gauge, gauge};
 use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, UnixMs};
-use ppsw_control::{Plane, Verb, Wanted};
+use ppsw_control::{Plane, QueueAction, Verb};
 use ppsw_deliver::Deliverer;
 use ppsw_policy::{Configuration, Options};
 use ppsw_spool::{
@@ -82,7 +82,7 @@ impl Expiry {
     async fn round(&self, partition: &Partition, configuration: Arc<Configuration>) {
         let held = partition.held();
         let now = self.clock.now();
-        let expired: Vec<(MessageId, Wanted)> = blocking::run(move || {
+        let expired: Vec<(MessageId, QueueAction)> = blocking::run(move || {
             held.filter_map(|it| Some((it.id, expiry(&it, &configuration, now)?))).collect()
         })
         .await;
@@ -94,7 +94,7 @@ impl Expiry {
             .await;
     }
 
-    async fn expire(&self, partition: &Partition, id: MessageId, wanted: Wanted) {
+    async fn expire(&self, partition: &Partition, id: MessageId, wanted: QueueAction) {
         let Some(message) = partition.get(id) else { return };
         let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
         if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
@@ -119,7 +119,11 @@ pub fn hold_limit(
 }
 
 /// Returns the operation that removes a held message, if its hold has expired.
-fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
+fn expiry(
+    message: &QueuedMessage,
+    configuration: &Configuration,
+    now: UnixMs,
+) -> Option<QueueAction> {
     let (expiry, option) = hold_limit(message, configuration)?;
     if now.since(message.envelope.received) < expiry {
         return None;
@@ -127,7 +131,7 @@ fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -
 
     let verb =
         if is_backscatter(message, configuration) { Verb::ExpireSilently } else { Verb::Expire };
-    Some(Wanted {
+    Some(QueueAction {
         verb,
         by: "ppswd".to_owned(),
         reason: format!("held for longer than {option} allows"),

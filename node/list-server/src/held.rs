@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_base::{MessageId, Quarantine, SenderKind};
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_lists::{List, Notice};
 use ppsw_mail::AddrSpec;
 use ppsw_manage::Decision;
@@ -96,7 +96,7 @@ impl ListDeps {
             Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
         };
         let reason = format!("{} by a moderator of {}", past_tense(decision), list.address());
-        let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
+        let wanted = QueueAction { verb, by: format!("moderator {by}"), reason };
 
         for recipient in held_recipients(list) {
             let was_held = self.plane.decide(id.to_string(), recipient, &wanted).await;

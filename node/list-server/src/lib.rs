@@ -39,8 +39,8 @@ use ppsw_deliver::{
     traits::{ListProgram, ListResult},
 };
 use ppsw_lists::{
-    Join, List, Notice, PROTOCOL, Purpose, Received, Settings, Writer, is_banned, judge_envelope,
-    personal_fields, purpose, short_reply_address, with_full_name,
+    List, MembershipRequest, Notice, PROTOCOL, Purpose, Received, Settings, Writer, is_banned,
+    judge_envelope, personal_fields, purpose, short_reply_address, with_full_name,
 };
 use ppsw_mail::{
     AddrSpec, canonical_address,
@@ -228,7 +228,7 @@ impl ListProgram for Lists {
         let domain = AddrSpec::new(return_path).domain();
         let url = member.and_then(|member| {
             let address = AddrSpec::new(member).key();
-            let leave = Join { joins: false, list: name.to_lowercase(), address };
+            let leave = MembershipRequest { joins: false, list: name.to_lowercase(), address };
             deps.link(&leave)
         });
         personal_fields(&List { name, domain }, url.as_deref())
@@ -267,7 +267,7 @@ fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &
 
 impl ListDeps {
     /// Returns the signed link with which somebody joins or leaves, if the site has web pages.
-    fn link(&self, join: &Join) -> Option<String> {
+    fn link(&self, join: &MembershipRequest) -> Option<String> {
         let url = &self.site.settings.url;
         if url.is_empty() {
             return None;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ppsw_base::{MessageId, UnixMs};
-use ppsw_lists::{Join, List};
+use ppsw_lists::{List, MembershipRequest};
 use ppsw_policy::rate::Rate;
 
 use super::ListDeps;
@@ -46,7 +46,10 @@ impl ListDeps {
     }
 
     /// Allows one request for confirmation a day. When another is refused, the first is still valid.
-    pub(super) async fn may_ask(&self, Join { joins, list, address }: &Join) -> bool {
+    pub(super) async fn may_ask(
+        &self,
+        MembershipRequest { joins, list, address }: &MembershipRequest,
+    ) -> bool {
         self.allows(1, DAY, &format!("question {joins} {list} {address}")).await
     }
 

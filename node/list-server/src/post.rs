@@ -3,7 +3,7 @@
 use ppsw_base::{Envelope, MessageId, Provenance, SenderKind, Status, levels::HOLD_LEVEL};
 use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult};
 use ppsw_deliver::content::{copy::MessageCopy, derived::derive};
-use ppsw_lists::{Author, List, Notice, Settings, Verdict, compose, judge, personal_fields};
+use ppsw_lists::{Author, List, Notice, PostVerdict, Settings, compose, judge, personal_fields};
 use ppsw_mail::{
     canonical,
     message::{
@@ -21,11 +21,11 @@ use ppsw_signing::{
 use super::{Job, ListError, discarded, done, held::quarantine, moderators::HeldKind};
 
 /// Returns the answer for a post that reaches neither members nor moderators.
-pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
+pub(super) fn refusal(verdict: &PostVerdict) -> Option<RecipientResult> {
     match verdict {
-        Verdict::Refuse(why) => Some(RecipientResult::Failed(Diagnostic::from_coded_text(why))),
-        Verdict::Discard(why) => Some(discarded(why)),
-        Verdict::Distribute | Verdict::Moderate(_) | Verdict::Confirm(_) => None,
+        PostVerdict::Refuse(why) => Some(RecipientResult::Failed(Diagnostic::from_coded_text(why))),
+        PostVerdict::Discard(why) => Some(discarded(why)),
+        PostVerdict::Distribute | PostVerdict::Moderate(_) | PostVerdict::Confirm(_) => None,
     }
 }
 
@@ -40,8 +40,8 @@ impl Job<'_> {
         }
 
         let why = match &verdict {
-            Verdict::Moderate(why) => Some(why.clone()),
-            Verdict::Confirm(members) => {
+            PostVerdict::Moderate(why) => Some(why.clone()),
+            PostVerdict::Confirm(members) => {
                 Some(format!("its author has to confirm that {members} people should get it"))
             }
             _ => None,
@@ -113,10 +113,10 @@ impl Job<'_> {
     async fn ask_about(
         &mut self,
         copy: MessageId,
-        verdict: &Verdict,
+        verdict: &PostVerdict,
         why: &str,
     ) -> Result<(), ListError> {
-        if let Verdict::Confirm(members) = verdict
+        if let PostVerdict::Confirm(members) = verdict
             && let Some(author) = self.received.authors.first()
             && !self.is_automatic()
             && self.may_reply_to(author).await

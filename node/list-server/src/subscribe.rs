@@ -2,7 +2,9 @@
 
 use ppsw_base::Envelope;
 use ppsw_client::envelope::RecipientResult;
-use ppsw_lists::{Admission, Join, List, Notice, Received, admission, membership::MEMBERS};
+use ppsw_lists::{
+    Admission, List, MembershipRequest, Notice, Received, admission, membership::MEMBERS,
+};
 use ppsw_mail::{AddrSpec, message::HeaderBuilder};
 use ppsw_manage::set_member;
 use ppsw_policy::tables::Tables;
@@ -42,7 +44,10 @@ fn closed(list: &List<'_>, subscriber: &str) -> Notice {
     Notice::note(list, subscriber, "subscription is closed", &text)
 }
 
-fn unchanged(list: &List<'_>, Join { joins, address, .. }: &Join) -> Notice {
+fn unchanged(
+    list: &List<'_>,
+    MembershipRequest { joins, address, .. }: &MembershipRequest,
+) -> Notice {
     let text = if *joins { "is already subscribed" } else { "is not subscribed" };
     Notice::note(list, address, "subscription unchanged", &format!("{address} {text}."))
 }
@@ -62,7 +67,7 @@ impl Lists {
             return Ok(Asked::InvalidAddress);
         }
 
-        let join = Join { joins: true, list: list.name.to_owned(), address };
+        let join = MembershipRequest { joins: true, list: list.name.to_owned(), address };
         let answer = deps.answer(list, &join, false).await.map_err(|error| error.to_string())?;
         let JoinResponse::Send(notice) = answer else {
             return Ok(Asked::Withheld);
@@ -78,7 +83,7 @@ impl ListDeps {
     async fn answer(
         &self,
         list: &List<'_>,
-        join: &Join,
+        join: &MembershipRequest,
         is_counted: bool,
     ) -> Result<JoinResponse, ListError> {
         let configuration = self.configuration.borrow().clone();
@@ -114,9 +119,9 @@ impl ListDeps {
 
 impl Job<'_> {
     /// Returns the request of the message's author to join or leave, if it has an author.
-    fn author_request(&self, joins: bool) -> Option<Join> {
+    fn author_request(&self, joins: bool) -> Option<MembershipRequest> {
         let address = self.received.authors.first()?.clone();
-        Some(Join { joins, list: self.list.name.to_owned(), address })
+        Some(MembershipRequest { joins, list: self.list.name.to_owned(), address })
     }
 
     /// Asks the sender to confirm a subscription change.
@@ -152,7 +157,8 @@ impl Job<'_> {
         if self.is_automatic() {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(join) = self.author_request(Join::kind(key).unwrap_or_default()) else {
+        let Some(join) = self.author_request(MembershipRequest::kind(key).unwrap_or_default())
+        else {
             return Ok(discarded(NO_AUTHOR));
         };
 
@@ -183,7 +189,7 @@ impl Job<'_> {
     /// Adds or removes the member, and tells them.
     async fn change(
         &mut self,
-        Join { joins, list, address }: Join,
+        MembershipRequest { joins, list, address }: MembershipRequest,
     ) -> Result<RecipientResult, ListError> {
         let site = self.deps().site.clone();
         let member = address.clone();

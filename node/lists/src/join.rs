@@ -12,7 +12,7 @@ const LINK_DAYS: u64 = 400;
 
 /// A request to subscribe or unsubscribe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Join {
+pub struct MembershipRequest {
     /// True for a request to subscribe, and false for one to unsubscribe.
     pub joins: bool,
     pub list: String,
@@ -20,7 +20,7 @@ pub struct Join {
     pub address: String,
 }
 
-impl Join {
+impl MembershipRequest {
     fn signed_text(&self, day: u64) -> String {
         let Self { joins, list, address } = self;
         format!("{joins} {list} {address} {day}")
@@ -87,7 +87,7 @@ mod tests {
     fn keys_are_for_one_address_and_some_days() {
         let keys = TokenKeys::default();
         keys.set([&b"secret"[..]].into_iter());
-        let join = |joins: bool, address: &str| Join {
+        let join = |joins: bool, address: &str| MembershipRequest {
             joins,
             list: "punting".to_owned(),
             address: address.to_owned(),
@@ -102,7 +102,7 @@ mod tests {
         for bad in ["", "j", "j.4e20", "j.x.y", "j.ffffffffffffffff.y", &key.replace('.', "-")] {
             assert!(!anna.is_signed(&keys, bad, now), "{bad}");
         }
-        assert_eq!(Join::kind(&key), Some(true));
+        assert_eq!(MembershipRequest::kind(&key), Some(true));
         let leave = join(false, "anna@x.example");
         let key = leave.sign(&keys, now).unwrap();
         assert!(leave.is_signed(&keys, &key, now + 300 * DAY_MS));

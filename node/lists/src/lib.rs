@@ -22,7 +22,7 @@ pub use automatic::Automatic;
 pub use bounce::{failed_members, is_from_mail_system};
 pub use compose::{Author, compose, personal_fields};
 pub use decision::Instruction;
-pub use join::Join;
+pub use join::MembershipRequest;
 pub use member::return_path;
 pub use notice::{Notice, Waiting, Writer};
 pub use ppsw_policy::lists::{
@@ -30,7 +30,7 @@ pub use ppsw_policy::lists::{
 };
 pub use purpose::{Purpose, purpose, short_reply_address, with_full_name};
 pub use received::Received;
-pub use verdict::{Verdict, judge, judge_envelope};
+pub use verdict::{PostVerdict, judge, judge_envelope};
 
 /// Protocol of the messages that lists make, in logs and envelopes.
 pub const PROTOCOL: &str = "list";

@@ -10,7 +10,7 @@ const LARGE_LIST: usize = 10_000;
 
 /// Decision about a message to a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum PostVerdict {
     Distribute,
     /// A moderator decides. The text says why.
     Moderate(String),
@@ -30,14 +30,14 @@ pub fn judge_envelope(
     settings: &Settings,
     sender: &str,
     size: u64,
-) -> Option<Verdict> {
+) -> Option<PostVerdict> {
     if sender.is_empty() {
-        return Some(Verdict::Discard("it is a bounce or an automatic reply"));
+        return Some(PostVerdict::Discard("it is a bounce or an automatic reply"));
     }
     let limit_kib = settings.size_kib;
     if size > limit_kib << 10 {
         let list = list.address();
-        return Some(Verdict::Refuse(format!(
+        return Some(PostVerdict::Refuse(format!(
             "5.3.4 {list} accepts messages of at most {limit_kib} KiB; send a link instead of a large attachment"
         )));
     }
@@ -52,33 +52,33 @@ pub fn judge(
     settings: &Settings,
     sender: &str,
     message: &Received,
-) -> Verdict {
+) -> PostVerdict {
     let tables = configuration.tables();
     let mut senders = message.authors.iter().map(String::as_str).chain([sender]);
     if senders.any(|address| is_banned(tables, list, address)) {
-        return Verdict::Discard("its sender is banned from the list");
+        return PostVerdict::Discard("its sender is banned from the list");
     }
     if message.has_been_through(list) {
         let list = list.address();
-        return Verdict::Refuse(format!(
+        return PostVerdict::Refuse(format!(
             "5.4.6 mail loop: this message has been through the list {list} already"
         ));
     }
     if message.automatic == Automatic::Reply {
-        return Verdict::Discard("it is an automatic reply");
+        return PostVerdict::Discard("it is an automatic reply");
     }
     if let Some(verdict) = judge_envelope(list, settings, sender, message.size as u64) {
         return verdict;
     }
 
     if let Some(invalid) = Settings::invalid(tables, &list.table(SETTINGS)).first() {
-        return Verdict::Moderate(format!(
+        return PostVerdict::Moderate(format!(
             "the settings of the list have an error in line {}",
             invalid.line
         ));
     }
     if !may_post(configuration, list, settings, message) {
-        return Verdict::Moderate(match settings.posting {
+        return PostVerdict::Moderate(match settings.posting {
             Posting::Moderated => "this list is moderated".to_owned(),
             _ if message.is_on_behalf => format!("{sender} has sent it for somebody else"),
             _ if message.authors.is_empty() => "its From header has no address".to_owned(),
@@ -88,23 +88,23 @@ pub fn judge(
     }
 
     if message.is_spam {
-        return Verdict::Moderate("it looks like spam".to_owned());
+        return PostVerdict::Moderate("it looks like spam".to_owned());
     }
     if message.asks_to_leave {
-        return Verdict::Moderate("it looks like a request to unsubscribe".to_owned());
+        return PostVerdict::Moderate("it looks like a request to unsubscribe".to_owned());
     }
     if message.automatic == Automatic::PossibleReply && settings.automatic != AutomaticPosts::Allow
     {
-        return Verdict::Moderate("it looks like an automatic reply".to_owned());
+        return PostVerdict::Moderate("it looks like an automatic reply".to_owned());
     }
     if message.automatic == Automatic::Generated && settings.automatic == AutomaticPosts::Hold {
-        return Verdict::Moderate("a program has written it".to_owned());
+        return PostVerdict::Moderate("a program has written it".to_owned());
     }
 
     match tables.len(&list.table("members")) {
-        ..=LARGE_LIST => Verdict::Distribute,
-        members if message.authors.len() == 1 => Verdict::Confirm(members),
-        _ => Verdict::Moderate("it has no single author who could confirm it".to_owned()),
+        ..=LARGE_LIST => PostVerdict::Distribute,
+        members if message.authors.len() == 1 => PostVerdict::Confirm(members),
+        _ => PostVerdict::Moderate("it has no single author who could confirm it".to_owned()),
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
             ] {
                 let message = Received { authors: vec![address.to_owned()], ..Received::default() };
                 let verdict = judge(&configuration, &LIST, &settings, address, &message);
-                let is_free = verdict == Verdict::Distribute;
+                let is_free = verdict == PostVerdict::Distribute;
                 assert_eq!(is_free, allowed.contains(&name), "{posting}, {name}: {verdict:?}");
             }
         }
@@ -238,10 +238,10 @@ mod tests {
             let author = format!("{name}@x.example");
             let post = Received { authors: vec![author.clone()], is_from_site, ..<_>::default() };
             let verdict = judge(&configuration, &LIST, &settings, &author, &post);
-            assert_eq!(verdict == Verdict::Distribute, is_free, "{name}: {verdict:?}");
+            assert_eq!(verdict == PostVerdict::Distribute, is_free, "{name}: {verdict:?}");
             let passed_on = Received { is_on_behalf: true, ..post };
             let verdict = judge(&configuration, &LIST, &settings, "dora@x.example", &passed_on);
-            assert!(matches!(verdict, Verdict::Moderate(_)), "{name}: {verdict:?}");
+            assert!(matches!(verdict, PostVerdict::Moderate(_)), "{name}: {verdict:?}");
         }
     }
 
@@ -255,12 +255,14 @@ mod tests {
         };
         for from in ["eve@y.example, carl@x.example", "carl@x.example\r\nFrom: eve@y.example", "<>"]
         {
-            assert!(matches!(judge("eve@y.example", from), Verdict::Moderate(_)), "{from}");
+            assert!(matches!(judge("eve@y.example", from), PostVerdict::Moderate(_)), "{from}");
         }
         for (sender, from) in
             [("a@spam.example", "carl@x.example"), ("a@x.example", "a@x.example, a@spam.example")]
         {
-            assert!(matches!(judge(sender, from), Verdict::Discard(why) if why.contains("banned")));
+            assert!(
+                matches!(judge(sender, from), PostVerdict::Discard(why) if why.contains("banned"))
+            );
         }
     }
 
@@ -274,11 +276,11 @@ mod tests {
         let message = Received { authors: vec!["a@x.example".to_owned()], ..Received::default() };
         let looping = Received { lists: vec!["p@l.example".to_owned()], ..message.clone() };
         assert!(
-            matches!(judge("a@x.example", looping), Verdict::Refuse(why) if why.contains("has been through"))
+            matches!(judge("a@x.example", looping), PostVerdict::Refuse(why) if why.contains("has been through"))
         );
-        assert!(matches!(judge("", message.clone()), Verdict::Discard(_)));
+        assert!(matches!(judge("", message.clone()), PostVerdict::Discard(_)));
         let reply = Received { automatic: Automatic::Reply, ..message.clone() };
-        assert!(matches!(judge("a@x.example", reply), Verdict::Discard(_)));
+        assert!(matches!(judge("a@x.example", reply), PostVerdict::Discard(_)));
         let report = Received { automatic: Automatic::Generated, ..message.clone() };
         let doubtful = Received { automatic: Automatic::PossibleReply, ..message.clone() };
         for (automatic, expected) in [
@@ -289,17 +291,17 @@ mod tests {
             let settings = Settings { automatic, ..settings.clone() };
             for (post, is_held) in [&report, &doubtful].into_iter().zip(expected) {
                 let verdict = super::judge(&configuration, &LIST, &settings, "a@x.example", post);
-                assert_eq!(matches!(verdict, Verdict::Moderate(_)), is_held, "{automatic:?}");
-                assert_eq!(verdict == Verdict::Distribute, !is_held, "{automatic:?}");
+                assert_eq!(matches!(verdict, PostVerdict::Moderate(_)), is_held, "{automatic:?}");
+                assert_eq!(verdict == PostVerdict::Distribute, !is_held, "{automatic:?}");
             }
         }
         let large = Received { size: 2_000, ..message.clone() };
         assert!(
-            matches!(judge("a@x.example", large), Verdict::Refuse(why) if why.contains("1 KiB"))
+            matches!(judge("a@x.example", large), PostVerdict::Refuse(why) if why.contains("1 KiB"))
         );
         let leaving = Received::read(b"From: a@x.example\r\nSubject: Unsubscribe\r\n\r\n");
-        assert!(matches!(judge("a@x.example", leaving), Verdict::Moderate(_)));
+        assert!(matches!(judge("a@x.example", leaving), PostVerdict::Moderate(_)));
         let spam = Received { is_spam: true, ..message };
-        assert!(matches!(judge("a@x.example", spam), Verdict::Moderate(_)));
+        assert!(matches!(judge("a@x.example", spam), PostVerdict::Moderate(_)));
     }
 }

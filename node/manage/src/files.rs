@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use ppsw_import::Outcome;
+use ppsw_import::RowStatus;
 
 use crate::{
     cluster::WriteError,
@@ -98,7 +98,7 @@ pub(crate) async fn put(
     let report = upload.replace(document);
     let remarks = report.remarks().into_iter().map(ToString::to_string);
     // No person sees a preview here, so a row with a mistake refuses the whole file.
-    if report.count(Outcome::Invalid) > 0 {
+    if report.count(RowStatus::Invalid) > 0 {
         return Ok(unprocessable(remarks.collect()));
     }
 

@@ -4,7 +4,7 @@ use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_import::{Outcome, Report};
+use ppsw_import::{Report, RowStatus};
 use ppsw_lists::{
     List, is_banned,
     membership::{self, BANS, BOUNCES, MEMBERS, Suspended},
@@ -194,7 +194,7 @@ fn apply(
                     if document.get(key).is_none() {
                         report.add(
                             None,
-                            Outcome::Skipped,
+                            RowStatus::Skipped,
                             format!("{key} is not among the {table}"),
                         );
                     }

@@ -1,7 +1,7 @@
 //! The interface between a node and the pages of users and of the help desk.
 
 use async_trait::async_trait;
-use ppsw_control::{Operator, Wanted};
+use ppsw_control::{Operator, QueueAction};
 use ppsw_policy::rate::Rate;
 use ppsw_proto::control::{MailLogQuery, QuarantineReply, QuarantineRequest, UserLock};
 use ppsw_search::Collected;
@@ -18,7 +18,7 @@ pub trait Services: Send + Sync {
         &self,
         id: &str,
         recipient: Option<&str>,
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<bool, Unavailable>;
     /// Returns the commands of the role `operator`, under this name. `None` if the pages run without a control plane.
     fn operator(&self, _name: String) -> Option<Operator> {

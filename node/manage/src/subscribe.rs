@@ -5,7 +5,9 @@ use axum::{
     extract::{Path, State},
     response::Response,
 };
-use ppsw_lists::{Admission, Join, List, Settings, Subscription, admission, membership::MEMBERS};
+use ppsw_lists::{
+    Admission, List, MembershipRequest, Settings, Subscription, admission, membership::MEMBERS,
+};
 
 use crate::{
     entry::{Problem, one_address},
@@ -67,14 +69,17 @@ fn read_link(
     name: &str,
     action: &str,
     query: &Form,
-) -> Result<(Join, String), PageError> {
+) -> Result<(MembershipRequest, String), PageError> {
     let joins = match action {
         "join" => true,
         "leave" => false,
         _ => return Err(PageError::NoPage),
     };
-    let join =
-        Join { joins, list: name.to_lowercase(), address: query.get("address").to_lowercase() };
+    let join = MembershipRequest {
+        joins,
+        list: name.to_lowercase(),
+        address: query.get("address").to_lowercase(),
+    };
     if !join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
         return Err(PageError::Form(
             "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ppsw_base::people::{Cause, Entry, Moment};
 use ppsw_control::versions::{NewLines, Stamp, apply_edits};
-use ppsw_lists::{Join, List};
+use ppsw_lists::{List, MembershipRequest};
 use ppsw_policy::{Configuration, tokens::TokenKeys};
 use sha2::{Digest as _, Sha256};
 use tower::ServiceExt as _;
@@ -501,8 +501,11 @@ async fn list_has_settings_and_held_messages() {
 #[tokio::test]
 async fn members_leave_by_a_signed_link() {
     let world = World::new();
-    let mut join =
-        Join { joins: false, list: "punting".to_owned(), address: "carl@x.example".to_owned() };
+    let mut join = MembershipRequest {
+        joins: false,
+        list: "punting".to_owned(),
+        address: "carl@x.example".to_owned(),
+    };
     let key = join.sign(&world.site.keys, 1_800_000_000_000).unwrap();
     let path = join.url("", &key);
     assert!(world.get("", &path).await.text.contains("Unsubscribe"));

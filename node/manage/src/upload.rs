@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use ppsw_import::{Author, Line, Outcome, Report, Table, Unreadable};
+use ppsw_import::{Author, ImportError, Line, Report, RowStatus, Table};
 use ppsw_lists::membership::Suspended;
 use ppsw_policy::{
     aliases::{self, Aliases},
@@ -50,7 +50,7 @@ impl<'a> Content<'a> {
         }
     }
 
-    fn convert(self, file: &[u8]) -> Result<Table, Unreadable> {
+    fn convert(self, file: &[u8]) -> Result<Table, ImportError> {
         match self {
             Self::Aliases(domain) => ppsw_import::aliases(file, domain, Author::Manager),
             Self::People => ppsw_import::people(file, Author::Manager),
@@ -112,14 +112,14 @@ impl Upload {
         file: &[u8],
         content: Content<'_>,
         present: &Document,
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, ImportError> {
         let mut table = content.convert(file)?;
         let Table { lines, report, refused } = &mut table;
         lines.retain(|Line { row, text }| {
             let fault =
                 key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
             let Some(why) = fault else { return true };
-            report.add(*row, Outcome::Invalid, why);
+            report.add(*row, RowStatus::Invalid, why);
             refused.extend(key(content.kind(), text));
             false
         });
@@ -133,7 +133,7 @@ impl Upload {
                 if let Some(line) = present.get(&alias) {
                     entries.set(&alias, Some(line));
                     let text = format!("{alias} stays as it is, because a row for it is skipped");
-                    table.report.add(None, Outcome::Used, text);
+                    table.report.add(None, RowStatus::Used, text);
                 }
             }
         }
@@ -166,7 +166,7 @@ impl Upload {
             let text = all.entries.to_text() + &converted;
             let both = content.convert(text.as_bytes()).map_err(unreadable)?;
             for remark in both.report.remarks() {
-                if remark.outcome == Outcome::Invalid {
+                if remark.outcome == RowStatus::Invalid {
                     all.report.add(None, remark.outcome, remark.text.as_str());
                 }
             }
@@ -205,7 +205,7 @@ impl Upload {
                     let text = format!(
                         "{address} stays suspended, because mail to it has bounced; resume it on the page Members"
                     );
-                    report.add(None, Outcome::Used, text);
+                    report.add(None, RowStatus::Used, text);
                 }
                 entries.set(address, Some(old));
             }
@@ -226,7 +226,7 @@ impl Upload {
     }
 }
 
-fn unreadable(error: Unreadable) -> Vec<Problem> {
+fn unreadable(error: ImportError) -> Vec<Problem> {
     vec![Problem::new("text", error)]
 }
 
@@ -261,7 +261,7 @@ mod tests {
             let present = format!("{dean}old: o@x.example\n");
             let (text, report) = replaced(&present, file, Content::Aliases("d.example"));
             assert_eq!(text, format!("new: n@x.example\n{dean}"), "{file}");
-            assert_eq!(report.count(Outcome::Invalid), 1, "{file}");
+            assert_eq!(report.count(RowStatus::Invalid), 1, "{file}");
         }
     }
 

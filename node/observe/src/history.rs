@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, PartitionId, UnixMs};
 use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_search::{History, Kind, Line};
-use ppsw_spool::queue::{Delivered, Expand, MessageChange, Observer, Outcome, Verdict};
+use ppsw_spool::queue::{
+    AddressOutcome, AddressStatus, AttemptOutcome, Expand, MessageChange, Observer,
+};
 
 /// The initial size of the buffer for a change, which is enough for most.
 const LINE_BYTES: usize = 512;
@@ -78,15 +80,15 @@ impl HistoryWriter {
     }
 
     /// Describes the results of a delivery attempt, and the messages that it has created.
-    fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &Outcome) {
+    fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &AttemptOutcome) {
         let id = outcome.message.to_string();
         // Next hops mostly give all recipients the same answer, which fits on one line.
         for results in outcome.results.chunk_by(has_same_answer) {
             let [first, others @ ..] = results else { continue };
             let (kind, next_due) = match first.verdict {
-                Verdict::Delivered => (Kind::Delivery, String::new()),
-                Verdict::Failed => (Kind::Failure, String::new()),
-                Verdict::Deferred { next_due } => (Kind::Deferral, self.time(next_due)),
+                AddressStatus::Delivered => (Kind::Delivery, String::new()),
+                AddressStatus::Failed => (Kind::Failure, String::new()),
+                AddressStatus::Deferred { next_due } => (Kind::Deferral, self.time(next_due)),
             };
             let mut line = Line::begin(lines, now, kind, &id, entry);
             if others.is_empty() {
@@ -107,7 +109,7 @@ impl HistoryWriter {
         let ended = outcome
             .results
             .iter()
-            .filter(|result| !matches!(result.verdict, Verdict::Deferred { .. }));
+            .filter(|result| !matches!(result.verdict, AddressStatus::Deferred { .. }));
         if !ended.map(|result| result.recipient).eq(outcome.finished.iter().copied()) {
             Line::begin(lines, now, Kind::Finish, &id, entry)
                 .numbers("numbers", outcome.finished.iter().copied());
@@ -119,7 +121,7 @@ impl HistoryWriter {
     }
 }
 
-fn has_same_answer(a: &Delivered, b: &Delivered) -> bool {
+fn has_same_answer(a: &AddressOutcome, b: &AddressOutcome) -> bool {
     a.verdict == b.verdict && a.text == b.text && a.host == b.host
 }
 

@@ -15,7 +15,7 @@ use ppsw_mail::canonical_path;
 use crate::limits;
 
 pub(crate) use text::is_invisible;
-pub use text::{NoText, as_utf8, text};
+pub use text::{EncodingError, as_utf8, text};
 pub use text::{control, control_character, typographic_quote};
 
 /// Maximum depth of directories below the configuration directory, as in `domains/DOMAIN/`.

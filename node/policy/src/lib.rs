@@ -59,7 +59,7 @@ pub use acl::{
 };
 pub use configuration::{
     Configuration, EvaluationContext,
-    callouts::{Answer, Callouts, Question},
+    callouts::{Answer, CalloutRequest, Callouts},
     decoy::Decoy,
     delivery::{AddressRoute, Delivery, Destinations},
     open_relay::OpenRelay,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use ppsw_base::{Clock, UnixMs};
 use ppsw_observe::trace::network;
 use ppsw_policy::clients::{
-    ClientRecord, Clients, Counts, History, Period, Records, ReputationKey, Reset, StateUpdate,
-    Try, TryId, Wanted,
+    ClientRecord, Clients, Counts, GreylistEntry, History, Period, RecordFilter, Records,
+    ReputationKey, Reset, StateUpdate, TryId,
 };
 use ppsw_proto::control as pb;
 use prost::Message as _;
@@ -85,7 +85,7 @@ pub fn list(
     now: UnixMs,
 ) -> Result<pb::ListClientsReply, String> {
     let pb::ListClientsRequest { network: client, domain, limit, .. } = request;
-    let wanted = Wanted {
+    let wanted = RecordFilter {
         network: if client.is_empty() { None } else { Some(network("--client", client)?) },
         domain: if domain.is_empty() { None } else { Some(domain.clone()) },
     };
@@ -149,7 +149,7 @@ fn optional_time(ms: u64) -> Option<UnixMs> {
     if ms == 0 { None } else { Some(UnixMs(ms)) }
 }
 
-fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
+fn try_to_proto((id, known): &(TryId, GreylistEntry)) -> pb::GreylistTry {
     pb::GreylistTry {
         id: id.to_vec().into(),
         first_ms: known.first.0,
@@ -157,9 +157,12 @@ fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
     }
 }
 
-fn try_from_proto(message: &pb::GreylistTry) -> Option<(TryId, Try)> {
+fn try_from_proto(message: &pb::GreylistTry) -> Option<(TryId, GreylistEntry)> {
     let passed = optional_time(message.passed_ms);
-    Some((TryId::try_from(&*message.id).ok()?, Try { first: UnixMs(message.first_ms), passed }))
+    Some((
+        TryId::try_from(&*message.id).ok()?,
+        GreylistEntry { first: UnixMs(message.first_ms), passed },
+    ))
 }
 
 fn reset_to_proto(reset: &Reset) -> pb::ReputationReset {
@@ -245,7 +248,7 @@ fn history_record((subject, history): (ReputationKey, History)) -> Record {
     (key, numbers.collect())
 }
 
-fn try_record((id, attempt): (TryId, Try)) -> Record {
+fn try_record((id, attempt): (TryId, GreylistEntry)) -> Record {
     let times = [attempt.first, attempt.passed.unwrap_or_default()];
     let key = [&[TRY], id.as_slice()].concat();
     (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
@@ -270,11 +273,11 @@ fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)
     ))
 }
 
-fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
+fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, GreylistEntry)> {
     let ([first, passed], []) = value.as_chunks::<8>() else { return None };
     let first = UnixMs(u64::from_be_bytes(*first));
     let passed = optional_time(u64::from_be_bytes(*passed));
-    Some((id.try_into().ok()?, Try { first, passed }))
+    Some((id.try_into().ok()?, GreylistEntry { first, passed }))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use super::{
     filtering::Filtering,
-    intake::{Arrived, Incoming},
+    intake::{Incoming, StoredBody},
     new_body::{BodyError, NewBody},
 };
 
@@ -223,7 +223,7 @@ impl Content {
     }
 
     /// Returns the body that the spool has got, if a filter may want it.
-    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn Arrived>, BodyError> {
+    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn StoredBody>, BodyError> {
         let inspected = self.inspected.as_ref();
         if inspected.is_some_and(|inspected| inspected.filtering.has_filters()) {
             self.so_far().await
@@ -233,7 +233,7 @@ impl Content {
     }
 
     /// Returns everything that the spool has got.
-    pub(super) async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, BodyError> {
+    pub(super) async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, BodyError> {
         match &mut self.writer {
             Some(writer) => Ok(writer.so_far().await?),
             None => Err(BodyError::NotStored),

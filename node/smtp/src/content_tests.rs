@@ -25,7 +25,7 @@ impl Incoming for Kept {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(())
     }
-    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
+    async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, AcceptError> {
         Ok(Arc::new(Bytes::copy_from_slice(&self.0.lock().unwrap())))
     }
     async fn accept(

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use ppsw_filter::{Facts, Filters, Message, Milters, Opinion, Scan, unchecked};
+use ppsw_filter::{Facts, Filters, Message, MilterResult, Milters, Scan, unchecked};
 use ppsw_policy::{ContentNeeds, Filter, FilterResult, PartReader, Protocol};
 use tokio::sync::Mutex;
 
-use super::{intake::Arrived, new_body::ReplacementBodies};
+use super::{intake::StoredBody, new_body::ReplacementBodies};
 
 /// The milters of a session. The session and the checks of its message take turns to use them.
 pub(super) type SharedMilters = Arc<Mutex<Milters>>;
@@ -71,7 +71,7 @@ impl Filtering {
     }
 
     /// Starts the scanners. `header` begins with our `Received` field.
-    pub(super) fn scan(&mut self, header: &[u8], body: &Arc<dyn Arrived>) {
+    pub(super) fn scan(&mut self, header: &[u8], body: &Arc<dyn StoredBody>) {
         let scanners = self.wanted.iter().filter(|filter| filter.protocol != Protocol::Milter);
         self.scans = scanners
             .map(|filter| self.filters.scan(filter, &self.facts, header, Arc::clone(body)))
@@ -91,8 +91,8 @@ impl Filtering {
         &self,
         milter: &Arc<Filter>,
         header: &[u8],
-        body: &dyn Arrived,
-    ) -> Opinion {
+        body: &dyn StoredBody,
+    ) -> MilterResult {
         let message = Message { header, body, new_bodies: &*self.new_bodies };
         match &self.milters {
             Some(milters) => milters.lock().await.check(milter, &self.facts, message).await,

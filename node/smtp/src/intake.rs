@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{Envelope, MessageId};
-pub use ppsw_filter::Arrived;
-use ppsw_spool::queue::{AcceptError, MessageWriter, SoFar, Spool};
+pub use ppsw_filter::StoredBody;
+use ppsw_spool::queue::{AcceptError, MessageWriter, PartialBody, Spool};
 use ppsw_sys::limits::BEGIN_TIMEOUT;
 
 /// Accepts messages.
@@ -30,7 +30,7 @@ pub trait Incoming: Send {
     /// Adds bytes of the content. Waits while too many are on their way to the disks.
     async fn write(&mut self, bytes: &[u8]) -> Result<(), AcceptError>;
     /// Returns everything that was written.
-    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError>;
+    async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, AcceptError>;
     /// Commits the message. Returns when it is safe, or when `deadline` is over.
     async fn accept(
         self: Box<Self>,
@@ -43,10 +43,10 @@ pub trait Incoming: Send {
 
 /// The content that the spool has got of a message.
 #[derive(Debug)]
-struct Spooled(SoFar);
+struct Spooled(PartialBody);
 
 #[async_trait]
-impl Arrived for Spooled {
+impl StoredBody for Spooled {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
         self.0.part(number).await.map_err(|error| error.to_string())
     }
@@ -73,7 +73,7 @@ impl Incoming for MessageWriter {
         Self::write(self, bytes).await
     }
 
-    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
+    async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, AcceptError> {
         Ok(Arc::new(Spooled(Self::so_far(self).await?)))
     }
 

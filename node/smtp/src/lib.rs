@@ -32,7 +32,7 @@ mod wire;
 pub use auth::{Login, check_password};
 pub use events::{Arrival, Events, Peer, RefusedMail, Rejection, SigningNote};
 pub use front_end::{Activity, FrontEnd, IsLocked, LockUser, Supports};
-pub use intake::{Arrived, Incoming, Intake};
+pub use intake::{Incoming, Intake, StoredBody};
 pub use listener::Listener;
 pub use rules::Rules;
 pub use session::serve_from;

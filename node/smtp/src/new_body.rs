@@ -13,7 +13,7 @@ use ppsw_spool::queue::AcceptError;
 use ppsw_sys::limits::COMMIT_DEADLINE;
 use tokio::{sync::Mutex, time::timeout};
 
-use super::intake::{Arrived, Incoming, Intake};
+use super::intake::{Incoming, Intake, StoredBody};
 
 /// Why a body cannot be read from the spool or written to it.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -75,7 +75,7 @@ impl ReplacementBodies {
     }
 
     /// Copies a body that is in the spool already.
-    pub(super) async fn copy(&self, source: &dyn Arrived) -> Result<NewBody, BodyError> {
+    pub(super) async fn copy(&self, source: &dyn StoredBody) -> Result<NewBody, BodyError> {
         let mut copy = self.begin().await?;
         let mut number = 0;
         while let Some(part) = source.part(number).await.map_err(BodyError::Spool)? {
@@ -100,7 +100,7 @@ impl ReplacementBodies {
     }
 
     /// Lets other filters read the body that a filter has sent.
-    pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn Arrived>, BodyError> {
+    pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn StoredBody>, BodyError> {
         let mut arriving = self.arriving.lock().await;
         let body = arriving.get_mut(filter);
         let body = body.ok_or_else(|| BodyError::NotSent { filter: filter.to_owned() })?;

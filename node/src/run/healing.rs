@@ -71,8 +71,8 @@ impl HealingHooks for Hooks {
         egress: &pb::Egress,
         to: SocketAddr,
     ) -> io::Result<(TcpStream, String)> {
-        let Services { front, sources, dialler, .. } = self.started().map_err(io::Error::other)?;
-        if dialler.is_confined() || !is_shared(to) {
+        let Services { front, sources, dialer, .. } = self.started().map_err(io::Error::other)?;
+        if dialer.is_confined() || !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
 

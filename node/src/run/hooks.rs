@@ -13,15 +13,15 @@ use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
 use ppsw_client::callout::CalloutClient;
 use ppsw_config::Sources;
 use ppsw_control::{
-    Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
+    Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction, DiagnosticHooks,
+    DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
-    QueueHooks, Recall, SharedStateHooks, StatusHooks, Suspension, Unanswered, Unconfigured,
-    Wanted,
+    QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Suspension, Unanswered, Unconfigured,
     flow::{evidence::ByStep, usual::Hours},
     versions::Files,
 };
 use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_dns::Resolver;
 use ppsw_list_server::{Lists, expiry::hold_limit};
 use ppsw_observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer};
@@ -47,7 +47,7 @@ pub(super) struct Services {
     pub(super) front: Arc<FrontEnd>,
     pub(super) deliverer: Deliverer,
     pub(super) dns: Arc<Resolver>,
-    pub(super) dialler: Arc<dyn Dialler>,
+    pub(super) dialer: Arc<dyn Dialer>,
     pub(super) sources: Sources,
     pub(super) log: MailLog,
     pub(super) explainer: Explainer,
@@ -287,7 +287,7 @@ impl QueueHooks for Hooks {
         partition: Partition,
         message: MessageId,
         recipients: &[u32],
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<(), String> {
         let Services { deliverer, .. } = self.services.get().ok_or_else(|| Starting.to_string())?;
         deliverer.operate(&partition, message, recipients, wanted).await
@@ -301,17 +301,17 @@ impl QueueHooks for Hooks {
 
     fn forget_hosts(&self) {
         if let Some(Services { deliverer, .. }) = self.services.get() {
-            deliverer.list_or_clear_hints("", Recall::Forget);
+            deliverer.list_or_clear_hints("", DestinationAction::Forget);
         }
     }
 
-    fn destination(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    fn destination(&self, name: &str, recall: DestinationAction) -> Vec<pb::Remembered> {
         let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
         let Some(services) = self.services.get() else { return Vec::new() };
         let mut found = services.deliverer.list_or_clear_hints(name, recall);
         found.extend(services.callouts.list_or_clear_hints(name, recall));
         let flow = &services.front.activity.flow;
-        found.extend(flow.bouncing(name, recall == Recall::Forget, SystemClock.now()));
+        found.extend(flow.bouncing(name, recall == DestinationAction::Forget, SystemClock.now()));
         found
     }
 

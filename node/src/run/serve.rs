@@ -34,7 +34,7 @@ const CRASHES_DIR: &str = "crashes";
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
     machine::wait_for_addresses(&config).await?;
-    let dialler = start::dialler(&config);
+    let dialer = start::dialer(&config);
     let metrics = http::install_metrics()?;
     ppsw_observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
@@ -58,7 +58,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     tasks.spawn(hooks.live.clone().watch_for_open_relays(configuration.clone()));
     let (log, log_thread) =
         MailLog::open(&config.log, config.log_max_bytes, plane.node(), Arc::new(SystemClock))?;
-    let log = log.traced(start::telemetry(&config, &dialler, &plane, &metrics)?);
+    let log = log.traced(start::telemetry(&config, &dialer, &plane, &metrics)?);
     let files = CertificateFiles::note(&config.certificates);
     let Running { front, deliverer, cache, rate_file, traffic } = Node {
         config: &config,
@@ -66,7 +66,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         plane: &plane,
         configuration,
         dns,
-        dialler,
+        dialer,
         log: log.clone(),
         metrics,
     }

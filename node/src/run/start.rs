@@ -6,7 +6,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_base::SystemClock;
 use ppsw_client::{
     callout::CalloutClient,
-    connect::{Connector, Dialler, TcpConnector},
+    connect::{Connector, Dialer, TcpConnector},
     https::HttpsFetcher,
     sandbox::Sandbox,
     sts::{self, StsPolicies},
@@ -110,7 +110,7 @@ pub(super) struct Node<'a> {
     pub(super) plane: &'a Plane,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
     pub(super) dns: Arc<Resolver>,
-    pub(super) dialler: Arc<dyn Connector>,
+    pub(super) dialer: Arc<dyn Connector>,
     pub(super) log: MailLog,
     pub(super) metrics: PrometheusHandle,
 }
@@ -133,8 +133,8 @@ struct Outgoing {
     callouts: Arc<CalloutClient>,
 }
 
-/// Returns the dialler for all connections that leave the cluster.
-pub(super) fn dialler(config: &NodeConfig) -> Arc<dyn Connector> {
+/// Returns the dialer for all connections that leave the cluster.
+pub(super) fn dialer(config: &NodeConfig) -> Arc<dyn Connector> {
     let Some(sink) = config.dev_sink else { return Arc::new(TcpConnector::default()) };
     tracing::warn!(sink = %sink.smtp, "dev_sink is set: no mail is filtered or really delivered");
     Arc::new(Sandbox(sink))
@@ -159,7 +159,7 @@ pub(super) fn hooks(config: &NodeConfig) -> Hooks {
 /// Starts the export to an OpenTelemetry collector, if there is one.
 pub(super) fn telemetry(
     config: &NodeConfig,
-    dialler: &Arc<dyn Connector>,
+    dialer: &Arc<dyn Connector>,
     plane: &Plane,
     metrics: &PrometheusHandle,
 ) -> Result<Spans, Failure> {
@@ -167,13 +167,13 @@ pub(super) fn telemetry(
     let node = otlp::Node { number: plane.node(), name: &config.name };
     let metrics = metrics.clone();
     let read = Box::new(move || http::metrics_text(&metrics));
-    Ok(otlp::start(collector, Arc::clone(dialler) as _, node, Arc::new(SystemClock), read)?)
+    Ok(otlp::start(collector, Arc::clone(dialer) as _, node, Arc::new(SystemClock), read)?)
 }
 
 impl Node<'_> {
     /// Starts everything. The listeners open only when the control plane can reach all other parts.
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
-        let load = Arc::new(if self.dialler.is_confined() {
+        let load = Arc::new(if self.dialer.is_confined() {
             // The nodes of a demo ignore the load: they share a machine, often with a compiler.
             Load::new(Arc::new(|| None))
         } else {
@@ -196,7 +196,7 @@ impl Node<'_> {
             front: front.clone(),
             deliverer: deliverer.clone(),
             dns: self.dns.clone(),
-            dialler: self.dialler.clone(),
+            dialer: self.dialer.clone(),
             sources: self.config.sources(),
             log: self.log.clone(),
             explainer: explainer.with_local_smtp(self.config.local_smtp),
@@ -225,7 +225,7 @@ impl Node<'_> {
         tasks: &mut Tasks,
     ) -> Result<Outgoing, Failure> {
         self.dns.compare_with(Arc::new(self.plane.clone()));
-        let direct: Arc<dyn Dialler> = self.dialler.clone();
+        let direct: Arc<dyn Dialer> = self.dialer.clone();
         let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)
             .with_proxy(https::proxy(self.config)?)
             .also_trusting(https::roots(self.config)?);
@@ -240,9 +240,9 @@ impl Node<'_> {
         tasks.spawn(sts.clone().refresh());
 
         let find = Box::new(move |name: &str| certificates.key(name));
-        let connector: Arc<dyn Connector> = if self.dialler.is_confined() {
+        let connector: Arc<dyn Connector> = if self.dialer.is_confined() {
             // Other nodes must not offer a way out of the sandbox.
-            self.dialler.clone()
+            self.dialer.clone()
         } else {
             Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates))
         };
@@ -331,7 +331,7 @@ impl Node<'_> {
             host: self.name(),
             input_dir: self.config.data.join(PROGRAMS_DIR),
             local_smtp: self.config.local_smtp,
-            is_confined: self.dialler.is_confined(),
+            is_confined: self.dialer.is_confined(),
         }
     }
 
@@ -363,7 +363,7 @@ impl Node<'_> {
                 clients: Clients::default(),
             },
             keys: keys.clone(),
-            filters: Filters::new(self.dialler.clone()).with_tasks(contain::inherit),
+            filters: Filters::new(self.dialer.clone()).with_tasks(contain::inherit),
             intake: Arc::new(plane.spool()),
             events: Arc::new(self.log.clone()),
             certificates,

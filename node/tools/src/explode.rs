@@ -97,7 +97,7 @@ impl Posting {
     }
 
     /// Hands the message in `input` back to the node.
-    pub async fn pass_on<R: AsyncRead + Send + Unpin>(&self, mut input: R) -> Ended {
+    pub async fn resubmit<R: AsyncRead + Send + Unpin>(&self, mut input: R) -> Ended {
         let Some(smtp) = self.smtp else {
             let text = "no server to submit it to: set local_smtp in ppswd.toml, or use --smtp";
             return Ended::new(EX_TEMPFAIL, text);
@@ -265,6 +265,6 @@ mod tests {
     #[tokio::test]
     async fn missing_node_is_a_temporary_failure() {
         let posting = Posting { list: "x".into(), domain: "y".into(), ..Posting::default() };
-        assert_eq!(posting.pass_on(&b"A: b\n\n"[..]).await.code, EX_TEMPFAIL);
+        assert_eq!(posting.resubmit(&b"A: b\n\n"[..]).await.code, EX_TEMPFAIL);
     }
 }

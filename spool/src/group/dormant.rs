@@ -137,7 +137,7 @@ pub async fn go_on_alone(
         .into_iter()
         .map(|(group, continuation)| sole_voter_change(node, group, continuation));
     let changes = changes.collect::<Result<Vec<_>, _>>()?;
-    Store::written(|done| log.succeed(changes, done)).await
+    Store::written(|done| log.apply_atomically(changes, done)).await
 }
 
 fn sole_voter_change(

@@ -299,7 +299,7 @@ impl Groups {
         let vote = own.unwrap_or(leader).encode_to_vec().into();
         let empty =
             Succession { group: id, forgets: true, vote, entries: Vec::new(), checkpoint: None };
-        Store::written(|done| self.inner.log.succeed(vec![empty], done)).await?;
+        Store::written(|done| self.inner.log.apply_atomically(vec![empty], done)).await?;
         Ok(copy_dir)
     }
 

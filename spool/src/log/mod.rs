@@ -363,7 +363,7 @@ impl Log {
 
     /// Changes several groups in one step: after a power cut, the log has either all of it or
     /// nothing.
-    pub fn succeed(&self, changes: Vec<Succession>, done: Done) {
+    pub fn apply_atomically(&self, changes: Vec<Succession>, done: Done) {
         let payloads = changes.iter().flat_map(|change| {
             let saved = change.checkpoint.iter().map(|(_, checkpoint)| checkpoint.len());
             let entries = change.entries.iter().map(|entry| entry.payload.len());

@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 use super::{
     BodyReader,
     entry::{self, AttemptFlags, BodyBytes, DERIVE_VERSION, RecordChunks},
-    message::{Attempt, Body, QueuedMessage},
+    message::{Body, QueuedMessage, RecipientEntry},
     replica::Replica,
 };
 use crate::{
@@ -314,7 +314,7 @@ impl Replica {
 }
 
 fn forget_errors(message: &mut QueuedMessage) {
-    message.recipients.iter_mut().for_each(Attempt::forget_error);
+    message.recipients.iter_mut().for_each(RecipientEntry::forget_error);
 }
 
 /// Registers the chunks of a rewrite as an upload in progress.

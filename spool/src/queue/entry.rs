@@ -23,7 +23,8 @@ use prost::Message as _;
 
 use super::{
     message::{
-        Attempt, Created, CreatedBody, Expand, Former, MessageState, Outcome, QueuedMessage,
+        AttemptOutcome, Created, CreatedBody, Expand, FormerId, MessageState, QueuedMessage,
+        RecipientEntry,
     },
     waits::FinalAddress,
 };
@@ -62,7 +63,7 @@ pub(super) enum Change {
     RecordChunk { id: MessageId, number: u32, data: Bytes },
     Accept { id: MessageId, envelope: Envelope, body: NewBody },
     Abort { id: MessageId, upload_only: bool },
-    Outcome(Outcome),
+    Outcome(AttemptOutcome),
     Expand(Expand),
     Hold { id: MessageId, quarantine: Option<Quarantine> },
     Release { id: MessageId, due: Option<UnixMs> },
@@ -72,7 +73,7 @@ pub(super) enum Change {
     Handover { to: NodeId },
     Settle { upto: u64 },
     Begin { ids: Vec<MessageId> },
-    Import { id: MessageId, former: Former, at: UnixMs, record: Record, body: NewBody },
+    Import { id: MessageId, former: FormerId, at: UnixMs, record: Record, body: NewBody },
 }
 
 /// Place of a body, according to an `Accept` or `Carry`.
@@ -106,7 +107,7 @@ pub(super) struct RecordChunks {
 pub(super) struct Record {
     pub(super) envelope: Envelope,
     pub(super) state: MessageState,
-    pub(super) recipients: Vec<Attempt>,
+    pub(super) recipients: Vec<RecipientEntry>,
     pub(super) expansions: Vec<Expansion>,
     pub(super) warned: bool,
     pub(super) tried: AttemptFlags,
@@ -231,7 +232,7 @@ fn read_import(import: pb::Import) -> Result<Change, FormatError> {
         pb::import::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
         pb::import::Body::Chunks(count) => NewBody::Chunks { count, bytes: record.body_bytes },
     };
-    let former = Former { cluster: import.cluster, id: read_id(import.former)? };
+    let former = FormerId { cluster: import.cluster, id: read_id(import.former)? };
     let id = read_id(import.message)?;
     Ok(Change::Import { id, former, at: UnixMs(import.at_ms), record: read_record(record)?, body })
 }
@@ -337,7 +338,7 @@ pub(super) fn abort(id: MessageId, upload_only: bool) -> Bytes {
     encode(pb::spool_entry::Kind::Abort(pb::Abort { message: Some(write_id(id)), upload_only }))
 }
 
-pub(super) fn outcome(outcome: &Outcome) -> Bytes {
+pub(super) fn outcome(outcome: &AttemptOutcome) -> Bytes {
     let results = outcome.results.iter().map(write_delivered).collect();
     let creates = outcome.creates.iter().filter_map(write_created);
     encode(pb::spool_entry::Kind::Outcome(pb::Outcome {
@@ -471,7 +472,7 @@ pub(super) fn record(message: &QueuedMessage, tried: AttemptFlags, body_bytes: u
 /// Adds a message of another cluster.
 pub(super) fn import(
     id: MessageId,
-    former: &Former,
+    former: &FormerId,
     at: UnixMs,
     record: pb::Record,
     body: BodyBytes,

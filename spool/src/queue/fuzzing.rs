@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use crate::queue::{
         entry::{BodyBytes, abort, accept, chunk, expand, handover, hold, outcome, release},
-        message::{Delivered, Expand, Outcome, Verdict},
+        message::{AddressOutcome, AddressStatus, AttemptOutcome, Expand},
     };
 
     const fn id(counter: u64) -> MessageId {
@@ -101,12 +101,12 @@ mod tests {
         let outcomes = (0..4_u64, 0..4_u32, 0..3_u8, any::<bool>()).prop_map(
             |(number, recipient, verdict, finished)| {
                 let verdict = match verdict {
-                    0 => Verdict::Delivered,
-                    1 => Verdict::Failed,
-                    _ => Verdict::Deferred { next_due: ppsw_base::UnixMs(7) },
+                    0 => AddressStatus::Delivered,
+                    1 => AddressStatus::Failed,
+                    _ => AddressStatus::Deferred { next_due: ppsw_base::UnixMs(7) },
                 };
                 let (address, text, host) = ("a@x".into(), "x".into(), "y".into());
-                let result = Delivered {
+                let result = AddressOutcome {
                     recipient,
                     address,
                     verdict,
@@ -117,7 +117,7 @@ mod tests {
                     began: None,
                     has_siblings: false,
                 };
-                outcome(&Outcome {
+                outcome(&AttemptOutcome {
                     message: id(number),
                     results: vec![result],
                     finished: finished.then_some(recipient).into_iter().collect(),

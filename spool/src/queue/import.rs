@@ -7,14 +7,14 @@ use prost::Message as _;
 
 use super::{
     entry,
-    message::{Attempt, Former},
+    message::{FormerId, RecipientEntry},
 };
 use crate::limits::CLUSTER_NAME_BYTES_MAX;
 
 /// A message with the state that it had in its former cluster.
 #[derive(Clone, Debug)]
 pub struct Import {
-    pub(super) former: Former,
+    pub(super) former: FormerId,
     pub(super) record: pb::Record,
     envelope: Envelope,
 }
@@ -39,7 +39,7 @@ impl Import {
         let record = pb::Record { begun: false, ..record };
         let decoded = entry::read_record(record.clone()).map_err(|error| error.to_string())?;
 
-        let open = decoded.recipients.into_iter().filter(Attempt::is_open);
+        let open = decoded.recipients.into_iter().filter(RecipientEntry::is_open);
         let recipients: Vec<Recipient> = open.map(|attempt| attempt.recipient).collect();
         if recipients.is_empty() {
             return Err(format!("{id} has no recipient that is left to deliver"));
@@ -50,13 +50,13 @@ impl Import {
             return Err(format!("{id} has an address with control characters"));
         }
 
-        let former = Former { cluster: cluster.to_owned(), id };
+        let former = FormerId { cluster: cluster.to_owned(), id };
         Ok(Self { former, record, envelope: Envelope { recipients, ..decoded.envelope } })
     }
 
     /// Where the message comes from.
     #[must_use]
-    pub fn former(&self) -> &Former {
+    pub fn former(&self) -> &FormerId {
         &self.former
     }
 

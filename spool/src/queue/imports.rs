@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_proto::queue as pb;
 
-use super::{entry::FormatError, index::Key, message::Former};
+use super::{entry::FormatError, index::Key, message::FormerId};
 use crate::limits::IMPORT_DAYS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -52,7 +52,7 @@ impl ImportRecord {
 
 impl Imports {
     /// Whether this message was imported, from the view of an import at `at`.
-    pub(super) fn contains(&self, former: &Former, at: UnixMs) -> bool {
+    pub(super) fn contains(&self, former: &FormerId, at: UnixMs) -> bool {
         let cluster = self.clusters.iter().position(|known| *known == former.cluster);
         let key = cluster.zip(Key::of(former.id));
         let Some(imported_on) = key.and_then(|key| self.days.get(&key)) else { return false };
@@ -60,7 +60,7 @@ impl Imports {
     }
 
     /// Notes the import by the entry at `index`.
-    pub(super) fn take(&mut self, index: u64, former: &Former, at: UnixMs) {
+    pub(super) fn take(&mut self, index: u64, former: &FormerId, at: UnixMs) {
         if let Some(key) = Key::of(former.id) {
             let cluster = self.cluster(&former.cluster);
             self.add(ImportRecord { index, day: day(at), cluster, key });
@@ -185,9 +185,12 @@ mod tests {
 
     use super::*;
 
-    fn former(number: u64) -> Former {
+    fn former(number: u64) -> FormerId {
         let id = MessageId { second: 1_700_000_000, counter: number, node: 3 };
-        Former { cluster: if number.is_multiple_of(2) { "c0ffee" } else { "dead" }.to_owned(), id }
+        FormerId {
+            cluster: if number.is_multiple_of(2) { "c0ffee" } else { "dead" }.to_owned(),
+            id,
+        }
     }
 
     /// Applies an import, as the index does. Returns whether it was refused.

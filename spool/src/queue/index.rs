@@ -53,7 +53,7 @@ use super::{
     entry::AttemptFlags,
     history::{History, Volume},
     imports::Imports,
-    message::{Attempt, QueuedMessage, Turn},
+    message::{QueuedMessage, RecipientEntry, Turn},
 };
 use crate::group::Position;
 
@@ -492,7 +492,7 @@ impl Index {
     /// Stores the new state of a message, or removes it if all recipients are finished. Returns
     /// true if it was removed.
     fn replace(&mut self, old: &Head, message: QueuedMessage, tried: AttemptFlags) -> bool {
-        if !message.recipients.iter().any(Attempt::is_open) {
+        if !message.recipients.iter().any(RecipientEntry::is_open) {
             self.remove(message.id);
             return true;
         }

@@ -19,7 +19,7 @@ use super::{
     entry::{self, BodyBytes, Change},
     ids::IdGenerator,
     machine::QueueMachine,
-    message::{Expand, Outcome},
+    message::{AttemptOutcome, Expand},
     proposals::Proposals,
     replica::Replica,
 };
@@ -211,12 +211,12 @@ impl MemoryGroup {
     }
 
     /// Commits an outcome as if another node had recorded it.
-    pub fn record(&self, outcome: &Outcome) -> Reply {
+    pub fn record(&self, outcome: &AttemptOutcome) -> Reply {
         self.append(entry::outcome(outcome))
     }
 
     /// Returns the outcomes in the log.
-    pub fn outcomes(&self) -> Vec<Outcome> {
+    pub fn outcomes(&self) -> Vec<AttemptOutcome> {
         self.find(|change| if let Change::Outcome(outcome) = change { Some(outcome) } else { None })
     }
 

@@ -18,12 +18,12 @@ const RECIPIENT_OVERHEAD_BYTES: usize = 16;
 
 /// The id that an imported message had in its former cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Former {
+pub struct FormerId {
     pub cluster: String,
     pub id: MessageId,
 }
 
-impl fmt::Display for Former {
+impl fmt::Display for FormerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.cluster, self.id)
     }
@@ -53,7 +53,7 @@ pub enum RecipientState {
 
 /// One recipient of a queued message with its history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct RecipientEntry {
     pub recipient: Recipient,
     pub state: RecipientState,
     /// Number of attempts.
@@ -80,7 +80,7 @@ pub struct Attempt {
     pub expansion: Option<u32>,
 }
 
-impl Attempt {
+impl RecipientEntry {
     /// Creates a recipient that has not been tried yet.
     #[must_use]
     pub const fn untried(recipient: Recipient, due: UnixMs) -> Self {
@@ -168,7 +168,7 @@ pub struct QueuedMessage {
     /// read with the body.
     pub envelope: Envelope,
     pub state: MessageState,
-    pub recipients: Vec<Attempt>,
+    pub recipients: Vec<RecipientEntry>,
     /// Expansions that created recipients.
     pub expansions: Vec<Expansion>,
     pub body: Body,
@@ -182,7 +182,7 @@ pub struct QueuedMessage {
 
 /// Result of one attempt for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AddressStatus {
     /// The next hop took responsibility.
     Delivered,
     /// Failed permanently.
@@ -193,12 +193,12 @@ pub enum Verdict {
 
 /// Result for one address to which the recipient number `recipient` led.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delivered {
+pub struct AddressOutcome {
     /// Index into `QueuedMessage::recipients`.
     pub recipient: u32,
     /// The final address; the recipient's own if no alias changed it.
     pub address: String,
-    pub verdict: Verdict,
+    pub verdict: AddressStatus,
     /// Reply of the next hop, or our own reason; at most 1 KiB.
     pub text: String,
     /// The facts behind `text`, unless the address was delivered.
@@ -217,9 +217,9 @@ pub struct Delivered {
 /// Results of one attempt for one message. It is one log entry, so it is recorded completely or
 /// not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct AttemptOutcome {
     pub message: MessageId,
-    pub results: Vec<Delivered>,
+    pub results: Vec<AddressOutcome>,
     /// Recipients (by number) whose addresses are all finished now. They leave the queue.
     pub finished: Vec<u32>,
     /// Messages that this outcome creates: bounces, delay warnings and list copies. They are queued
@@ -234,7 +234,7 @@ pub struct Outcome {
     pub obsolete: Vec<FinalAddress>,
 }
 
-/// A message that is made from another one. It enters the queue with the [`Outcome`] that lists it.
+/// A message that is made from another one. It enters the queue with the [`AttemptOutcome`] that lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
     pub id: MessageId,
@@ -305,7 +305,7 @@ impl Created {
     }
 }
 
-impl Outcome {
+impl AttemptOutcome {
     /// Whether this outcome ends something still open in `message`: a recipient, an address,
     /// or the wait for the delay warning. If not, recording it again must create no messages.
     pub(super) fn is_news_for(&self, message: &QueuedMessage) -> bool {
@@ -327,13 +327,13 @@ impl Outcome {
     }
 }
 
-impl Delivered {
+impl AddressOutcome {
     /// Creates a result for a whole recipient, whatever it leads to.
     #[must_use]
     pub fn of_recipient(
         recipient: u32,
-        attempt: &Attempt,
-        verdict: Verdict,
+        attempt: &RecipientEntry,
+        verdict: AddressStatus,
         text: String,
         reason: Reason,
     ) -> Self {
@@ -353,12 +353,12 @@ impl Delivered {
     /// Whether the address will not be tried again.
     #[must_use]
     pub const fn is_final(&self) -> bool {
-        !matches!(self.verdict, Verdict::Deferred { .. })
+        !matches!(self.verdict, AddressStatus::Deferred { .. })
     }
 }
 
 impl QueuedMessage {
-    fn open_recipient(&self, number: u32) -> Option<&Attempt> {
+    fn open_recipient(&self, number: u32) -> Option<&RecipientEntry> {
         self.recipients.get(number as usize).filter(|attempt| attempt.is_open())
     }
 

@@ -46,8 +46,8 @@ pub use import::Import;
 pub use index::{Class, ClassTotal, Recipients, Summary, quarantine_key};
 pub use machine::accepted_total;
 pub use message::{
-    Attempt, Body, Created, Delivered, Expand, Former, MessageState, Outcome, QueuedMessage,
-    RecipientState, Turn, Verdict,
+    AddressOutcome, AddressStatus, AttemptOutcome, Body, Created, Expand, FormerId, MessageState,
+    QueuedMessage, RecipientEntry, RecipientState, Turn,
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;
@@ -55,9 +55,9 @@ pub use partition::Partition;
 pub use provenance::{decode_provenance, encode_provenance};
 pub use reader::BodyReader;
 pub use replica::Replica;
-pub use retention::{Kept, KeptFor, LogReport};
+pub use retention::{LogReport, PinReason, PinnedRange};
 pub use salvage::{Damage, Salvage, Salvaged};
-pub use so_far::SoFar;
+pub use so_far::PartialBody;
 pub use spool::{Spool, SpoolOptions};
 pub use unconfirmed::Unconfirmed;
 pub use waits::{FinalAddress, Schedule, Wait};

@@ -5,7 +5,7 @@ use ppsw_base::{Envelope, MessageId, PartitionId};
 
 use super::{
     entry::Change,
-    message::{Expand, Outcome},
+    message::{AttemptOutcome, Expand},
 };
 
 /// A change of a message in the log of a partition.
@@ -19,7 +19,7 @@ pub enum MessageChange<'a> {
     Aborted {
         id: MessageId,
     },
-    Tried(&'a Outcome),
+    Tried(&'a AttemptOutcome),
     Expanded(&'a Expand),
     Held {
         id: MessageId,

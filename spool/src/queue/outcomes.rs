@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::{
     entry::{self, DERIVE_VERSION, WAITS_VERSION},
-    message::{Created, Delivered, Outcome, QueuedMessage},
+    message::{AddressOutcome, AttemptOutcome, Created, QueuedMessage},
     replica::Replica,
 };
 use crate::{
@@ -40,7 +40,7 @@ impl Replica {
     /// and none is proposed after it.
     pub async fn record(
         &self,
-        outcome: impl Borrow<Outcome>,
+        outcome: impl Borrow<AttemptOutcome>,
         deadline: Duration,
     ) -> Result<(), RecordError> {
         let outcome = outcome.borrow();
@@ -72,14 +72,14 @@ impl Replica {
     }
 
     /// Makes sure that a repetition of the outcome creates no messages, whatever their ids.
-    fn guarded<'a>(&self, outcome: &'a Outcome) -> Cow<'a, Outcome> {
+    fn guarded<'a>(&self, outcome: &'a AttemptOutcome) -> Cow<'a, AttemptOutcome> {
         if outcome.creates.is_empty() {
             return Cow::Borrowed(outcome);
         }
         // A repetition is recognised by what the outcome ends, so it has to end something.
         let ends = outcome.warned
             || !outcome.finished.is_empty()
-            || outcome.results.iter().any(Delivered::is_final);
+            || outcome.results.iter().any(AddressOutcome::is_final);
         let once = ends && self.may_write(DERIVE_VERSION);
         let mut outcome = outcome.clone();
         for created in &mut outcome.creates {
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
-    fn check(&self, outcome: &Outcome, reply: Reply) -> Result<(), RecordError> {
+    fn check(&self, outcome: &AttemptOutcome, reply: Reply) -> Result<(), RecordError> {
         let Reply::Refused(why) = reply else { return Ok(()) };
         let is_needed =
             self.get(outcome.message).is_some_and(|message| !is_superseded(outcome, &message));
@@ -102,7 +102,7 @@ impl Replica {
 }
 
 /// Whether an outcome names some recipients, and all of them are already finished.
-fn is_superseded(outcome: &Outcome, message: &QueuedMessage) -> bool {
+fn is_superseded(outcome: &AttemptOutcome, message: &QueuedMessage) -> bool {
     for number in outcome.named_recipients() {
         if message.recipients.get(number as usize).is_none_or(|attempt| attempt.is_open()) {
             return false;
@@ -113,7 +113,7 @@ fn is_superseded(outcome: &Outcome, message: &QueuedMessage) -> bool {
 
 /// Returns one group of results for each created message, which reports them, and a last group with
 /// the results that no message reports.
-fn group_by_report(results: Vec<Delivered>, creates: &[Created]) -> Vec<Vec<Delivered>> {
+fn group_by_report(results: Vec<AddressOutcome>, creates: &[Created]) -> Vec<Vec<AddressOutcome>> {
     let mut reporter = HashMap::new();
     for (number, created) in creates.iter().enumerate() {
         for (recipient, address) in &created.about {
@@ -132,11 +132,11 @@ fn group_by_report(results: Vec<Delivered>, creates: &[Created]) -> Vec<Vec<Deli
 /// Splits an outcome that is too long for one entry. Each new message is followed by the results
 /// that it reports, so a result is never recorded before its message, and normally in the same
 /// entry.
-fn parts_of(outcome: Outcome) -> Vec<Outcome> {
-    let Outcome { message, results, finished, creates, warned, partial, obsolete } = outcome;
+fn parts_of(outcome: AttemptOutcome) -> Vec<AttemptOutcome> {
+    let AttemptOutcome { message, results, finished, creates, warned, partial, obsolete } = outcome;
     let groups = group_by_report(results, &creates);
 
-    let empty = Outcome { message, partial: true, ..Outcome::default() };
+    let empty = AttemptOutcome { message, partial: true, ..AttemptOutcome::default() };
     let mut parts = Parts { done: Vec::new(), last: empty.clone(), empty, bytes: 0 };
     let mut creates = creates.into_iter();
     for group in groups {
@@ -150,10 +150,10 @@ fn parts_of(outcome: Outcome) -> Vec<Outcome> {
     // Obsolete waits are removed after all results, because a later result would recreate the wait
     // of its siblings.
     for obsolete in obsolete.chunks(ADDRESSES_PER_ENTRY_MAX) {
-        let next = Outcome { obsolete: obsolete.to_vec(), ..empty.clone() };
+        let next = AttemptOutcome { obsolete: obsolete.to_vec(), ..empty.clone() };
         parts.push(std::mem::replace(&mut last, next));
     }
-    parts.push(Outcome { warned, partial, ..last });
+    parts.push(AttemptOutcome { warned, partial, ..last });
 
     // A finished recipient accepts no more results, so it is finished with its last result.
     let mut last_part = BTreeMap::new();
@@ -169,18 +169,18 @@ fn parts_of(outcome: Outcome) -> Vec<Outcome> {
 
 /// The parts of an outcome while it is being split.
 struct Parts {
-    done: Vec<Outcome>,
-    last: Outcome,
-    empty: Outcome,
+    done: Vec<AttemptOutcome>,
+    last: AttemptOutcome,
+    empty: AttemptOutcome,
     /// Size of what `last` contains.
     bytes: usize,
 }
 
 impl Parts {
     /// Adds what belongs into one entry.
-    fn add(&mut self, created: Option<Created>, results: Vec<Delivered>) {
+    fn add(&mut self, created: Option<Created>, results: Vec<AddressOutcome>) {
         let creates = created.into_iter().collect();
-        let mut more = Outcome { results, creates, ..self.empty.clone() };
+        let mut more = AttemptOutcome { results, creates, ..self.empty.clone() };
         let bytes = entry::outcome(&more).len();
         if self.bytes > 0 && self.bytes + bytes > OUTCOME_PART_BYTES {
             self.done.push(std::mem::replace(&mut self.last, self.empty.clone()));

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 use super::{
     BodyReader, CarryError, MessageWriter, Unconfirmed, carry,
     index::Pin,
-    message::{Former, QueuedMessage},
+    message::{FormerId, QueuedMessage},
     replica::Replica,
     upkeep,
 };
@@ -123,7 +123,7 @@ impl Partition {
     }
 
     /// Whether this message of another cluster was imported into this partition.
-    pub fn has_imported(&self, former: &Former) -> bool {
+    pub fn has_imported(&self, former: &FormerId) -> bool {
         let now = self.replica.clock.now();
         self.replica.machine.lock().index.imports().contains(former, now)
     }

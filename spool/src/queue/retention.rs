@@ -28,12 +28,12 @@ pub struct LogReport {
     /// Length beyond which old messages are rewritten.
     pub bound_bytes: u64,
     /// Groups with entries in the log. The one that pins most segments comes first.
-    pub kept: Vec<Kept>,
+    pub kept: Vec<PinnedRange>,
 }
 
 /// The part of the log that a group pins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct PinnedRange {
     pub group: GroupId,
     /// Index of the group's first entry.
     pub first: u64,
@@ -41,12 +41,12 @@ pub struct Kept {
     pub segments: u64,
     /// Size of these segments.
     pub bytes: u64,
-    pub reason: KeptFor,
+    pub reason: PinReason,
 }
 
 /// Reason why a group needs its oldest segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeptFor {
+pub enum PinReason {
     /// A queued message.
     Message { id: MessageId, received: UnixMs },
     /// A message that is being received.
@@ -81,7 +81,7 @@ impl Spool {
         let usage = log.usage();
         let retention = log.retention();
         let live_bytes = self.live_bytes();
-        let mut kept: Vec<Kept> =
+        let mut kept: Vec<PinnedRange> =
             retention.holds.iter().map(|hold| self.kept(*hold, &retention)).collect();
         kept.sort_by_key(|kept| (std::cmp::Reverse(kept.segments), kept.group));
         LogReport { usage, live_bytes, bound_bytes: self.bound_bytes(live_bytes), kept }
@@ -147,14 +147,14 @@ impl Spool {
         self.partitions().iter().map(Partition::live_bytes).sum()
     }
 
-    fn kept(&self, hold: Hold, retention: &Retention) -> Kept {
+    fn kept(&self, hold: Hold, retention: &Retention) -> PinnedRange {
         let (segments, bytes) = kept_segments(hold, retention);
         let reason = self.reason(hold);
-        Kept { group: hold.group, first: hold.first, segments, bytes, reason }
+        PinnedRange { group: hold.group, first: hold.first, segments, bytes, reason }
     }
 
-    fn reason(&self, hold: Hold) -> KeptFor {
-        let Some(partition) = self.get(hold.group) else { return KeptFor::Other };
+    fn reason(&self, hold: Hold) -> PinReason {
+        let Some(partition) = self.get(hold.group) else { return PinReason::Other };
         if let Some(reason) = voter_that_lags(&partition.group(), hold.first) {
             return reason;
         }
@@ -163,16 +163,16 @@ impl Spool {
         let (first_needed, pin) = partition.first_pin();
         if Some(first_needed) > last_in_oldest {
             // The oldest segment could be freed.
-            return KeptFor::Checkpoint { entries: first_needed.saturating_sub(hold.first) };
+            return PinReason::Checkpoint { entries: first_needed.saturating_sub(hold.first) };
         }
 
         match pin {
             Pin::Message(id) => match partition.get(id) {
-                Some(message) => KeptFor::Message { id, received: message.envelope.received },
-                None => KeptFor::History,
+                Some(message) => PinReason::Message { id, received: message.envelope.received },
+                None => PinReason::History,
             },
-            Pin::Upload(id) => KeptFor::Upload { id },
-            Pin::History | Pin::Nobody => KeptFor::History,
+            Pin::Upload(id) => PinReason::Upload { id },
+            Pin::History | Pin::Nobody => PinReason::History,
         }
     }
 }
@@ -185,7 +185,7 @@ async fn take_checkpoint(group: &Group) {
 
 /// Returns the voter that prevents the purge of entries from `first` on although a later checkpoint
 /// exists.
-fn voter_that_lags(group: &Group, first: u64) -> Option<KeptFor> {
+fn voter_that_lags(group: &Group, first: u64) -> Option<PinReason> {
     let status = group.status();
     let checkpoint = status.checkpoint_index.filter(|index| *index >= first)?;
     let (node, matched) = status.matched.iter().min_by_key(|(_, matched)| **matched)?;
@@ -193,7 +193,7 @@ fn voter_that_lags(group: &Group, first: u64) -> Option<KeptFor> {
         return None;
     }
     let silent_ms = status.heard_ms.get(node).copied().flatten();
-    Some(KeptFor::Voter { node: *node, silent_ms })
+    Some(PinReason::Voter { node: *node, silent_ms })
 }
 
 /// Number and size of the segments from the one with a group's first entry on.

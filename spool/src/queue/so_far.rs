@@ -13,7 +13,7 @@ use crate::log::LogError;
 
 /// The bytes that a [`MessageWriter`](super::MessageWriter) has received so far. They can be read
 /// as long as the writer exists.
-pub struct SoFar {
+pub struct PartialBody {
     pub(super) replica: Arc<Replica>,
     pub(super) id: MessageId,
     /// Entries of the chunks in the log.
@@ -22,7 +22,7 @@ pub struct SoFar {
     pub(super) tail: Bytes,
 }
 
-impl SoFar {
+impl PartialBody {
     /// Returns the part with this number, counted from 0, or `None` after the last one.
     ///
     /// # Errors
@@ -42,8 +42,8 @@ impl SoFar {
     }
 }
 
-impl std::fmt::Debug for SoFar {
+impl std::fmt::Debug for PartialBody {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SoFar").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("PartialBody").field("id", &self.id).finish_non_exhaustive()
     }
 }

@@ -33,10 +33,15 @@ fn envelope(recipients: usize) -> Envelope {
     }
 }
 
-fn outcome(message: MessageId, recipient: u32, verdict: Verdict, finish: bool) -> Outcome {
-    Outcome {
+fn outcome(
+    message: MessageId,
+    recipient: u32,
+    verdict: AddressStatus,
+    finish: bool,
+) -> AttemptOutcome {
+    AttemptOutcome {
         message,
-        results: vec![Delivered {
+        results: vec![AddressOutcome {
             obstacle: None,
             reason: ppsw_base::Reason::Other,
             recipient,

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ppsw_base::{Obstacle, Reason, UnixMs};
 
 use super::message::{
-    Attempt, Delivered, Outcome, QueuedMessage, RecipientState, Verdict, truncate_text,
+    AddressOutcome, AddressStatus, AttemptOutcome, QueuedMessage, RecipientEntry, RecipientState,
+    truncate_text,
 };
 
 /// The key of the wait that stands for all addresses without one of their own. Only routing knows
@@ -41,7 +42,7 @@ pub struct Schedule {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FinalAddress {
     pub recipient: u32,
-    /// See [`Delivered::address`].
+    /// See [`AddressOutcome::address`].
     pub address: String,
 }
 
@@ -87,7 +88,7 @@ impl Wait {
     }
 }
 
-impl Attempt {
+impl RecipientEntry {
     /// Returns the schedule of one address. One that is new to the recipient is due at once.
     #[must_use]
     pub fn schedule_of(&self, address: &str) -> Schedule {
@@ -167,23 +168,23 @@ impl Attempt {
         }
     }
 
-    fn note_error(&mut self, result: &Delivered) {
+    fn note_error(&mut self, result: &AddressOutcome) {
         truncate_text(&result.text).clone_into(&mut self.last_error);
         self.reason = result.reason;
     }
 
-    fn note_end(&mut self, result: &Delivered) {
+    fn note_end(&mut self, result: &AddressOutcome) {
         self.done.insert(result.address.clone());
-        if result.verdict == Verdict::Failed {
+        if result.verdict == AddressStatus::Failed {
             self.failed.insert(result.address.clone());
             self.note_error(result);
         }
     }
 
     /// Records a result that leaves the recipient's other addresses as they are.
-    fn record_for_one(&mut self, result: &Delivered) {
+    fn record_for_one(&mut self, result: &AddressOutcome) {
         self.keep_others();
-        let Verdict::Deferred { next_due } = result.verdict else {
+        let AddressStatus::Deferred { next_due } = result.verdict else {
             self.waits.remove(&result.address);
             return self.note_end(result);
         };
@@ -197,9 +198,9 @@ impl Attempt {
     }
 
     /// Records the results of one outcome, which may finish the recipient.
-    fn record(&mut self, results: &[&Delivered], finishes: bool) {
+    fn record(&mut self, results: &[&AddressOutcome], finishes: bool) {
         self.state = RecipientState::Deferred;
-        let only_delivers = results.iter().all(|result| result.verdict == Verdict::Delivered);
+        let only_delivers = results.iter().all(|result| result.verdict == AddressStatus::Delivered);
         let is_for_one = results.iter().any(|result| result.has_siblings)
             || only_delivers && !self.waits.is_empty();
         if is_for_one {
@@ -220,13 +221,13 @@ impl Attempt {
         let mut due = None;
         for result in results {
             match result.verdict {
-                Verdict::Deferred { next_due } => {
+                AddressStatus::Deferred { next_due } => {
                     let next_due = due_after(result, before, next_due);
                     due = Some(next_due.min(due.unwrap_or(next_due)));
                     self.note_error(result);
                     self.obstacle.clone_from(&result.obstacle);
                 }
-                Verdict::Delivered | Verdict::Failed => self.note_end(result),
+                AddressStatus::Delivered | AddressStatus::Failed => self.note_end(result),
             }
         }
         self.next_due = due.unwrap_or(self.next_due);
@@ -254,7 +255,7 @@ impl Attempt {
 ///
 /// A transaction begins only for an address that is due, so a later `stored` time was set while it
 /// ran. That was a wake-up, unless the transaction has parked the address itself.
-fn due_after(result: &Delivered, stored: Schedule, next_due: UnixMs) -> UnixMs {
+fn due_after(result: &AddressOutcome, stored: Schedule, next_due: UnixMs) -> UnixMs {
     let has_changed = result.began.is_some_and(|began| began < stored.due);
     if has_changed && stored.reason != Reason::Unanswered {
         return stored.due.min(next_due);
@@ -263,7 +264,7 @@ fn due_after(result: &Delivered, stored: Schedule, next_due: UnixMs) -> UnixMs {
 }
 
 impl QueuedMessage {
-    fn open_mut(&mut self, recipient: u32) -> Option<&mut Attempt> {
+    fn open_mut(&mut self, recipient: u32) -> Option<&mut RecipientEntry> {
         self.recipients.get_mut(recipient as usize).filter(|attempt| attempt.is_open())
     }
 
@@ -272,15 +273,15 @@ impl QueuedMessage {
         &'a self,
         recipients: &'a [u32],
         now: UnixMs,
-    ) -> impl Iterator<Item = &'a Attempt> {
+    ) -> impl Iterator<Item = &'a RecipientEntry> {
         let named = recipients.iter().filter_map(|number| self.recipients.get(*number as usize));
         let open = named.filter(|attempt| attempt.is_open());
         open.filter(move |attempt| attempt.schedules().any(|(_, it)| it.is_parked(now)))
     }
 
     /// Updates the message with the results of an attempt.
-    pub(super) fn record(&mut self, outcome: &Outcome) {
-        let mut named = BTreeMap::<u32, Vec<&Delivered>>::new();
+    pub(super) fn record(&mut self, outcome: &AttemptOutcome) {
+        let mut named = BTreeMap::<u32, Vec<&AddressOutcome>>::new();
         for result in &outcome.results {
             named.entry(result.recipient).or_default().push(result);
         }
@@ -345,7 +346,7 @@ impl QueuedMessage {
     }
 }
 
-impl Outcome {
+impl AttemptOutcome {
     /// Returns the outcome as nodes before 0.6.0 can apply it. They keep one due time for all
     /// addresses of a recipient, so it stays due until each of them has a result.
     pub(super) fn with_shared_due_times(&self) -> Self {
@@ -356,7 +357,7 @@ impl Outcome {
         for result in &mut outcome.results {
             let began = result.began.take();
             let has_siblings = std::mem::take(&mut result.has_siblings);
-            if let Verdict::Deferred { next_due } = &mut result.verdict
+            if let AddressStatus::Deferred { next_due } = &mut result.verdict
                 && let Some(began) = began
                 && has_siblings
                 && !complete.contains(&result.recipient)

@@ -6,7 +6,7 @@ use ppsw_base::{MessageId, Reason, UnixMs};
 
 use super::{
     entry::{self, WAITS_VERSION},
-    message::{Delivered, Outcome, Verdict},
+    message::{AddressOutcome, AddressStatus, AttemptOutcome},
     outcomes::RecordError,
     replica::Replica,
     waits::FinalAddress,
@@ -63,16 +63,22 @@ impl Replica {
 
     /// Repeats the last deferral of each recipient with another due time. For older nodes, this is
     /// the only way to make mail due without also ending its hold.
-    fn deferral_until(&self, id: MessageId, addresses: &[FinalAddress], due: UnixMs) -> Outcome {
-        let mut outcome = Outcome { message: id, partial: true, ..Outcome::default() };
+    fn deferral_until(
+        &self,
+        id: MessageId,
+        addresses: &[FinalAddress],
+        due: UnixMs,
+    ) -> AttemptOutcome {
+        let mut outcome =
+            AttemptOutcome { message: id, partial: true, ..AttemptOutcome::default() };
         let Some(message) = self.get(id) else { return outcome };
         for number in BTreeSet::from_iter(addresses.iter().map(|it| it.recipient)) {
             let Some(attempt) = message.recipients.get(number as usize) else { continue };
             if attempt.is_open() && attempt.next_due > due && attempt.reason != Reason::Unanswered {
-                let verdict = Verdict::Deferred { next_due: due };
+                let verdict = AddressStatus::Deferred { next_due: due };
                 let text = attempt.last_error.clone();
                 let result =
-                    Delivered::of_recipient(number, attempt, verdict, text, attempt.reason);
+                    AddressOutcome::of_recipient(number, attempt, verdict, text, attempt.reason);
                 outcome.results.push(result);
             }
         }

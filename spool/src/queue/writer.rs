@@ -13,7 +13,7 @@ use super::{
     import::Import,
     permits::LongUpload,
     replica::Replica,
-    so_far::SoFar,
+    so_far::PartialBody,
 };
 use crate::{
     faults::{self, Fault},
@@ -109,7 +109,7 @@ impl MessageWriter {
     ///
     /// # Errors
     /// As for `write`.
-    pub async fn so_far(&mut self) -> Result<SoFar, AcceptError> {
+    pub async fn so_far(&mut self) -> Result<PartialBody, AcceptError> {
         while !self.in_flight.is_empty() {
             self.wait_for_chunk().await?;
         }
@@ -118,7 +118,7 @@ impl MessageWriter {
         // Another leader has aborted the upload meanwhile.
         let Some(indexes) = indexes else { return Err(self.fail(AcceptError::Moved)) };
         let tail = Bytes::copy_from_slice(&self.buffer);
-        Ok(SoFar { replica: Arc::clone(&self.replica), id: self.id, indexes, tail })
+        Ok(PartialBody { replica: Arc::clone(&self.replica), id: self.id, indexes, tail })
     }
 
     /// Accepts the message: returns when a majority has it on disk. After `deadline`, returns

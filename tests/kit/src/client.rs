@@ -8,7 +8,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::pki_types::CertificateDer;
 
-use crate::{Connection, Own, stuff, tcp};
+use crate::{ClientIdentity, Connection, stuff, tcp};
 
 /// A reply with all its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Client {
     }
 
     /// Like [`Self::start_tls`]. Shows this certificate if the server asks for one.
-    pub fn start_tls_showing(&mut self, own: Option<Own>) -> io::Result<()> {
+    pub fn start_tls_showing(&mut self, own: Option<ClientIdentity>) -> io::Result<()> {
         self.command("STARTTLS")?.want(220)?;
         self.connection.start_tls(own)?;
         self.ehlo().map(drop)

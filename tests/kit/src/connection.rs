@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::{
     patient,
-    tls::{self, Own},
+    tls::{self, ClientIdentity},
 };
 
 /// Timeout for a reply: longer than the 60 s that a node may take after the final dot.
@@ -39,7 +39,7 @@ impl Connection {
     }
 
     /// Begins TLS. Shows the certificate `own` if the server asks for one.
-    pub fn start_tls(&mut self, own: Option<Own>) -> io::Result<()> {
+    pub fn start_tls(&mut self, own: Option<ClientIdentity>) -> io::Result<()> {
         if self.tls.is_some() {
             return Err(io::Error::other("TLS twice"));
         }

@@ -19,4 +19,4 @@ pub use connection::{Connection, tcp};
 pub use dots::stuff;
 pub use patience::patient;
 pub use programs::program;
-pub use tls::Own;
+pub use tls::ClientIdentity;

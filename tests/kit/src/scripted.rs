@@ -27,7 +27,7 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// Where the server closes the connection instead of answering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum CloseAt {
     Greeting,
     Ehlo,
     Mail,
@@ -73,7 +73,7 @@ pub struct Script {
     /// Replies to the final dot; for LMTP by recipient, like `rcpt`.
     pub dot: Vec<(&'static str, &'static str)>,
     pub lmtp: bool,
-    pub close: Option<At>,
+    pub close: Option<CloseAt>,
     /// Called when DATA has been answered.
     pub in_data: Option<Hook>,
     /// Called when RCPT arrives.
@@ -203,7 +203,7 @@ fn reply_for(replies: &[(&'static str, &'static str)], command: &str) -> &'stati
 async fn serve(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
     let mut client = Connection::new(stream, IDLE_MAX);
     let mut starttls = script.starttls.as_ref();
-    if script.close == Some(At::Greeting) {
+    if script.close == Some(CloseAt::Greeting) {
         return None;
     }
     if let Some(greets) = &script.greets {
@@ -219,20 +219,22 @@ async fn serve(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
         seen.commands.lock().unwrap().push(line.clone());
         let verb = line.split(' ').next().unwrap().to_uppercase();
         let (at, reply) = match verb.as_str() {
-            "EHLO" | "LHLO" if starttls.is_some() => (Some(At::Ehlo), "250-here\r\n250 STARTTLS"),
-            "EHLO" | "LHLO" => (Some(At::Ehlo), script.ehlo),
+            "EHLO" | "LHLO" if starttls.is_some() => {
+                (Some(CloseAt::Ehlo), "250-here\r\n250 STARTTLS")
+            }
+            "EHLO" | "LHLO" => (Some(CloseAt::Ehlo), script.ehlo),
             "STARTTLS" => {
                 client = start_tls(client, starttls.take()?).await?;
                 continue;
             }
-            "HELO" => (Some(At::Ehlo), script.helo),
+            "HELO" => (Some(CloseAt::Ehlo), script.helo),
             "MAIL" => {
                 taken = Taken { mail: line.clone(), ..Taken::default() };
                 surplus = false;
                 mails += 1;
                 match script.mails_max {
-                    Some((limit, reply)) if mails > limit => (Some(At::Mail), reply),
-                    _ => (Some(At::Mail), script.mail),
+                    Some((limit, reply)) if mails > limit => (Some(CloseAt::Mail), reply),
+                    _ => (Some(CloseAt::Mail), script.mail),
                 }
             }
             "RCPT" | "DATA" if script.mails_max.is_some_and(|(limit, _)| mails > limit) => {
@@ -252,10 +254,10 @@ async fn serve(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
                 if reply.starts_with('2') && script.mail.starts_with('2') {
                     taken.rcpts.push(line.clone());
                 }
-                (Some(At::Rcpt), reply)
+                (Some(CloseAt::Rcpt), reply)
             }
             "DATA" => {
-                if script.close == Some(At::Data) {
+                if script.close == Some(CloseAt::Data) {
                     return None;
                 }
                 let reply = if surplus { script.data_after_surplus } else { script.data };
@@ -349,7 +351,7 @@ async fn receive_data(
     if let Some(hook) = &script.in_data {
         hook();
     }
-    if script.close == Some(At::InData) {
+    if script.close == Some(CloseAt::InData) {
         client.bytes(4).await.ok()?;
         return None;
     }
@@ -375,7 +377,7 @@ async fn answer_dot(
     taken: Taken,
 ) -> Option<()> {
     seen.taken.lock().unwrap().push(taken.clone());
-    if script.close == Some(At::Dot) {
+    if script.close == Some(CloseAt::Dot) {
         return None;
     }
     if script.lmtp {

@@ -10,10 +10,10 @@ use rustls::{
 };
 
 /// Certificate and key of the client.
-pub type Own = (CertificateDer<'static>, PrivateKeyDer<'static>);
+pub type ClientIdentity = (CertificateDer<'static>, PrivateKeyDer<'static>);
 
 /// Prepares a handshake. Shows the certificate `own` if the server asks for one.
-pub(crate) fn client(own: Option<Own>) -> io::Result<ClientConnection> {
+pub(crate) fn client(own: Option<ClientIdentity>) -> io::Result<ClientConnection> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

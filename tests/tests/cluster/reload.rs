@@ -9,7 +9,7 @@ use std::{
 };
 
 use ppsw_tests::{
-    client::{Client, Own},
+    client::{Client, ClientIdentity},
     cluster::http_get,
     process::{self, Guard, program},
     wait_for,
@@ -238,7 +238,7 @@ fn policy_with_errors_changes_nothing() {
 }
 
 /// Creates a CA and a client certificate that it has signed.
-fn ca_and_client() -> (String, Own) {
+fn ca_and_client() -> (String, ClientIdentity) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
@@ -264,7 +264,7 @@ fn unusable_certificates_change_nothing() {
         made.cert.der().clone()
     };
     /// Returns the server's certificate, and its answer to a client with this certificate.
-    fn seen(node: &Node, own: &Own) -> (CertificateDer<'static>, String) {
+    fn seen(node: &Node, own: &ClientIdentity) -> (CertificateDer<'static>, String) {
         let mut client = node.client();
         client.start_tls_showing(Some((own.0.clone(), own.1.clone_key()))).unwrap();
         let certificate = client.server_certificate().unwrap();

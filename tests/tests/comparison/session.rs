@@ -3,7 +3,7 @@
 use std::io;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ppsw_tests::client::{Connection, Own, stuff, tcp};
+use ppsw_tests::client::{ClientIdentity, Connection, stuff, tcp};
 
 use crate::{node::PORT_OFFSET, work::Mail};
 
@@ -13,7 +13,7 @@ struct Session {
 }
 
 /// Returns the commands, and the lines of the replies. A client with a certificate shows `own`.
-pub(crate) fn send(mail: &Mail, own: Own) -> Vec<String> {
+pub(crate) fn send(mail: &Mail, own: ClientIdentity) -> Vec<String> {
     let listener = ([127, 0, 0, 1], mail.client.port + PORT_OFFSET).into();
     let stream = tcp([127, 0, 0, 1].into(), listener).unwrap();
     let mut session = Session { connection: Connection::over(stream), dialogue: Vec::new() };
@@ -25,7 +25,7 @@ pub(crate) fn send(mail: &Mail, own: Own) -> Vec<String> {
 }
 
 impl Session {
-    fn converse(&mut self, mail: &Mail, own: Own) -> io::Result<()> {
+    fn converse(&mut self, mail: &Mail, own: ClientIdentity) -> io::Result<()> {
         let client = &mail.client;
         let ends = format!("{} {} 40000 {}", client.address, client.server, client.port);
         self.connection.send(format!("PROXY TCP4 {ends}\r\n").as_bytes())?;

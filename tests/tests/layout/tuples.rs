@@ -1,9 +1,8 @@
-//! Keeps `let (a, b) = (x, y);` out of the folders that are free of it, because one step on a line is easier to read.
+//! Keeps `let (a, b) = (x, y);` out of the product, because one step on a line is easier to read.
 
-use super::{CRATES, Crate, fs, tokens};
+use super::{CRATES, Crate, fs, tokens, without_tests};
 
-const FOLDERS: [&str; 4] =
-    ["node/deliver/src", "node/client/src", "node/policy/src/acl", "node/policy/src/accounts"];
+const FOLDERS: [&str; 4] = ["control", "node", "proto", "spool"];
 
 /// Returns the tokens after the parentheses at the beginning, and whether these hold several items.
 fn after_parentheses(tokens: &[String]) -> Option<(&[String], bool)> {
@@ -34,7 +33,7 @@ fn assigns_a_tuple(tokens: &[String]) -> bool {
 }
 
 fn has_double_assignment(source: &str) -> bool {
-    let tokens = tokens(source);
+    let tokens = without_tests(tokens(source));
     (1..tokens.len()).any(|next| tokens[next - 1] == "let" && assigns_a_tuple(&tokens[next..]))
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
-    offline::{Envelope, Fate, Outcome, Recipient, assumed_mx, describe, is_discarded},
+    offline::{Envelope, Fate, Recipient, SimulationResult, assumed_mx, describe, is_discarded},
     route::{Host, RouteResult, Target},
 };
 
@@ -110,7 +110,7 @@ type Ends<'a> = Vec<(Option<&'a str>, &'a End)>;
 /// server logs only one delivery to an address that several recipients lead to.
 struct Sides<'a> {
     logged: &'a Accepted,
-    outcome: &'a Outcome,
+    outcome: &'a SimulationResult,
     logged_addresses: BTreeSet<String>,
     targets: BTreeMap<String, Vec<&'a Target>>,
 }
@@ -121,7 +121,11 @@ fn key(address: &str) -> String {
 }
 
 /// Finds the first difference between the log and the simulated outcome for each recipient.
-pub(super) fn compare(envelope: &Envelope, logged: &Accepted, outcome: &Outcome) -> Comparison {
+pub(super) fn compare(
+    envelope: &Envelope,
+    logged: &Accepted,
+    outcome: &SimulationResult,
+) -> Comparison {
     let mut sides =
         Sides { logged, outcome, logged_addresses: BTreeSet::new(), targets: BTreeMap::new() };
     for target in outcome.targets() {
@@ -345,7 +349,7 @@ fn was(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
 }
 
 /// Says what the policy does with a recipient.
-pub(super) fn now(recipient: &Recipient, outcome: &Outcome) -> String {
+pub(super) fn now(recipient: &Recipient, outcome: &SimulationResult) -> String {
     let targets =
         recipient.targets().iter().chain(outcome.added.iter().flat_map(Recipient::targets));
     match (&recipient.fate, &recipient.held) {

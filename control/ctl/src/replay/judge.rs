@@ -6,7 +6,7 @@
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Enhanced, Stage,
-    offline::{Envelope, Fate, Outcome, Recipient, Simulator, Unknown, Unknowns},
+    offline::{Envelope, Fate, Recipient, SimulationResult, Simulator, Unknown, Unknowns},
     route::Target,
 };
 
@@ -156,7 +156,7 @@ async fn judge_message(
 async fn remove_all_copies(
     simulator: &Simulator,
     envelope: &mut Envelope,
-    outcome: &Outcome,
+    outcome: &SimulationResult,
 ) -> bool {
     let had_copies = remove_copies(envelope, outcome);
     let is_refused_late = outcome
@@ -177,7 +177,7 @@ async fn remove_all_copies(
 
 /// Removes the recipients that the policy itself adds to the others, and returns whether there
 /// were any. Postfix logs such copies like recipients that the client gave.
-fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
+fn remove_copies(envelope: &mut Envelope, outcome: &SimulationResult) -> bool {
     if outcome.added.is_empty() && outcome.targets().all(|target| target.copy.is_none()) {
         return false;
     }
@@ -191,7 +191,7 @@ fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
 }
 
 /// Whether the policy adds `address` to the message, or copies another recipient's mail to it.
-fn is_copy(address: &str, outcome: &Outcome) -> bool {
+fn is_copy(address: &str, outcome: &SimulationResult) -> bool {
     let address = AddrSpec::new(address);
     if outcome.added.iter().any(|added| address.is_same(&added.address)) {
         return true;
@@ -287,7 +287,7 @@ async fn judge_refusal(
 }
 
 /// Returns the outcome for a content that the rules accept, if there is any.
-async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> Outcome {
+async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> SimulationResult {
     simulator.guesses().begin(Unknowns::of(&[Unknown::Content]));
     let mut outcome = simulator.run(envelope).await;
     for _ in 1..EVALUATIONS_MAX {

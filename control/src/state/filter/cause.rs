@@ -3,7 +3,9 @@
 use std::{fmt, str::FromStr};
 
 use ppsw_base::{Reason, Status};
-use ppsw_spool::queue::{Attempt, Class, MessageState, QueuedMessage, RecipientState, Recipients};
+use ppsw_spool::queue::{
+    Class, MessageState, QueuedMessage, RecipientEntry, RecipientState, Recipients,
+};
 
 /// Why a recipient is still in the queue. A hold takes precedence over the last attempt's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +36,7 @@ const WORDS: [(Cause, &str); 6] = [
 ];
 
 impl Cause {
-    pub(super) fn of(message: &QueuedMessage, recipient: &Attempt, is_locked: bool) -> Self {
+    pub(super) fn of(message: &QueuedMessage, recipient: &RecipientEntry, is_locked: bool) -> Self {
         let is_held = message.state == MessageState::Held;
         let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam());
         hold.unwrap_or_else(|| Self::of_wait(recipient.state, recipient.reason))

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ppsw_base::{MessageId, PartitionId};
-use ppsw_spool::queue::Attempt;
+use ppsw_spool::queue::RecipientEntry;
 
 const LIFETIME: Duration = Duration::from_secs(3_600);
 
@@ -27,16 +27,16 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn add(&mut self, message: MessageId, recipient: &Attempt) {
+    pub(crate) fn add(&mut self, message: MessageId, recipient: &RecipientEntry) {
         self.recipients.push(key(message, recipient));
     }
 
-    pub(super) fn has(&self, message: MessageId, recipient: &Attempt) -> bool {
+    pub(super) fn has(&self, message: MessageId, recipient: &RecipientEntry) -> bool {
         self.recipients.binary_search(&key(message, recipient)).is_ok()
     }
 }
 
-fn key(message: MessageId, attempt: &Attempt) -> (MessageId, u32) {
+fn key(message: MessageId, attempt: &RecipientEntry) -> (MessageId, u32) {
     (message, crc32c::crc32c(attempt.recipient.address.as_bytes()))
 }
 

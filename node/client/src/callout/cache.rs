@@ -4,7 +4,7 @@ use std::{io, path::Path, time::Duration};
 
 use moka::sync::Cache as Bounded;
 use ppsw_base::UnixMs;
-use ppsw_control::Recall;
+use ppsw_control::DestinationAction;
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_shared::cache::Record;
@@ -129,7 +129,7 @@ impl Cache {
     pub(super) fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: Recall,
+        recall: DestinationAction,
         now: UnixMs,
     ) -> Vec<pb::Remembered> {
         let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
@@ -159,7 +159,7 @@ impl Cache {
             let subject = subject.to_owned();
             let seconds_left = UnixMs(entry.until).since(now).as_secs();
             found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
-            if recall == Recall::Forget {
+            if recall == DestinationAction::Forget {
                 self.entries.invalidate(&*key);
             }
         }

@@ -20,11 +20,11 @@ use dialogue::{CalloutError, CalloutReply, Envelope};
 use metrics::counter;
 use permits::{Permit, Permits};
 use ppsw_base::Clock;
-use ppsw_control::Recall;
+use ppsw_control::DestinationAction;
 use ppsw_filter::PolicyServices;
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
-    Answer, Callouts, PolicyService, Question, ServiceAnswer, dns::Dns,
+    Answer, CalloutRequest, Callouts, PolicyService, ServiceAnswer, dns::Dns,
     limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
 };
 use ppsw_proto::control as pb;
@@ -112,7 +112,7 @@ impl Callouts for CalloutClient {
         self.services.ask(service, request).await
     }
 
-    async fn ask(&self, question: Question<'_>) -> Answer {
+    async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
         if question.destination.hosts.is_empty() {
             return Answer::Yes;
         }
@@ -199,7 +199,11 @@ impl CalloutClient {
     }
 
     /// Returns the cached answers about a domain or an address.
-    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: DestinationAction,
+    ) -> Vec<pb::Remembered> {
         self.cache.list_or_clear_hints(name, recall, self.clock.now())
     }
 
@@ -212,7 +216,10 @@ impl CalloutClient {
     }
 
     /// Returns the hosts that a delivery would use, or the reason why there are none.
-    async fn permitted_hosts(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
+    async fn permitted_hosts(
+        &self,
+        question: &CalloutRequest<'_>,
+    ) -> Result<Box<Destination>, String> {
         let address = question.address.to_owned();
         let to = question.destination.clone();
         let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
@@ -225,13 +232,13 @@ impl CalloutClient {
     }
 
     /// Asks host after host, until one gives an answer.
-    async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, NoUtf8Host> {
+    async fn ask_hosts(&self, question: &CalloutRequest<'_>) -> Result<CalloutReply, NoUtf8Host> {
         let destination = match self.permitted_hosts(question).await {
             Ok(destination) => destination,
             Err(why) => return Ok(CalloutReply::Later(why)),
         };
 
-        let question = &Question { destination: &destination, ..*question };
+        let question = &CalloutRequest { destination: &destination, ..*question };
         let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
         let mut tries = AddressPicker::new(hosts.clone());
         let mut last_deferral = None;
@@ -275,7 +282,7 @@ impl CalloutClient {
     /// comes with its connection.
     async fn choose_address(
         &self,
-        question: &Question<'_>,
+        question: &CalloutRequest<'_>,
         first: HostAddress,
         tries: &mut AddressPicker,
     ) -> (HostAddress, Option<RacedConnector>, Result<Permit, &'static str>) {
@@ -307,7 +314,7 @@ impl CalloutClient {
 
     async fn ask_host(
         &self,
-        question: &Question<'_>,
+        question: &CalloutRequest<'_>,
         host: &HostAddress,
         connector: &dyn Connector,
     ) -> HostOutcome {

@@ -117,7 +117,7 @@ impl HttpsFetcher {
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
         let left = deadline.saturating_duration_since(Instant::now());
-        self.dialler.connect(None, to, left).await.map_err(|error| match error.kind() {
+        self.dialer.connect(None, to, left).await.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => {
                 self.timed_out("connection", self.fetch_limits.connect_timeout)
             }

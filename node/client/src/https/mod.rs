@@ -25,7 +25,7 @@ use hyper::{
     http::request,
 };
 use ppsw_control::https::{Password, Url};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_policy::{
     aliases::shown,
     dns::{Dns, DnsError},
@@ -172,7 +172,7 @@ pub trait Fetch: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct HttpsFetcher {
     dns: Arc<dyn Dns>,
-    dialler: Arc<dyn Dialler>,
+    dialer: Arc<dyn Dialer>,
     fetch_limits: FetchLimits,
     /// See [`Self::for_policies`].
     is_for_policies: bool,
@@ -183,10 +183,10 @@ pub struct HttpsFetcher {
 }
 
 impl HttpsFetcher {
-    pub fn new(dns: Arc<dyn Dns>, dialler: Arc<dyn Dialler>, fetch_limits: FetchLimits) -> Self {
+    pub fn new(dns: Arc<dyn Dns>, dialer: Arc<dyn Dialer>, fetch_limits: FetchLimits) -> Self {
         Self {
             dns,
-            dialler,
+            dialer,
             fetch_limits,
             is_for_policies: false,
             tls: https_config(public_roots()),

@@ -12,7 +12,8 @@ use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, lru_cache};
 use ppsw_control::Verb;
 use ppsw_observe::maillog::{AddressEvent, OperatorEvent};
 use ppsw_spool::queue::{
-    Delivered, MessageState, Outcome, QueuedMessage, RecordError, Replica, Verdict,
+    AddressOutcome, AddressStatus, AttemptOutcome, MessageState, QueuedMessage, RecordError,
+    Replica,
 };
 use ppsw_sys::{
     blocking,
@@ -223,11 +224,12 @@ async fn defer(
     let due = recipients.filter(|(_, attempt)| attempt.is_open() && attempt.next_due < next_due);
     let reason = Reason::Local { status: Status::SYSTEM.in_class(4) };
     let results = due.map(|(recipient, attempt)| {
-        let verdict = Verdict::Deferred { next_due };
-        Delivered::of_recipient(recipient, attempt, verdict, PANIC_TEXT.to_owned(), reason)
+        let verdict = AddressStatus::Deferred { next_due };
+        AddressOutcome::of_recipient(recipient, attempt, verdict, PANIC_TEXT.to_owned(), reason)
     });
-    let results: Vec<Delivered> = results.collect();
-    let outcome = Outcome { message: id, results: results.clone(), ..Outcome::default() };
+    let results: Vec<AddressOutcome> = results.collect();
+    let outcome =
+        AttemptOutcome { message: id, results: results.clone(), ..AttemptOutcome::default() };
     replica.record(outcome, OPERATE_TIMEOUT).await?;
 
     let sender = message.envelope.sender.as_str();

@@ -9,7 +9,7 @@ use ppsw_policy::{
     route::{Destination, Protocol},
 };
 use ppsw_proto::control::FlowStep;
-use ppsw_spool::queue::{QueuedMessage, Verdict};
+use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 
 use super::{
     named_hop::named_hop,
@@ -67,7 +67,7 @@ impl DeliveryContext {
 
     /// Records a bounce. A deferral needs no record, because the queue keeps its obstacle.
     pub(crate) fn note_bounce(&self, message: &QueuedMessage, result: &AddressResult) {
-        if !matches!(result.verdict, Verdict::Failed) {
+        if !matches!(result.verdict, AddressStatus::Failed) {
             return;
         }
         let Some(obstacle) = &result.obstacle else { return };

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use ppsw_base::MessageId;
-use ppsw_spool::queue::{Attempt, Delivered, FinalAddress, Outcome, QueuedMessage, Verdict};
+use ppsw_spool::queue::{
+    AddressOutcome, AddressStatus, AttemptOutcome, FinalAddress, QueuedMessage, RecipientEntry,
+};
 
 use super::{plan::Plan, result::AddressResult};
 
@@ -24,16 +26,16 @@ pub(super) struct Ledger {
 }
 
 /// The results of one outcome for one recipient, by key.
-type Results<'a> = HashMap<&'a str, &'a Delivered>;
+type Results<'a> = HashMap<&'a str, &'a AddressOutcome>;
 
 /// Returns an outcome with these results, which finishes no recipient and has no reports.
-pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> Outcome {
-    let mut outcome = Outcome { message, ..Outcome::default() };
+pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> AttemptOutcome {
+    let mut outcome = AttemptOutcome { message, ..AttemptOutcome::default() };
     outcome.results.reserve_exact(results.len());
     for result in results {
         let address = &result.address;
         for recipient in address.recipients.iter().copied() {
-            outcome.results.push(Delivered {
+            outcome.results.push(AddressOutcome {
                 recipient,
                 address: address.key.clone(),
                 verdict: result.verdict.clone(),
@@ -50,7 +52,7 @@ pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> Outco
 }
 
 /// Whether every recipient is finished after an outcome.
-pub(crate) fn completes(message: &QueuedMessage, outcome: &Outcome) -> bool {
+pub(crate) fn completes(message: &QueuedMessage, outcome: &AttemptOutcome) -> bool {
     let finished: HashSet<u32> = outcome.finished.iter().copied().collect();
     let mut recipients = (0_u32..).zip(&message.recipients);
     recipients.all(|(number, attempt)| !attempt.is_open() || finished.contains(&number))
@@ -78,16 +80,16 @@ impl Ledger {
         self.has_partial_outcome = true;
         for result in results {
             let keys = match result.verdict {
-                Verdict::Delivered => &mut self.delivered_keys,
-                Verdict::Deferred { .. } | Verdict::Failed => &mut self.recorded_keys,
+                AddressStatus::Delivered => &mut self.delivered_keys,
+                AddressStatus::Deferred { .. } | AddressStatus::Failed => &mut self.recorded_keys,
             };
             keys.insert(result.address.key.clone());
         }
     }
 
     /// Adds to an outcome the recipients that it finishes, and the waits that are no longer needed.
-    pub(super) fn conclude(&self, message: &QueuedMessage, outcome: &mut Outcome) {
-        let Outcome { results, finished, obsolete, .. } = outcome;
+    pub(super) fn conclude(&self, message: &QueuedMessage, outcome: &mut AttemptOutcome) {
+        let AttemptOutcome { results, finished, obsolete, .. } = outcome;
         let mut by_recipient: BTreeMap<u32, Results<'_>> = BTreeMap::new();
         for result in results.iter() {
             by_recipient.entry(result.recipient).or_default().insert(&result.address, result);
@@ -105,7 +107,7 @@ impl Ledger {
         }
     }
 
-    fn has_ended(&self, key: &str, attempt: &Attempt, results: &Results<'_>) -> bool {
+    fn has_ended(&self, key: &str, attempt: &RecipientEntry, results: &Results<'_>) -> bool {
         results.get(key).is_some_and(|result| result.is_final())
             || self.delivered_keys.contains(key)
             || attempt.done.contains(key)
@@ -114,7 +116,7 @@ impl Ledger {
     fn find_obsolete(
         &self,
         recipient: u32,
-        attempt: &Attempt,
+        attempt: &RecipientEntry,
         keys: &[String],
         results: &Results<'_>,
         obsolete: &mut Vec<FinalAddress>,
@@ -141,6 +143,6 @@ impl Ledger {
 }
 
 /// Whether a result makes the queue keep the addresses of its recipient apart.
-fn splits(result: &Delivered) -> bool {
-    result.has_siblings && result.verdict != Verdict::Delivered
+fn splits(result: &AddressOutcome) -> bool {
+    result.has_siblings && result.verdict != AddressStatus::Delivered
 }

@@ -13,7 +13,7 @@ use ppsw_client::{
     envelope::{DeliveryAnswer, RecipientResult},
     traits::Fence,
 };
-use ppsw_spool::queue::{Outcome, QueuedMessage, Replica};
+use ppsw_spool::queue::{AttemptOutcome, QueuedMessage, Replica};
 use tracing::warn;
 
 use super::{
@@ -113,7 +113,7 @@ impl Fence for PartialOutcomes<'_> {
         // This finishes no recipient: the last outcome of the attempt does, and lists these
         // addresses again.
         let outcome = outcome_of(self.message.id, &results);
-        let outcome = Outcome { partial: true, ..outcome };
+        let outcome = AttemptOutcome { partial: true, ..outcome };
         let recorded = tokio::select! {
             recorded = Box::pin(record(self.replica, &*self.context.deps.forward, outcome)) => recorded,
             () = self.broken() => return,

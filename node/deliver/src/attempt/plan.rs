@@ -22,7 +22,7 @@ use ppsw_policy::{
 use ppsw_signing::provenance;
 use ppsw_spool::{
     limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
-    queue::{Attempt, Expand, FinalAddress, QueuedMessage, Schedule},
+    queue::{Expand, FinalAddress, QueuedMessage, RecipientEntry, Schedule},
 };
 use tokio::task::coop::consume_budget;
 
@@ -341,7 +341,7 @@ fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
 }
 
 /// The queue does not keep the recipient's own address once it is finished, but only its copies.
-fn has_delivered_own_address(attempt: &Attempt) -> bool {
+fn has_delivered_own_address(attempt: &RecipientEntry) -> bool {
     !attempt.is_open()
         && !attempt.has_failed_itself()
         && attempt.done.iter().all(|key| Target::is_key_of_copy(key))

@@ -17,7 +17,7 @@ use ppsw_client::{
 use ppsw_mail::message::Status;
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{QueuedMessage, Verdict};
+use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -377,7 +377,7 @@ fn sent_results(
             histogram!("ppsw_delivery_seconds", "transport" => transport)
                 .record(sent.duration.as_secs_f64());
         }
-        let delivered = judgement.verdict == Verdict::Delivered;
+        let delivered = judgement.verdict == AddressStatus::Delivered;
         let mut success_report = None;
         if !sent.sends_dsn {
             success_report = Some(success_report_kind(delivery.destination.protocol));
@@ -415,11 +415,11 @@ pub fn totals() -> pb::Totals {
     pb::Totals { delivered, deferred, failed, ..pb::Totals::default() }
 }
 
-fn count_result(verdict: &Verdict, transport: &'static str) {
+fn count_result(verdict: &AddressStatus, transport: &'static str) {
     let place = match verdict {
-        Verdict::Delivered => 0,
-        Verdict::Deferred { .. } => 1,
-        Verdict::Failed => 2,
+        AddressStatus::Delivered => 0,
+        AddressStatus::Deferred { .. } => 1,
+        AddressStatus::Failed => 2,
     };
     TOTALS[place].fetch_add(1, Ordering::Relaxed);
     counter!(

@@ -13,7 +13,7 @@ use ppsw_policy::{
     retry::{DeliveryError, RetryRule},
     route::{ClientOptions, Destination, RouteResult, Target, Tls},
 };
-use ppsw_spool::queue::{Attempt, Body, MessageState, RecipientState};
+use ppsw_spool::queue::{Body, MessageState, RecipientEntry, RecipientState};
 
 use super::*;
 use crate::{
@@ -56,7 +56,7 @@ fn message(address: &str, notify: &str) -> QueuedMessage {
         recipients: vec![recipient.clone()],
         ..Envelope::default()
     };
-    let attempt = Attempt {
+    let attempt = RecipientEntry {
         recipient,
         state: RecipientState::New,
         attempts: 0,

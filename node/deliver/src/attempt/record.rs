@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use metrics::counter;
 use ppsw_spool::{
     group::ProposeError,
-    queue::{Outcome, RecordError, Replica},
+    queue::{AttemptOutcome, RecordError, Replica},
 };
 use ppsw_sys::limits::RECORD_DEADLINE;
 use tracing::warn;
@@ -36,7 +36,7 @@ pub(crate) enum OutcomeNotRecorded {
 pub(crate) async fn record(
     replica: &Arc<Replica>,
     forward: &dyn Forward,
-    outcome: Outcome,
+    outcome: AttemptOutcome,
 ) -> Result<(), OutcomeNotRecorded> {
     let mut forwards = 0;
     loop {
@@ -66,7 +66,10 @@ pub(crate) async fn record(
 
 /// Records an outcome while this node leads the partition. Tries until it succeeds, however long that
 /// takes: the queue recognises a repetition, and nothing else may happen to the message meanwhile.
-pub(crate) async fn record_here(replica: &Replica, outcome: &Outcome) -> Result<(), RecordError> {
+pub(crate) async fn record_here(
+    replica: &Replica,
+    outcome: &AttemptOutcome,
+) -> Result<(), RecordError> {
     loop {
         match replica.record(outcome, RECORD_DEADLINE).await {
             Err(RecordError::Propose(ProposeError::Timeout(after))) => {

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use metrics::counter;
 use ppsw_base::Reason;
-use ppsw_spool::queue::{QueuedMessage, Verdict};
+use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 use ppsw_sys::limits::RECORD_DEADLINE;
 use tracing::{error, warn};
 
@@ -169,7 +169,7 @@ impl Attempt<'_> {
 
     /// Makes sure that a recorded deferral is followed by a retry, even if its reason has ended meanwhile.
     fn follow_deferral(&self, result: &AddressResult) {
-        let Verdict::Deferred { next_due } = result.verdict else { return };
+        let AddressStatus::Deferred { next_due } = result.verdict else { return };
         if let Some(began) = result.began {
             self.running.note_deferral(began, next_due);
         }

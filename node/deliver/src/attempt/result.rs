@@ -16,7 +16,7 @@ use ppsw_policy::{
     retry::{Cause, DeliveryError},
     route::Protocol,
 };
-use ppsw_spool::queue::{QueuedMessage, Verdict};
+use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 
 use super::{
     grace::{expiry_extension, extra_wait_after_outage},
@@ -45,7 +45,7 @@ const ALIAS_RETRY_STEP: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(crate) struct AddressResult {
     pub(crate) address: Address,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: AddressStatus,
     pub(crate) text: String,
     pub(crate) status: Status,
     pub(crate) reason: Reason,
@@ -74,7 +74,7 @@ pub(crate) struct AddressResult {
 impl AddressResult {
     /// Creates the result of an address that no host was asked about. Its status means that an
     /// administrator decided so, unless the caller changes it.
-    pub(crate) fn without_host(address: Address, verdict: Verdict, text: String) -> Self {
+    pub(crate) fn without_host(address: Address, verdict: AddressStatus, text: String) -> Self {
         Self {
             address,
             verdict,
@@ -107,7 +107,7 @@ impl AddressResult {
 /// Meaning of an answer by the retry rules.
 #[derive(Clone, Debug)]
 pub(crate) struct RetryDecision {
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: AddressStatus,
     pub(crate) text: String,
     pub(crate) status: Status,
     pub(crate) reason: Reason,
@@ -181,16 +181,16 @@ impl AttemptContext<'_> {
         }
     }
 
-    fn retry_after(&self, wait: Duration) -> Verdict {
-        Verdict::Deferred { next_due: self.now.plus(wait) }
+    fn retry_after(&self, wait: Duration) -> AddressStatus {
+        AddressStatus::Deferred { next_due: self.now.plus(wait) }
     }
 
     /// Like [`Self::retry_after`], but lets the members of a large alias become due together.
-    fn retry_in_step(&self, address: &Address, wait: Duration) -> Verdict {
+    fn retry_in_step(&self, address: &Address, wait: Duration) -> AddressStatus {
         let hundreds = u32::try_from(address.alias_size / 100).unwrap_or(u32::MAX);
         let step = (ALIAS_RETRY_STEP * hundreds).min(wait / 2).as_millis();
         let step = u64::try_from(step).unwrap_or(0).max(1);
-        Verdict::Deferred { next_due: UnixMs(self.now.plus(wait).0.next_multiple_of(step)) }
+        AddressStatus::Deferred { next_due: UnixMs(self.now.plus(wait).0.next_multiple_of(step)) }
     }
 
     /// Turns a failure into a deferral with a temporary status code.
@@ -231,18 +231,20 @@ impl AttemptContext<'_> {
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
             RecipientResult::Delivered(what) => {
-                (Verdict::Delivered, what.text, remote_status.unwrap_or(Status::SUCCESS))
+                (AddressStatus::Delivered, what.text, remote_status.unwrap_or(Status::SUCCESS))
             }
-            RecipientResult::Failed(why) => {
-                (Verdict::Failed, why.text, status.or(remote_status).unwrap_or(Status::UNDEFINED))
-            }
+            RecipientResult::Failed(why) => (
+                AddressStatus::Failed,
+                why.text,
+                status.or(remote_status).unwrap_or(Status::UNDEFINED),
+            ),
             RecipientResult::Unread(text) => {
                 let wait = self.retry_wait(address, &error).unwrap_or(UNREAD_RETRY);
                 (self.retry_after(wait), text, Status::SYSTEM.in_class(4))
             }
             RecipientResult::Suspended { text, until, .. } => {
                 let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
-                (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
+                (AddressStatus::Deferred { next_due }, text, Status::NOT_ACCEPTING)
             }
             RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
                 let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
@@ -257,13 +259,13 @@ impl AttemptContext<'_> {
                         let is_specific = remote_status.is_some() || status.is_permanent();
                         let status = if is_specific { status } else { Status::EXPIRED };
                         let text = format!("retry timeout exceeded; last: {text}");
-                        (Verdict::Failed, text, status)
+                        (AddressStatus::Failed, text, status)
                     }
                 }
             }
         };
         let judged = RetryDecision { verdict, text: printable(&text), status, reason, reply };
-        if judged.verdict != Verdict::Failed {
+        if judged.verdict != AddressStatus::Failed {
             return Some(judged);
         }
         if self.soft_bounces() {
@@ -296,7 +298,7 @@ impl AttemptContext<'_> {
     ) -> RetryDecision {
         let Some(protected) = &plan.protected else { return judged };
         let Some(grace) = protected.grace_of(&address.key) else { return judged };
-        if judged.verdict != Verdict::Failed {
+        if judged.verdict != AddressStatus::Failed {
             return judged;
         }
         match found_by {
@@ -305,7 +307,7 @@ impl AttemptContext<'_> {
         }
         let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
         RetryDecision {
-            verdict: Verdict::Deferred { next_due },
+            verdict: AddressStatus::Deferred { next_due },
             text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
             status: judged.status.in_class(4),
             reason: Reason::Suspended { rule: grace.suspension.rule },
@@ -381,10 +383,10 @@ fn default_status(cause: Cause) -> Status {
 }
 
 /// Value of a metric's label `result`.
-pub(crate) fn metric_label(verdict: &Verdict) -> &'static str {
+pub(crate) fn metric_label(verdict: &AddressStatus) -> &'static str {
     match verdict {
-        Verdict::Delivered => "delivered",
-        Verdict::Failed => "failed",
-        Verdict::Deferred { .. } => "deferred",
+        AddressStatus::Delivered => "delivered",
+        AddressStatus::Failed => "failed",
+        AddressStatus::Deferred { .. } => "deferred",
     }
 }

@@ -10,7 +10,7 @@ use ppsw_base::{Blame, MutexExt as _};
 use ppsw_client::envelope::RecipientResult;
 use ppsw_mail::message::Status;
 use ppsw_policy::retry::DeliveryError;
-use ppsw_spool::queue::Verdict;
+use ppsw_spool::queue::AddressStatus;
 use ppsw_sys::limits::FENCE_POLL;
 
 use super::{
@@ -115,7 +115,7 @@ pub(crate) fn add_warnings_and_expiries(
         if !expiry.is_zero() && !warning.is_zero() {
             continue;
         }
-        let still_due = Verdict::Deferred { next_due: attempted.now };
+        let still_due = AddressStatus::Deferred { next_due: attempted.now };
         let mut result = AddressResult {
             status: Status::NOT_ACCEPTING,
             router: delivery.destination.router.clone(),
@@ -125,7 +125,7 @@ pub(crate) fn add_warnings_and_expiries(
         let answer = RecipientResult::deferred(wait.reason.clone());
         if expiry.is_zero()
             && let Some(decision) = attempted.apply_retry_rules(address, answer, None, None)
-            && decision.verdict == Verdict::Failed
+            && decision.verdict == AddressStatus::Failed
         {
             let RetryDecision { verdict, text, status, .. } = decision;
             result = AddressResult { verdict, text, status, ..result };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ppsw_base::{MutexExt as _, Reason};
-use ppsw_spool::queue::{MessageState, Outcome, Verdict};
+use ppsw_spool::queue::{AddressStatus, AttemptOutcome, MessageState};
 use ppsw_sys::limits::FENCE_POLL;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -112,7 +112,7 @@ impl Attempt<'_> {
     /// results are forwarded to it.
     async fn park(&self) {
         let mut ledger = self.ledger.lock().await;
-        let verdict = Verdict::Deferred { next_due: self.now().plus(PARKING) };
+        let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING) };
         let mut results = Vec::new();
         for round in self.running.rounds() {
             for address in round.unrecorded_after_final_dot() {
@@ -124,7 +124,7 @@ impl Attempt<'_> {
         if results.is_empty() {
             return;
         }
-        let outcome = Outcome { partial: true, ..outcome_of(self.first.id, &results) };
+        let outcome = AttemptOutcome { partial: true, ..outcome_of(self.first.id, &results) };
         ledger.is_message_stale = true;
         if let Err(why) = record(self.replica, &*self.context.deps.forward, outcome).await {
             warn!(id = %self.first.id, "cannot record that an answer is still to come: {why}");

@@ -8,7 +8,7 @@ use ppsw_mail::{
     AddrSpec, escaped_address,
     message::{
         Authors, Header, HeaderBuilder,
-        change::{Addition, NewAuthor, Obstacle, Purpose, replace_author},
+        change::{Addition, AdditionError, NewAuthor, Purpose, replace_author},
         scan_header,
     },
 };
@@ -90,11 +90,11 @@ impl Outgoing<'_> {
     ) -> Result<bool, LogError> {
         let what = if addition.purpose == Purpose::Banner { "banner" } else { "disclaimer" };
         let added = match self.was_too_large {
-            true => Err(Obstacle::TooLarge),
+            true => Err(AdditionError::TooLarge),
             false => copy.add_to_body(self.replica, self.message, addition).await?,
         };
         match added {
-            Ok(None) | Err(Obstacle::Present) => {}
+            Ok(None) | Err(AdditionError::Present) => {}
             Ok(Some(obstacle)) => {
                 self.log(format_args!("adds no {what} to one alternative: {obstacle}"))
             }

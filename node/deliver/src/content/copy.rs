@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes};
 use ppsw_client::traits::BodySource;
 use ppsw_mail::message::{
     Header, LongLineScan, MimeScan, SignatureScan,
-    change::{Addition, BodyEdit, BodyEditor, Obstacle, Survey},
+    change::{Addition, AdditionError, BodyEdit, BodyEditor, Survey},
     header_and_body,
 };
 use ppsw_spool::{
@@ -65,7 +65,7 @@ impl MessageCopy {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         addition: Addition<'_>,
-    ) -> Result<Result<Option<Obstacle>, Obstacle>, LogError> {
+    ) -> Result<Result<Option<AdditionError>, AdditionError>, LogError> {
         let (header, _) = header_and_body(&self.fields);
         let stored_body = Self { replaced_bytes: self.replaced_bytes, ..Self::default() };
 

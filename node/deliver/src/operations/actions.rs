@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use ppsw_client::{commands::is_sendable, envelope::Rcpt};
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_observe::maillog::OperatorEvent;
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::{Outcome, QueuedMessage, Replica, Schedule, Verdict},
+    queue::{AddressStatus, AttemptOutcome, QueuedMessage, Replica, Schedule},
 };
 use ppsw_sys::limits::OPERATE_TIMEOUT;
 
@@ -37,7 +37,7 @@ pub(crate) async fn redirect(
     message: &QueuedMessage,
     recipients: &[u32],
     to: &str,
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) -> Result<(), OperationError> {
     if !is_sendable(to) {
         return Err(OperationError::InvalidAddress(to.to_owned()));
@@ -70,7 +70,7 @@ pub(crate) async fn give_up(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) -> Result<(), OperationError> {
     let (notifies_sender, text) = match wanted.verb {
         Verb::Bounce if message.envelope.sender.is_empty() => {
@@ -86,7 +86,7 @@ pub(crate) async fn give_up(
         open_recipients(message, recipients).map(|(number, _)| number).collect();
     let results: Vec<_> =
         finished.iter().map(|number| operator_result(message, *number, text)).collect();
-    let mut outcome = Outcome { finished, ..outcome_of(message.id, &results) };
+    let mut outcome = AttemptOutcome { finished, ..outcome_of(message.id, &results) };
 
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
@@ -118,7 +118,10 @@ pub(crate) async fn give_up(
 }
 
 /// Records the outcome of an operator's verb.
-pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), OperationError> {
+pub(crate) async fn record(
+    replica: &Arc<Replica>,
+    outcome: AttemptOutcome,
+) -> Result<(), OperationError> {
     replica.record(outcome, OPERATE_TIMEOUT).await?;
     Ok(())
 }
@@ -127,7 +130,7 @@ pub(crate) fn log_operator(
     context: &DeliveryContext,
     message: &QueuedMessage,
     recipients: &[u32],
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) {
     let mut addresses = Vec::new();
     if wanted.verb.is_about_recipients() {
@@ -154,7 +157,7 @@ pub(crate) fn log_operator(
 pub(crate) fn open_recipients<'a>(
     message: &'a QueuedMessage,
     recipients: &'a [u32],
-) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::Attempt)> {
+) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::RecipientEntry)> {
     recipients.iter().filter_map(|number| {
         let attempt = message.recipients.get(*number as usize)?;
         if attempt.is_open() { Some((*number, attempt)) } else { None }
@@ -179,7 +182,7 @@ fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressR
         alias_size: 1,
         schedule: Schedule::default(),
     };
-    AddressResult::without_host(address, Verdict::Failed, text.to_owned())
+    AddressResult::without_host(address, AddressStatus::Failed, text.to_owned())
 }
 
 /// Turns the queue's answer to a change into a result. A refusal is an error.

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{MessageId, UnixMs};
-use ppsw_control::{Recall, Verb, Wanted};
+use ppsw_control::{DestinationAction, QueueAction, Verb};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
 use ppsw_sys::limits::OPERATE_TIMEOUT;
@@ -36,7 +36,7 @@ impl Deliverer {
         replica: &Arc<Replica>,
         id: MessageId,
         recipients: &[u32],
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<(), String> {
         self.apply_verb(replica, id, recipients, wanted).await.map_err(|error| error.to_string())
     }
@@ -46,7 +46,7 @@ impl Deliverer {
         replica: &Arc<Replica>,
         id: MessageId,
         recipients: &[u32],
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<(), OperationError> {
         // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
         let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
@@ -126,7 +126,11 @@ impl Deliverer {
     }
 
     /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
-    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: DestinationAction,
+    ) -> Vec<pb::Remembered> {
         let mut found =
             self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, recall);
         found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, recall));

@@ -10,7 +10,7 @@ use std::{
 
 use futures::{StreamExt as _, stream};
 use ppsw_base::{Origin, Quarantine};
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_filter::{Facts, Filters};
 use ppsw_observe::maillog::{MailLog, OperatorEvent};
 use ppsw_policy::{Configuration, Edit, EnvelopeAddress, Filter, FilterResult, Verdict};
@@ -82,7 +82,7 @@ impl Rechecker {
         };
         let result = match checked {
             RecheckResult::Clean(reason) => {
-                let wanted = Wanted { verb: Verb::Release, by: BY.to_owned(), reason };
+                let wanted = QueueAction { verb: Verb::Release, by: BY.to_owned(), reason };
                 self.deliverer.operate(partition, message.id, &[], &wanted).await
             }
             RecheckResult::Suspicious(quarantine) => {

@@ -6,10 +6,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{Envelope, FilterVerdict, Reason};
 use ppsw_client::traits::BodySource;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
-use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_spool::queue::{
+    AddressOutcome, AddressStatus, AttemptOutcome, BodyReader, QueuedMessage, Replica,
+};
 
 use super::{
     actions::{log_operator, open_recipients, record},
@@ -47,7 +49,7 @@ pub(crate) async fn release_copy(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
-    wanted: &Wanted,
+    wanted: &QueueAction,
 ) -> Result<(), OperationError> {
     let original = &message.envelope;
     let is_infected =
@@ -87,14 +89,20 @@ pub(crate) async fn release_copy(
 
     let results = open.iter().map(|(number, attempt)| {
         let text = format!("released as {id}");
-        Delivered::of_recipient(*number, attempt, Verdict::Delivered, text, Reason::Other)
+        AddressOutcome::of_recipient(
+            *number,
+            attempt,
+            AddressStatus::Delivered,
+            text,
+            Reason::Other,
+        )
     });
-    let outcome = Outcome {
+    let outcome = AttemptOutcome {
         message: message.id,
         results: results.collect(),
         finished: open.iter().map(|(number, _)| *number).collect(),
         creates: vec![copy.clone()],
-        ..Outcome::default()
+        ..AttemptOutcome::default()
     };
     let completes = completes(message, &outcome);
     record(replica, outcome).await?;

@@ -7,7 +7,7 @@ use ppsw_base::{Reason, UnixMs};
 use ppsw_control::{ActiveRules, Order, Suspension, Verb};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::route::Destination;
-use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_spool::queue::{AddressOutcome, AddressStatus, AttemptOutcome, QueuedMessage, Replica};
 use ppsw_sys::limits::OPERATE_TIMEOUT;
 use tracing::warn;
 
@@ -124,11 +124,17 @@ pub(crate) async fn wait_for_unlock(
         if !attempt.is_open() {
             continue;
         }
-        let verdict = Verdict::Deferred { next_due };
+        let verdict = AddressStatus::Deferred { next_due };
         let text = text.clone();
-        results.push(Delivered::of_recipient(recipient, attempt, verdict, text, Reason::Locked));
+        results.push(AddressOutcome::of_recipient(
+            recipient,
+            attempt,
+            verdict,
+            text,
+            Reason::Locked,
+        ));
     }
-    let outcome = Outcome { message: message.id, results, ..Outcome::default() };
+    let outcome = AttemptOutcome { message: message.id, results, ..AttemptOutcome::default() };
     if let Err(why) = record(replica, &*context.deps.forward, outcome).await {
         warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
         return Some(AttemptEnd::Postponed);

@@ -19,7 +19,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::{Options, retry::DeliveryError};
-use ppsw_spool::queue::{Created, Outcome, Verdict};
+use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created};
 
 use crate::attempt::{
     dsn_options::{ReportedName, notify_of, reported_name, sender_for},
@@ -143,20 +143,20 @@ impl AttemptContext<'_> {
             }
             for confirmed in &address.success_recipients {
                 let kind = match (&result.verdict, result.success_report) {
-                    (Verdict::Delivered, Some(_)) | (Verdict::Failed, _)
+                    (AddressStatus::Delivered, Some(_)) | (AddressStatus::Failed, _)
                         if confirmed.is_expanded =>
                     {
                         Kind::Expanded
                     }
-                    (Verdict::Delivered, Some(kind)) => kind,
+                    (AddressStatus::Delivered, Some(kind)) => kind,
                     _ => continue,
                 };
                 let number = confirmed.recipient;
                 collected.add(kind, sender, reported_name(message, number), number, result);
             }
             let kind = match (&result.verdict, delayed) {
-                (Verdict::Failed, _) => Kind::Failed,
-                (Verdict::Deferred { .. }, Some(delayed)) => delayed,
+                (AddressStatus::Failed, _) => Kind::Failed,
+                (AddressStatus::Deferred { .. }, Some(delayed)) => delayed,
                 _ => continue,
             };
             let to = &address.return_path;
@@ -179,7 +179,7 @@ impl AttemptContext<'_> {
     fn give_up_time(&self, results: &[AddressResult]) -> UnixMs {
         let mut longest = Duration::ZERO;
         for result in results {
-            if matches!(result.verdict, Verdict::Deferred { .. }) {
+            if matches!(result.verdict, AddressStatus::Deferred { .. }) {
                 let rule =
                     self.routing.retry(&result.address.rcpt.address, &DeliveryError::default());
                 longest = longest.max(rule.expires_after());
@@ -191,7 +191,7 @@ impl AttemptContext<'_> {
     /// Adds those reports to an outcome to which their addressees are entitled.
     pub(crate) fn attach_reports(
         &self,
-        outcome: &mut Outcome,
+        outcome: &mut AttemptOutcome,
         wanted: Vec<RequestedReport>,
         original: &ReturnedMessage,
         new_id: &dyn Fn() -> Option<MessageId>,

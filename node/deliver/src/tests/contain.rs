@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::MessageId;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_kit::scripted::{Script, Server};
 use ppsw_policy::route::Protocol;
 use ppsw_spool::{limits::TAKEOVER_GRACE, queue::MessageState};
@@ -15,7 +15,7 @@ use super::{
 };
 
 async fn operate(setting: &Setting, id: MessageId, verb: Verb) -> Result<(), String> {
-    let wanted = Wanted { verb, by: "anna".to_owned(), reason: "poison".to_owned() };
+    let wanted = QueueAction { verb, by: "anna".to_owned(), reason: "poison".to_owned() };
     setting.deliverer.operate(&setting.queue, id, &[0], &wanted).await
 }
 

@@ -13,7 +13,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::Status;
 use ppsw_client::{
-    connect::{Connector, Dialler, ExitNode, Stream, TcpConnector},
+    connect::{Connector, Dialer, ExitNode, Stream, TcpConnector},
     envelope::{DeliveryAnswer, Mail, RecipientResult},
 };
 use ppsw_control::Lenders;
@@ -67,7 +67,7 @@ struct Network {
 }
 
 #[async_trait]
-impl Dialler for Network {
+impl Dialer for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,

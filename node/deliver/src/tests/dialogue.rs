@@ -14,11 +14,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::SystemClock;
 use ppsw_client::{
-    connect::{Connector, Dialler, Stream, TcpConnector},
+    connect::{Connector, Dialer, Stream, TcpConnector},
     envelope::{DeliveryAnswer, Mail, Rcpt, RecipientResult},
     traits::{BodySource, Fence},
 };
-use ppsw_kit::scripted::{At, Script, Server};
+use ppsw_kit::scripted::{CloseAt, Script, Server};
 use ppsw_policy::{
     retry::{Cause, RULE_OTHERS, Stage},
     route::{ClientOptions, Destination, Host, Protocol, Tls},
@@ -223,7 +223,15 @@ async fn refusals_fail_or_defer_by_their_code() {
 #[tokio::test]
 async fn lost_connection_defers_at_every_stage() {
     for ehlo in [Script::default().ehlo, "250 here"] {
-        let stages = [At::Greeting, At::Ehlo, At::Mail, At::Rcpt, At::Data, At::InData, At::Dot];
+        let stages = [
+            CloseAt::Greeting,
+            CloseAt::Ehlo,
+            CloseAt::Mail,
+            CloseAt::Rcpt,
+            CloseAt::Data,
+            CloseAt::InData,
+            CloseAt::Dot,
+        ];
         for at in stages {
             let script = Script { ehlo, close: Some(at), ..Script::default() };
             let (answers, server) = answers(script, &["a@y", "b@y"]).await;
@@ -231,8 +239,8 @@ async fn lost_connection_defers_at_every_stage() {
             let elsewhere = matches!(answers[0], RecipientResult::Deferred { elsewhere: true, .. });
             // The client sends such a small body, with its final dot, before it sees the closed
             // connection.
-            assert_eq!(elsewhere, !matches!(at, At::InData | At::Dot), "{at:?}");
-            assert_eq!(server.complete().len(), usize::from(at == At::Dot));
+            assert_eq!(elsewhere, !matches!(at, CloseAt::InData | CloseAt::Dot), "{at:?}");
+            assert_eq!(server.complete().len(), usize::from(at == CloseAt::Dot));
         }
     }
 }
@@ -247,7 +255,7 @@ async fn answers_tell_the_cause_to_the_retry_rules() {
     let throttled = |to| Cause::Throttled { to, code: 421, is_of_rate: false };
     let base = Script::default;
     for (script, expected) in [
-        (Script { close: Some(At::Mail), ..base() }, Cause::LostConnection),
+        (Script { close: Some(CloseAt::Mail), ..base() }, Cause::LostConnection),
         (Script { greeting: "421 busy", ..base() }, throttled(None)),
         (Script { mail: "451 no", ..base() }, reply(Stage::Mail, 451, false)),
         (Script { rcpt: vec![("", "452 4.2.2 full")], ..base() }, reply(Stage::Rcpt, 452, true)),
@@ -306,8 +314,8 @@ async fn next_host_is_asked_after_a_temporary_failure() {
     let body = b"line\r\n".repeat(2_000_000);
     for script in [
         Script { greeting: "421 busy", ..Script::default() },
-        Script { close: Some(At::InData), ..Script::default() },
-        Script { close: Some(At::Rcpt), ..Script::default() },
+        Script { close: Some(CloseAt::InData), ..Script::default() },
+        Script { close: Some(CloseAt::Rcpt), ..Script::default() },
         Script { mail: "450 later", ..Script::default() },
     ] {
         let bad = Server::start(script).await;
@@ -322,7 +330,7 @@ async fn next_host_is_asked_after_a_temporary_failure() {
     // may have the message.
     for script in [
         Script { rcpt: vec![("", "550 no")], ..Script::default() },
-        Script { close: Some(At::Dot), ..Script::default() },
+        Script { close: Some(CloseAt::Dot), ..Script::default() },
     ] {
         let bad = Server::start(script).await;
         let good = Server::start(Script::default()).await;
@@ -391,7 +399,7 @@ struct Pipe {
 impl Connector for Pipe {}
 
 #[async_trait]
-impl Dialler for Pipe {
+impl Dialer for Pipe {
     async fn connect(
         &self,
         _: Option<IpAddr>,

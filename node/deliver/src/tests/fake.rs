@@ -33,7 +33,7 @@ use ppsw_proto::otlp::Span;
 use ppsw_signing::sign::Keys;
 use ppsw_spool::{
     group::Reply,
-    queue::{Created, Outcome, QueuedMessage, Replica, memory::MemoryGroup},
+    queue::{AttemptOutcome, Created, QueuedMessage, Replica, memory::MemoryGroup},
 };
 use ppsw_sys::load::{Load, LoadAverage};
 use tokio::sync::mpsc;
@@ -142,12 +142,17 @@ impl Router for Fixed {
 #[derive(Default)]
 pub(super) struct Forwarded {
     pub(super) refusals: Mutex<u32>,
-    pub(super) outcomes: Mutex<Vec<Outcome>>,
+    pub(super) outcomes: Mutex<Vec<AttemptOutcome>>,
 }
 
 #[async_trait]
 impl Forward for Forwarded {
-    async fn forward(&self, _: PartitionId, outcome: Outcome, _: Duration) -> Result<(), String> {
+    async fn forward(
+        &self,
+        _: PartitionId,
+        outcome: AttemptOutcome,
+        _: Duration,
+    ) -> Result<(), String> {
         let mut refusals = self.refusals.lock().unwrap();
         if *refusals > 0 {
             *refusals -= 1;
@@ -366,7 +371,7 @@ impl Setting {
         panic!("not so after 15 s: {what}; outcomes: {:#?}", self.outcomes());
     }
 
-    pub(super) fn outcomes(&self) -> Vec<Outcome> {
+    pub(super) fn outcomes(&self) -> Vec<AttemptOutcome> {
         self.group.outcomes()
     }
 

@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::SystemClock;
 use ppsw_client::{
-    connect::{Connector, Dialler, Stream, TcpConnector},
+    connect::{Connector, Dialer, Stream, TcpConnector},
     envelope::{Mail, RecipientResult},
 };
 use ppsw_kit::scripted::{Script, Server};
@@ -28,7 +28,7 @@ struct Machine {
 impl Connector for Machine {}
 
 #[async_trait]
-impl Dialler for Machine {
+impl Dialer for Machine {
     async fn connect(
         &self,
         from: Option<IpAddr>,
@@ -115,7 +115,7 @@ struct TwoServers {
 impl Connector for TwoServers {}
 
 #[async_trait]
-impl Dialler for TwoServers {
+impl Dialer for TwoServers {
     async fn connect(
         &self,
         from: Option<IpAddr>,

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use mail_parser::MessageParser;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_kit::scripted::{Script, Server};
 use ppsw_policy::route::{Protocol, RouteResult};
-use ppsw_spool::queue::{MessageState, RecipientState, Verdict};
+use ppsw_spool::queue::{AddressStatus, MessageState, RecipientState};
 use tokio::sync::Notify;
 
 use super::{
@@ -14,8 +14,8 @@ use super::{
     fake::{Setting, Table, deliver_to, target},
 };
 
-fn wanted(verb: Verb) -> Wanted {
-    Wanted { verb, by: "anna".to_owned(), reason: "why\nnot".to_owned() }
+fn wanted(verb: Verb) -> QueueAction {
+    QueueAction { verb, by: "anna".to_owned(), reason: "why\nnot".to_owned() }
 }
 
 /// Routes that defer these addresses.
@@ -39,7 +39,7 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
     let outcome = setting.outcomes().remove(1);
     assert_eq!((outcome.finished.as_slice(), outcome.creates.len()), (&[0][..], 1));
     assert_eq!(outcome.results.len(), 1);
-    assert_eq!(outcome.results[0].verdict, Verdict::Failed);
+    assert_eq!(outcome.results[0].verdict, AddressStatus::Failed);
     let report = &outcome.creates[0];
     let bounce = report.id;
     let envelope = &report.envelope;

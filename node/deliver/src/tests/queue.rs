@@ -7,11 +7,11 @@ use std::{
 
 use mail_parser::MessageParser;
 use ppsw_base::{Envelope, Recipient, UnixMs};
-use ppsw_kit::scripted::{At, Script, Server};
+use ppsw_kit::scripted::{CloseAt, Script, Server};
 use ppsw_policy::route::{Protocol, RouteResult, Target};
 use ppsw_spool::{
     group::ProposeError,
-    queue::{Delivered, Outcome, RecipientState, Verdict},
+    queue::{AddressOutcome, AddressStatus, AttemptOutcome, RecipientState},
 };
 use tokio::sync::Notify;
 
@@ -331,18 +331,18 @@ async fn deliveries_recorded_by_a_former_leader_are_not_repeated() {
     let id = setting.put(1, "s@x", &["a@y", "b@y"]);
     let in_data = |n| server.commands().iter().filter(|c| *c == "DATA").count() == n;
     setting.until("data", || in_data(1)).await;
-    let delivered = Delivered {
+    let delivered = AddressOutcome {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         recipient: 0,
         address: "a@y".into(),
-        verdict: Verdict::Delivered,
+        verdict: AddressStatus::Delivered,
         text: String::new(),
         host: String::new(),
         began: None,
         has_siblings: false,
     };
-    setting.group.record(&Outcome {
+    setting.group.record(&AttemptOutcome {
         message: id,
         results: vec![delivered],
         finished: vec![0],
@@ -383,13 +383,13 @@ async fn outcome_is_recorded_before_anything_else_happens() {
 
 #[tokio::test]
 async fn missing_reply_to_the_final_dot_defers() {
-    let server = Server::start(Script { close: Some(At::Dot), ..Script::default() }).await;
+    let server = Server::start(Script { close: Some(CloseAt::Dot), ..Script::default() }).await;
     let there = destination(&[&server], Protocol::Smtp);
     let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
     setting.put(1, "s@x", &["a@y"]);
     setting.until("tried", || setting.outcomes().len() == 1).await;
     let verdict = setting.outcomes()[0].results[0].verdict.clone();
-    assert_eq!(verdict, Verdict::Deferred { next_due: UnixMs(START).plus(15 * MINUTE) });
+    assert_eq!(verdict, AddressStatus::Deferred { next_due: UnixMs(START).plus(15 * MINUTE) });
 }
 
 #[tokio::test]

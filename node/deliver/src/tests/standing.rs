@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{Envelope, Origin, Recipient};
-use ppsw_control::{ActiveRules, Locks, Verb, Wanted};
+use ppsw_control::{ActiveRules, Locks, QueueAction, Verb};
 use ppsw_kit::scripted::{Script, Server};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::{OperateRequest, QueueFilter, QueueVerb, StandingRule, UserLock};
@@ -131,7 +131,7 @@ async fn mail_of_a_locked_user_waits() {
     let waiting = setting.queue.get(first).unwrap();
     assert_eq!(waiting.recipients[0].last_error, "user anna is locked by bo: spam");
     let operate = async |id, verb| {
-        let wanted = Wanted { verb, by: "bo".to_owned(), reason: String::new() };
+        let wanted = QueueAction { verb, by: "bo".to_owned(), reason: String::new() };
         setting.deliverer.operate(&setting.queue, id, &[0], &wanted).await
     };
     assert!(operate(second, Verb::Retry).await.unwrap_err().contains("ppswctl user unlock"));

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::SystemClock;
 use ppsw_client::{
-    connect::{Connector, Dialler, Stream},
+    connect::{Connector, Dialer, Stream},
     envelope::{Mail, Rcpt, RecipientResult},
     traits::{BodySource, NoFence},
 };
@@ -35,7 +35,7 @@ struct Tired(usize);
 impl Connector for Tired {}
 
 #[async_trait]
-impl Dialler for Tired {
+impl Dialer for Tired {
     async fn connect(
         &self,
         _: Option<IpAddr>,

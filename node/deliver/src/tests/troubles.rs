@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
 use ppsw_base::Clock as _;
-use ppsw_control::{Recall, Verb};
+use ppsw_control::{DestinationAction, Verb};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::{Destination, Target};
 
@@ -270,11 +270,12 @@ async fn slowdown_reaches_nodes_with_the_same_address_but_not_our_own_domain_unt
     pass(0.5).await;
     let count = |to| second.delivered().iter().filter(|seen| seen.recipient() == to).count();
     assert_eq!((count("u@far"), count("u@own.example")), (1, 10));
-    let forgotten = second.setting.deliverer.list_or_clear_hints("MX.far", Recall::Forget);
+    let forgotten =
+        second.setting.deliverer.list_or_clear_hints("MX.far", DestinationAction::Forget);
     assert!(forgotten[0].reason.contains("4.7.28"), "{forgotten:?}");
     pass(0.5).await;
     assert_eq!(
-        (count("u@far"), second.setting.deliverer.list_or_clear_hints("", Recall::Show)),
+        (count("u@far"), second.setting.deliverer.list_or_clear_hints("", DestinationAction::Show)),
         (10, vec![])
     );
 }
@@ -418,7 +419,10 @@ async fn mail_follows_when_its_host_is_back_unless_it_is_held() {
         (0..50).map(|user| site.send("s@x", &[&format!("u{user}@far")], "")).collect();
     pass(10.0).await;
     assert!(last_error(&site, numbers[49]).contains("retry time not reached for host mx.far"));
-    assert_eq!(site.setting.deliverer.list_or_clear_hints("far", Recall::Show)[0].kind, "down");
+    assert_eq!(
+        site.setting.deliverer.list_or_clear_hints("far", DestinationAction::Show)[0].kind,
+        "down"
+    );
     site.operate(numbers[0], Verb::Hold).await.unwrap();
     pass(17.0).await;
     assert_eq!((site.delivered().len(), site.has_arrived(numbers[0])), (49, false));

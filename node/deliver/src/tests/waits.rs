@@ -10,7 +10,9 @@ use ppsw_control::Verb;
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::RouteResult;
 use ppsw_proto::control::QueueVerb;
-use ppsw_spool::queue::{Delivered, FinalAddress, MessageState, Outcome, Verdict, WAITS_VERSION};
+use ppsw_spool::queue::{
+    AddressOutcome, AddressStatus, AttemptOutcome, FinalAddress, MessageState, WAITS_VERSION,
+};
 
 use super::{
     fake::{Table, id, target},
@@ -230,14 +232,14 @@ async fn mail_follows_a_host_that_an_earlier_leader_could_not_reach() {
     let site = Site::new(table(&[]), |_, seen| (seen.at.as_secs() < 20).then(|| CLOSED.to_owned()));
     let setting = &site.setting;
     let message = id(site.send(SENDER, &["0@far", "1@far"], ""));
-    let verdict = Verdict::Deferred { next_due: setting.clock_now().plus(15 * MINUTE) };
+    let verdict = AddressStatus::Deferred { next_due: setting.clock_now().plus(15 * MINUTE) };
     let attempts = &setting.queue.get(message).unwrap().recipients;
     let mut results = Vec::new();
     // The second address may have the message already, so it keeps its retry time.
     let status = Status::BAD_CONNECTION;
     for (number, reason) in [(0, Reason::Unreached { status }), (1, Reason::Local { status })] {
         let attempt = &attempts[number as usize];
-        results.push(Delivered::of_recipient(
+        results.push(AddressOutcome::of_recipient(
             number,
             attempt,
             verdict.clone(),
@@ -245,7 +247,7 @@ async fn mail_follows_a_host_that_an_earlier_leader_could_not_reach() {
             reason,
         ));
     }
-    setting.group.record(&Outcome { message, results, ..Outcome::default() });
+    setting.group.record(&AttemptOutcome { message, results, ..AttemptOutcome::default() });
     // After a crash, the messages that were in flight are suspects, and these take turns after a second one.
     for _ in 0..2 {
         let suspects = vec![id(1), message];

@@ -10,8 +10,8 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::{Envelope, MessageId, Recipient};
-use ppsw_client::connect::{Connector, Dialler, Stream};
-use ppsw_control::{Verb, Wanted};
+use ppsw_client::connect::{Connector, Dialer, Stream};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::{
     Configuration,
@@ -80,7 +80,7 @@ struct Network(Arc<World>);
 impl Connector for Network {}
 
 #[async_trait]
-impl Dialler for Network {
+impl Dialer for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,
@@ -303,7 +303,7 @@ impl Site {
         recipient: u32,
         verb: Verb,
     ) -> Result<(), String> {
-        let wanted = Wanted { verb, by: "test".into(), reason: String::new() };
+        let wanted = QueueAction { verb, by: "test".into(), reason: String::new() };
         let (setting, id): (_, MessageId) = (&self.setting, id(number));
         setting.deliverer.operate(&setting.queue, id, &[recipient], &wanted).await
     }

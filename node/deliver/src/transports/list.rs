@@ -9,7 +9,9 @@ use ppsw_client::{
     traits::Fence,
 };
 use ppsw_mail::message::Status;
-use ppsw_spool::queue::{Created, Outcome, QueuedMessage, RecordError, Replica, Verdict};
+use ppsw_spool::queue::{
+    AddressStatus, AttemptOutcome, Created, QueuedMessage, RecordError, Replica,
+};
 use tracing::error;
 
 use crate::{
@@ -59,7 +61,7 @@ pub(crate) async fn deliver_to_list(
         duration,
         status: Status::SUCCESS,
         success_report: Some(success_report_kind(delivery.destination.protocol)),
-        ..AddressResult::without_host(address.clone(), Verdict::Delivered, text)
+        ..AddressResult::without_host(address.clone(), AddressStatus::Delivered, text)
     };
     let attempted = context.attempt_context(message, routing);
     let answer = tokio::select! {
@@ -85,7 +87,7 @@ async fn queue_list_messages(
     let id = attempted.message.id;
     let results = [result];
     let outcome = outcome_of(id, &results);
-    let mut outcome = Outcome { creates: made, partial: true, ..outcome };
+    let mut outcome = AttemptOutcome { creates: made, partial: true, ..outcome };
     if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
         return cannot_queue(id, why.to_string());
     }

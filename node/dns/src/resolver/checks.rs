@@ -14,7 +14,7 @@ use hickory_resolver::{
 };
 use ppsw_base::MutexExt as _;
 use ppsw_control::limits::SELF_CHECK_TIMEOUT;
-use ppsw_healing::{fitness::MISSING_NAME, names::Answer};
+use ppsw_healing::{fitness::MISSING_NAME, names::DnsAnswer};
 use ppsw_proto::control::{FaultKind, SelfCheck};
 use tokio::time::timeout;
 
@@ -47,16 +47,16 @@ pub(super) struct Outage {
     is_confirmed: bool,
 }
 
-pub(super) fn answer_of(response: &Response) -> Answer {
+pub(super) fn answer_of(response: &Response) -> DnsAnswer {
     let (code, has_records) = match response {
         Ok(response) => (response.response_code, !response.answers.is_empty()),
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => (none.response_code, false),
-        Err(_) => return Answer::Failure,
+        Err(_) => return DnsAnswer::Failure,
     };
     if code == ResponseCode::NXDomain {
-        return Answer::NoName;
+        return DnsAnswer::NoName;
     }
-    if has_records { Answer::Records } else { Answer::NoRecord }
+    if has_records { DnsAnswer::Records } else { DnsAnswer::NoRecord }
 }
 
 pub(super) fn addresses_in(response: &Response) -> impl Iterator<Item = IpAddr> {
@@ -79,11 +79,11 @@ impl Resolver {
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
         let root = answer_of(&root);
         let own_domain = answer_of(&own_domain);
-        let is_dead = root == Answer::Failure && own_domain == Answer::Failure;
+        let is_dead = root == DnsAnswer::Failure && own_domain == DnsAnswer::Failure;
 
         let mut results = vec![
-            self_check(".", root != Answer::NoName && !is_dead),
-            self_check(domain, own_domain != Answer::NoName && !is_dead),
+            self_check(".", root != DnsAnswer::NoName && !is_dead),
+            self_check(domain, own_domain != DnsAnswer::NoName && !is_dead),
         ];
         let invented: Vec<IpAddr> = addresses_in(&missing).collect();
         // A timeout must not count as a pass, which other nodes would take as proof that their own
@@ -92,8 +92,9 @@ impl Resolver {
             results.push(self_check(MISSING_NAME, invented.is_empty()));
         }
 
-        let denies = root == Answer::NoName;
-        let fails = own_domain == Answer::Failure || root == Answer::Failure && !is_root_refused;
+        let denies = root == DnsAnswer::NoName;
+        let fails =
+            own_domain == DnsAnswer::Failure || root == DnsAnswer::Failure && !is_root_refused;
         *self.findings.locked() = Findings { denies, fails, is_dead, invented };
         results
     }
@@ -122,10 +123,10 @@ impl Resolver {
         let (root, own_domain) = tokio::join!(self.ask_in_time(root), self.ask_in_time(own_domain));
 
         let mut outage = self.outage.locked();
-        outage.has_had_root |= matches!(answer_of(&root), Answer::Records | Answer::NoRecord);
+        outage.has_had_root |= matches!(answer_of(&root), DnsAnswer::Records | DnsAnswer::NoRecord);
         outage.is_confirmed = match (answer_of(&root), answer_of(&own_domain)) {
-            (Answer::Failure, Answer::Failure) => true,
-            (Answer::NoName, Answer::NoName) => outage.has_had_root,
+            (DnsAnswer::Failure, DnsAnswer::Failure) => true,
+            (DnsAnswer::NoName, DnsAnswer::NoName) => outage.has_had_root,
             _ => false,
         };
         (root, own_domain)

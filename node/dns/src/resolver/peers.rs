@@ -29,7 +29,7 @@ use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
 use ppsw_control::Plane;
 use ppsw_healing::{
     fitness,
-    names::{Answer, Health, Question, Verdict},
+    names::{DnsAnswer, Health, Question, ResolverChoice},
 };
 use ppsw_proto::control::{FaultKind, NodeFault, ResolveRequest};
 use ppsw_sys::limits::DNS_QUESTIONS_MAX;
@@ -101,7 +101,7 @@ impl Peers for Plane {
 pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.
-    agreed: Cache<(Query, Care, Answer), ()>,
+    agreed: Cache<(Query, Care, DnsAnswer), ()>,
     /// The last name that only the peers have found, as a sentence without its subject.
     missed: Mutex<Option<(Instant, String)>>,
     /// The peer that answered first last time.
@@ -141,7 +141,7 @@ impl Comparisons {
 /// The answers of the peers to one question.
 #[derive(Default)]
 struct PeerAnswers {
-    answers: Vec<(NodeId, Answer)>,
+    answers: Vec<(NodeId, DnsAnswer)>,
     responses: BTreeMap<NodeId, Response>,
 }
 
@@ -153,7 +153,7 @@ impl PeerAnswers {
         let mut earlier = self.responses.values().map(mail_hosts);
         let differs = !hosts.is_empty()
             && earlier.any(|other| !other.is_empty() && other.is_disjoint(&hosts));
-        let answer = if differs { Answer::OtherRecords } else { answer_of(&response) };
+        let answer = if differs { DnsAnswer::OtherRecords } else { answer_of(&response) };
         self.answers.push((node, answer));
         self.responses.insert(node, response);
     }
@@ -225,12 +225,12 @@ impl Resolver {
         if !peers.may_stand_in() {
             return None;
         }
-        let question = question(query, care, Answer::Failure, self.health(peers));
+        let question = question(query, care, DnsAnswer::Failure, self.health(peers));
         let mut from_peers = self.ask_peers(peers, query, care, question).await;
-        let Verdict::Borrowed(node) = question.judge(&from_peers.answers) else {
+        let ResolverChoice::Borrowed(node) = question.judge(&from_peers.answers) else {
             // Waiting for servers that answer nothing would end with the same error.
             let has_answer =
-                from_peers.answers.iter().any(|(_, answer)| *answer != Answer::Failure);
+                from_peers.answers.iter().any(|(_, answer)| *answer != DnsAnswer::Failure);
             let is_hopeless = has_answer && self.findings.locked().is_dead;
             return if is_hopeless { Some(unreliable()) } else { None };
         };
@@ -250,16 +250,16 @@ impl Resolver {
         let own =
             if health != Health::Sound && self.is_invented(&own) { unreliable() } else { own };
         let question = question(query, care, answer_of(&own), health);
-        if question.own != Answer::Failure {
+        if question.own != DnsAnswer::Failure {
             self.comparisons.is_silent.store(false, Ordering::Relaxed);
         }
 
         let lacks_only_ipv6 =
-            question.own == Answer::NoRecord && query.query_type() == RecordType::AAAA;
+            question.own == DnsAnswer::NoRecord && query.query_type() == RecordType::AAAA;
         // A failure may mean that DNSSEC has exposed a forgery, which a peer might not notice.
-        let may_be_forged = question.own == Answer::Failure && care == Care::Checked;
+        let may_be_forged = question.own == DnsAnswer::Failure && care == Care::Checked;
         let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
-        if question.own == Answer::Records || is_final && question.is_believed() {
+        if question.own == DnsAnswer::Records || is_final && question.is_believed() {
             return own;
         }
         let key = (query.clone(), care, question.own);
@@ -269,15 +269,15 @@ impl Resolver {
 
         let mut from_peers = Box::pin(self.ask_peers(peers, query, care, question)).await;
         match question.judge(&from_peers.answers) {
-            Verdict::Own => {
+            ResolverChoice::Own => {
                 // A denial that nobody has confirmed is compared again the next time.
-                if question.is_settled(&from_peers.answers) || question.own == Answer::Failure {
+                if question.is_settled(&from_peers.answers) || question.own == DnsAnswer::Failure {
                     self.comparisons.agreed.insert(key, ());
                 }
                 own
             }
-            Verdict::Unknown => unreliable(),
-            Verdict::Borrowed(node) => {
+            ResolverChoice::Unknown => unreliable(),
+            ResolverChoice::Borrowed(node) => {
                 if let Some(again) =
                     Box::pin(self.ask_again(query, care, question, &from_peers)).await
                 {
@@ -297,7 +297,7 @@ impl Resolver {
         question: Question,
         from_peers: &PeerAnswers,
     ) -> Option<Response> {
-        if question.own == Answer::Failure {
+        if question.own == DnsAnswer::Failure {
             // Strangers can make a healthy resolver fail.
             if question.health != Health::Sound {
                 self.note_missed("gives no answer for", query, from_peers);
@@ -308,9 +308,11 @@ impl Resolver {
         // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
         let again = timeout(PATIENCE, servers.ask(query, care == Care::Checked)).await.ok()?;
         match answer_of(&again) {
-            Answer::Records if !self.is_invented(&again) => return Some(again),
-            Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, from_peers),
-            Answer::Records | Answer::OtherRecords | Answer::Failure => {}
+            DnsAnswer::Records if !self.is_invented(&again) => return Some(again),
+            DnsAnswer::NoName | DnsAnswer::NoRecord => {
+                self.note_missed("denies", query, from_peers)
+            }
+            DnsAnswer::Records | DnsAnswer::OtherRecords | DnsAnswer::Failure => {}
         }
         None
     }
@@ -322,7 +324,7 @@ impl Resolver {
 
     /// Remembers a name that only the peers have found, for [`Self::fault`].
     fn note_missed(&self, verb: &str, query: &Query, from_peers: &PeerAnswers) {
-        let finders = from_peers.answers.iter().filter(|(_, answer)| *answer == Answer::Records);
+        let finders = from_peers.answers.iter().filter(|(_, answer)| *answer == DnsAnswer::Records);
         let finders: BTreeSet<NodeId> = finders.map(|(node, _)| *node).collect();
         if finders.is_empty() {
             return;
@@ -380,7 +382,7 @@ impl Resolver {
 
         let limit = if is_confirmation { CONFIRMATION_TIMEOUT } else { PEER_TIMEOUT };
         // A name that has failed here is slow everywhere, which says nothing about a peer.
-        if timeout(limit, ask_all).await.is_err() && question.own != Answer::Failure {
+        if timeout(limit, ask_all).await.is_err() && question.own != DnsAnswer::Failure {
             let now = SystemClock.instant();
             self.comparisons.late.locked().extend(waiting.into_iter().map(|node| (node, now)));
         }
@@ -428,7 +430,7 @@ impl Resolver {
     }
 }
 
-fn question(query: &Query, care: Care, own: Answer, health: Health) -> Question {
+fn question(query: &Query, care: Care, own: DnsAnswer, health: Health) -> Question {
     // DNS lists use address records too, but their absence is good news.
     let is_needed = care != Care::Alone;
     let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);

@@ -185,8 +185,7 @@ impl Conversation {
             None => {
                 self.refused.clear();
                 let connection =
-                    Connection::open(&*server.dialler, &server.address, self.filter.timeout)
-                        .await?;
+                    Connection::open(&*server.dialer, &server.address, self.filter.timeout).await?;
                 let link = Link::negotiate(connection, &self.filter).await?;
                 OpenLink { server: Arc::clone(server), link, next_position: CONNECT }
             }

@@ -12,7 +12,7 @@ use super::{
     response,
     step::{Negotiated, Step},
 };
-use crate::{Arrived, Facts, NewBodies, connection::Connection, failure::FilterError};
+use crate::{Facts, NewBodies, StoredBody, connection::Connection, failure::FilterError};
 
 // The commands that are not steps of a session.
 const NEGOTIATE: u8 = b'O';
@@ -35,7 +35,7 @@ pub struct Message<'a> {
     /// The fields, without the empty line after them.
     pub header: &'a [u8],
     /// The empty line and the body.
-    pub body: &'a dyn Arrived,
+    pub body: &'a dyn StoredBody,
     pub new_bodies: &'a dyn NewBodies,
 }
 

@@ -36,7 +36,7 @@ pub struct Milters {
 
 /// A milter's opinion of a message.
 #[derive(Clone, Debug)]
-pub struct Opinion {
+pub struct MilterResult {
     /// The result for all recipients that are not refused.
     pub result: FilterResult,
     /// Refusals of single recipients, by their number, that came too late for the reply to `RCPT`.
@@ -91,9 +91,9 @@ impl Milters {
         filter: &Arc<Filter>,
         facts: &Facts,
         message: Message<'_>,
-    ) -> Opinion {
+    ) -> MilterResult {
         if let Some(discard) = self.discard_before(filter) {
-            return Opinion { result: discard.clone(), refused: Vec::new() };
+            return MilterResult { result: discard.clone(), refused: Vec::new() };
         }
 
         let mut outside_chain = self.begin(filter);
@@ -104,7 +104,7 @@ impl Milters {
         record(filter, &result, begun);
         let refused = milter.refused.clone();
         outside_chain.quit().await;
-        Opinion { result, refused }
+        MilterResult { result, refused }
     }
 
     /// Ends the current message, if there is one, whatever has become of it.

@@ -13,7 +13,7 @@ use tokio::{
 use super::{packet::packet, *};
 use crate::{
     server::lock,
-    testing::{Bodies, dialler, facts},
+    testing::{Bodies, dialer, facts},
 };
 
 /// Returns the packets that answer a command, or none to close the connection. It also gets the letters
@@ -59,7 +59,7 @@ fn say(kind: u8) -> Vec<(u8, &'static [u8])> {
     vec![(kind, b"")]
 }
 
-async fn check(milters: &mut Milters, filter: &Arc<Filter>, new_bodies: &Bodies) -> Opinion {
+async fn check(milters: &mut Milters, filter: &Arc<Filter>, new_bodies: &Bodies) -> MilterResult {
     let body = Bytes::from([&b"\r\n"[..], &[b'x'; 200_000]].concat());
     milters.check(filter, &facts(), Message { header: b"A: 1\r\n", body: &body, new_bodies }).await
 }
@@ -100,7 +100,7 @@ async fn milter_can_change_everything() {
     })
     .await;
     let bodies = Bodies::default();
-    let opinion = check(&mut Milters::new(Filters::new(dialler())), &filter, &bodies).await;
+    let opinion = check(&mut Milters::new(Filters::new(dialer())), &filter, &bodies).await;
     let expected = [
         Edit::AddRecipient(EnvelopeAddress::new("c@example.org")),
         Edit::RemoveRecipient("a@example.org".to_owned()),
@@ -124,12 +124,12 @@ const PICKY: Script = |kind, data, _| match kind {
 async fn refusal_of_a_recipient_stands_and_stops_the_chain() {
     let (first, seen_first) = milter("first", PICKY).await;
     let (second, seen_second) = milter("second", |_, _, _| say(b'c')).await;
-    let mut milters = Milters::new(Filters::new(dialler()));
+    let mut milters = Milters::new(Filters::new(dialer()));
     assert_eq!(envelope(&mut milters, &[Arc::clone(&first), second]).await, [3]);
     assert_eq!(*lock(&seen_first), "CHMRR");
     assert_eq!(*lock(&seen_second), "CHMRT");
 
-    let late = check(&mut Milters::new(Filters::new(dialler())), &first, &Bodies::default()).await;
+    let late = check(&mut Milters::new(Filters::new(dialer())), &first, &Bodies::default()).await;
     assert_eq!(late.result.verdict, Verdict::Accept);
     assert!(matches!(late.refused[..], [(0, FilterResult { verdict: Verdict::Deny(_), .. })]));
 }
@@ -138,7 +138,7 @@ async fn refusal_of_a_recipient_stands_and_stops_the_chain() {
 async fn session_is_told_again_after_a_lost_connection() {
     let script: Script = |_, _, seen| if seen == "CHMRRTL" { Vec::new() } else { say(b'c') };
     let (filter, seen) = milter("m", script).await;
-    let mut milters = Milters::new(Filters::new(dialler()));
+    let mut milters = Milters::new(Filters::new(dialer()));
     assert!(envelope(&mut milters, std::slice::from_ref(&filter)).await.is_empty());
     assert!(check(&mut milters, &filter, &Bodies::default()).await.result.checked);
     assert_eq!(*lock(&seen), "CHMRRTLCHMRRTLNBBBBE");
@@ -147,7 +147,7 @@ async fn session_is_told_again_after_a_lost_connection() {
 #[tokio::test]
 async fn waiting_sessions_leave_room_for_messages() {
     let (filter, _) = milter("m", |_, _, _| say(b'c')).await;
-    let filters = Filters::new(dialler());
+    let filters = Filters::new(dialer());
     let mut sessions = [(); 3].map(|()| Milters::new(filters.clone()));
     for session in &mut sessions {
         assert!(envelope(session, std::slice::from_ref(&filter)).await.is_empty());
@@ -163,7 +163,7 @@ async fn half_a_body_is_never_used() {
     let servers = [filter.servers.clone(), milter("n", script).await.0.servers.clone()].concat();
     let (filter, bodies) =
         (Arc::new(Filter { servers, ..Filter::clone(&filter) }), Bodies::default());
-    let opinion = check(&mut Milters::new(Filters::new(dialler())), &filter, &bodies).await;
+    let opinion = check(&mut Milters::new(Filters::new(dialer())), &filter, &bodies).await;
     assert!(matches!(opinion.result.verdict, Verdict::Defer(_)), "{opinion:?}");
     assert_eq!(*lock(&bodies.0), b"half", "the second server is not asked");
     assert!(lock(&seen).ends_with('E'));

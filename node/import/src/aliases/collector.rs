@@ -6,7 +6,7 @@ use jiff::civil::Date;
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
 use crate::{
-    report::{Outcome, Report, quoted},
+    report::{Report, RowStatus, quoted},
     table::{Line, Table},
 };
 
@@ -119,7 +119,7 @@ impl<'a> Collector<'a> {
         if faults.len() > shown {
             text += &format!("; and {} more", faults.len() - shown);
         }
-        self.report.add(row, Outcome::Invalid, text);
+        self.report.add(row, RowStatus::Invalid, text);
     }
 
     /// Keeps a comment or an empty line.
@@ -132,7 +132,7 @@ impl<'a> Collector<'a> {
         if new.line.is_none() && (!new.name.is_ascii() || new.name.ends_with('.')) {
             let text =
                 format!("{} has unusual characters; check that it is right", quoted(&new.name));
-            self.report.add(new.row, Outcome::Used, text);
+            self.report.add(new.row, RowStatus::Used, text);
         }
 
         let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
@@ -156,7 +156,7 @@ impl<'a> Collector<'a> {
         }
         self.report.add(
             new.row,
-            Outcome::Used,
+            RowStatus::Used,
             format!("{again}, so its mail goes to the addresses of both rows"),
         );
     }

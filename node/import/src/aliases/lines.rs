@@ -4,7 +4,7 @@ use super::collector::{Alias, Collector, UNTIL};
 use crate::{
     delimited::SEPARATORS,
     heading::HEAD_ROWS,
-    report::{Outcome, quoted},
+    report::{RowStatus, quoted},
     scan::{is_special, targets},
     table::{Author, report_comment},
 };
@@ -96,7 +96,7 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
                     "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
                     quoted(key)
                 );
-                aliases.report.add(next_row, Outcome::Used, text);
+                aliases.report.add(next_row, RowStatus::Used, text);
             }
 
             // This also consumes the continuation line itself.
@@ -145,7 +145,7 @@ fn add_entry(
     if key.eq_ignore_ascii_case(aliases.domain) && !value.contains('@') {
         aliases.report.add(
             row,
-            Outcome::Skipped,
+            RowStatus::Skipped,
             "this line declares the domain for Postfix, and is not needed",
         );
         return Ok(());
@@ -161,7 +161,7 @@ fn add_entry(
     if until.is_none() && comment.starts_with(UNTIL) {
         let text =
             format!("{} is only a note; write a last day like {UNTIL}2027-01-31", quoted(comment));
-        aliases.report.add(row, Outcome::Used, text);
+        aliases.report.add(row, RowStatus::Used, text);
     }
 
     let line = if is_table_key { line.map(str::to_owned) } else { None };
@@ -181,7 +181,7 @@ fn add_entry(
                 quoted(key),
                 quoted(user)
             );
-            aliases.report.add(row, Outcome::Used, text);
+            aliases.report.add(row, RowStatus::Used, text);
         }
         alias.targets = items;
     } else {

@@ -8,7 +8,7 @@ use self::collector::Collector;
 pub use self::collector::{UNTIL, alias_line};
 use crate::{
     delimited,
-    error::Unreadable,
+    error::ImportError,
     heading,
     report::Report,
     source::Source,
@@ -19,7 +19,7 @@ use crate::{
 ///
 /// # Errors
 /// The format is unknown, or the file is damaged or too large.
-pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, Unreadable> {
+pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, ImportError> {
     let mut report = Report::default();
     let source = Source::read(file, author, &mut report)?;
     let mut aliases = Collector::new(domain, report);

@@ -5,7 +5,7 @@ use crate::{
     date::{DateOrder, is_date},
     delimited::Row,
     heading::{self, MAIL, Names, Titles},
-    report::{Outcome, quoted},
+    report::{RowStatus, quoted},
     scan::{is_mistyped, targets},
     table::one_line,
 };
@@ -152,7 +152,7 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
         if cells.notes.iter().any(|note| targets(note).is_ok()) {
             aliases.report.add(
                 row.number,
-                Outcome::Used,
+                RowStatus::Used,
                 "the note is an address, which gets no mail; if it should, move it to the targets",
             );
         }
@@ -165,7 +165,7 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
             column + 1,
             quoted(heading.cell(column))
         );
-        aliases.report.add(heading.number, Outcome::Used, text);
+        aliases.report.add(heading.number, RowStatus::Used, text);
     }
 }
 
@@ -225,7 +225,7 @@ fn guess_cells<'a>(row: &'a Row, left: usize, aliases: &mut Collector<'_>) -> Ce
                     "{} is taken for a note; name the columns in a first row, such as alias, targets, until",
                     quoted(cell)
                 );
-                aliases.report.add(row.number, Outcome::Used, text);
+                aliases.report.add(row.number, RowStatus::Used, text);
             }
             cells.notes.push(cell);
         }
@@ -236,7 +236,7 @@ fn guess_cells<'a>(row: &'a Row, left: usize, aliases: &mut Collector<'_>) -> Ce
 fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
     if row.is_comment() {
         let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
-        aliases.report.add(row.number, Outcome::Skipped, text);
+        aliases.report.add(row.number, RowStatus::Skipped, text);
     }
     row.is_comment()
 }

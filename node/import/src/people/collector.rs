@@ -6,9 +6,9 @@ use ppsw_mail::AddrSpec;
 
 use super::{status, torn};
 use crate::{
-    error::Unreadable,
+    error::ImportError,
     heading::Titles,
-    report::{Outcome, Report, quoted},
+    report::{Report, RowStatus, quoted},
     scan::{Mailbox, Scan, is_mistyped, lacks_domain},
     table::{Author, Line, Table, one_line},
 };
@@ -44,7 +44,7 @@ impl Collector {
         match self.rows.entry(AddrSpec::new(address).key()) {
             Entry::Occupied(first) => {
                 let text = format!("{} is already in row {}", quoted(address), first.get());
-                return self.report.add(row, Outcome::Skipped, text);
+                return self.report.add(row, RowStatus::Skipped, text);
             }
             Entry::Vacant(free) => free.insert(row),
         };
@@ -56,7 +56,7 @@ impl Collector {
         if is_unusual && self.author == Author::Manager {
             self.report.add(
                 row,
-                Outcome::Used,
+                RowStatus::Used,
                 format!("{} has unusual characters; check that it is right", quoted(address)),
             );
         }
@@ -87,7 +87,7 @@ impl Collector {
                 wrong.insert(torn.address);
                 scan.faults.push(torn.explanation());
             } else {
-                self.report.add(row, Outcome::Used, torn.explanation());
+                self.report.add(row, RowStatus::Used, torn.explanation());
             }
         }
         scan.found.retain(|mailbox| !wrong.contains(mailbox.address.as_str()));
@@ -102,13 +102,13 @@ impl Collector {
             faults.push(lacks_domain(field));
         }
         for fault in faults {
-            self.report.add(row, Outcome::Invalid, fault);
+            self.report.add(row, RowStatus::Invalid, fault);
         }
 
         if found.len() > 1 && !name.is_empty() {
             let text =
                 format!("{} has {} addresses, and all of them are used", quoted(name), found.len());
-            self.report.add(row, Outcome::Used, text);
+            self.report.add(row, RowStatus::Used, text);
         }
         for mailbox in &found {
             self.add(row, &mailbox.address, if name.is_empty() { &mailbox.name } else { name });
@@ -124,7 +124,7 @@ impl Collector {
             && let Some(state) = strays.iter().find(|stray| status::is_inactive(stray))
         {
             let text = status::explanation(&mailbox.address, state);
-            return self.report.add(row, Outcome::Skipped, text);
+            return self.report.add(row, RowStatus::Skipped, text);
         }
 
         let (mistyped, strays): (Vec<_>, Vec<_>) =
@@ -134,7 +134,7 @@ impl Collector {
             return self.titles.add(row, text, &mut self.report);
         }
         for fault in faults {
-            self.report.add(row, Outcome::Invalid, fault);
+            self.report.add(row, RowStatus::Invalid, fault);
         }
 
         let strays =
@@ -144,7 +144,7 @@ impl Collector {
             for stray in strays {
                 self.report.add(
                     row,
-                    Outcome::Skipped,
+                    RowStatus::Skipped,
                     format!("{} has no mail address", quoted(stray)),
                 );
             }
@@ -161,9 +161,9 @@ impl Collector {
         }
     }
 
-    pub(super) fn finish(mut self) -> Result<Table, Unreadable> {
+    pub(super) fn finish(mut self) -> Result<Table, ImportError> {
         if self.rows.len() > self.author.rows_max() {
-            return Err(Unreadable::Rows(self.author.rows_max()));
+            return Err(ImportError::Rows(self.author.rows_max()));
         }
         self.titles.refuse(&mut self.report);
         Ok(Table { lines: self.lines, report: self.report, ..Table::default() })

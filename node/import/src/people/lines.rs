@@ -5,7 +5,7 @@ use ppsw_mail::smtp::mailbox_fault;
 
 use super::{collector::Collector, sheet::is_heading, torn};
 use crate::{
-    report::{Outcome, quoted},
+    report::{RowStatus, quoted},
     scan::is_mistyped,
     table::{Author, report_comment},
 };
@@ -89,7 +89,7 @@ fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector
                 "{} has no domain, so it is taken for a user in the qualify_domain",
                 quoted(item)
             );
-            people.report.add(row, Outcome::Used, text);
+            people.report.add(row, RowStatus::Used, text);
         }
         people.add_line(row, item, if is_alone { line.trim() } else { item });
     }

@@ -10,7 +10,7 @@ mod torn;
 use self::collector::Collector;
 use crate::{
     delimited,
-    error::Unreadable,
+    error::ImportError,
     heading,
     report::Report,
     source::Source,
@@ -21,7 +21,7 @@ use crate::{
 ///
 /// # Errors
 /// The format is unknown, or the file is damaged or too large.
-pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
+pub fn people(file: &[u8], author: Author) -> Result<Table, ImportError> {
     let mut report = Report::default();
     let source = Source::read(file, author, &mut report)?;
     let mut people = Collector::new(author, report);
@@ -52,7 +52,7 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
 ///
 /// # Errors
 /// The format is unknown, or the file is damaged or too large.
-pub fn words(file: &[u8], author: Author) -> Result<Table, Unreadable> {
+pub fn words(file: &[u8], author: Author) -> Result<Table, ImportError> {
     let mut report = Report::default();
     let rows = match Source::read(file, author, &mut report)? {
         Source::Sheet(rows) => rows,

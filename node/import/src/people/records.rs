@@ -1,7 +1,7 @@
 //! People in formats that have several lines for each of them.
 
 use super::collector::Collector;
-use crate::report::{Outcome, quoted};
+use crate::report::{RowStatus, quoted};
 
 /// The number of lines by which a dump of Sympa is recognized.
 const SAMPLE_LINES: usize = 12;
@@ -20,7 +20,7 @@ impl Record<'_> {
     fn add_to(self, people: &mut Collector) {
         if self.addresses.is_empty() {
             let text = format!("the contact {} has no mail address", quoted(self.name));
-            return people.report.add(self.row, Outcome::Skipped, text);
+            return people.report.add(self.row, RowStatus::Skipped, text);
         }
         people.add_field(self.row, &self.addresses.join(", "), &self.name.replace("\\,", ","));
     }
@@ -57,12 +57,12 @@ pub(super) fn read_sympa(text: &str, people: &mut Collector) {
                     let text = format!(
                         "this member gets no mail from Sympa ({line}), but will get it here"
                     );
-                    people.report.add(row, Outcome::Used, text);
+                    people.report.add(row, RowStatus::Used, text);
                 }
                 _ if line.contains('@') => {
                     people.report.add(
                         row,
-                        Outcome::Skipped,
+                        RowStatus::Skipped,
                         format!("{} is not an email line of Sympa", quoted(line)),
                     );
                 }

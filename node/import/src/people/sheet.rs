@@ -13,7 +13,7 @@ use super::{
 use crate::{
     delimited::Row,
     heading::{self, MAIL, Names},
-    report::{Outcome, quoted},
+    report::{RowStatus, quoted},
     scan::{Mailbox, Scan},
 };
 
@@ -95,7 +95,7 @@ pub(super) fn read(rows: &[Row], people: &mut Collector) {
         if row.is_comment() {
             let text =
                 format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
-            people.report.add(row.number, Outcome::Skipped, text);
+            people.report.add(row.number, RowStatus::Skipped, text);
         } else {
             add_person(row, heading, &columns, people);
         }
@@ -110,21 +110,21 @@ fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collecto
     else {
         let wanted = quoted(columns.addresses.first().map_or("", |column| heading.cell(*column)));
         let text = format!("{} has no address in the column {wanted}", quoted(&row.text(", ")));
-        return people.report.add(row.number, Outcome::Skipped, text);
+        return people.report.add(row.number, RowStatus::Skipped, text);
     };
     if let Some(objection) = columns.status.objection(row) {
         let state = format!("{}: {}", heading.cell(objection), row.cell(objection));
         let text = status::explanation(row.cell(column), &state);
-        return people.report.add(row.number, Outcome::Skipped, text);
+        return people.report.add(row.number, RowStatus::Skipped, text);
     }
 
     // A separator in an address moves its end into the next cell.
     if let Some(torn) = torn::in_domain(row.cell(column), row.cell(column + 1)) {
         if torn.is_certain {
-            return people.report.add(row.number, Outcome::Invalid, torn.explanation());
+            return people.report.add(row.number, RowStatus::Invalid, torn.explanation());
         }
         if row.filled().any(|(column, _)| column >= heading.cells.len()) {
-            people.report.add(row.number, Outcome::Used, torn.explanation());
+            people.report.add(row.number, RowStatus::Used, torn.explanation());
         }
     }
 
@@ -134,7 +134,7 @@ fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collecto
                 "{} has only an internal Exchange address; enter the mail address instead",
                 quoted(&name)
             );
-            return people.report.add(row.number, Outcome::Invalid, text);
+            return people.report.add(row.number, RowStatus::Invalid, text);
         };
         column = display;
     }
@@ -178,7 +178,7 @@ fn report_other_addresses(
                 "{address} in column {} is left out, because the column {place} is used",
                 other + 1
             );
-            people.report.add(row.number, Outcome::Used, text);
+            people.report.add(row.number, RowStatus::Used, text);
         }
     }
 }

@@ -17,8 +17,8 @@ use self::{
 };
 use crate::{
     delimited::{CELLS_MAX, Row, visible},
-    error::Unreadable,
-    report::{Outcome, Report, quoted},
+    error::ImportError,
+    report::{Report, RowStatus, quoted},
 };
 
 /// The ids of the built-in number formats that show a date.
@@ -30,10 +30,10 @@ pub(crate) fn read(
     file: &[u8],
     rows_max: usize,
     report: &mut Report,
-) -> Result<Vec<Row>, Unreadable> {
+) -> Result<Vec<Row>, ImportError> {
     let mut archive = Archive::open(file)?;
     let Some(index) = archive.text("xl/workbook.xml")? else {
-        return Err(Unreadable::Format(describe_other_format(&archive)));
+        return Err(ImportError::Format(describe_other_format(&archive)));
     };
     let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
     let properties = Reader::new(&index).find("workbookPr")?;
@@ -56,7 +56,7 @@ pub(crate) fn read(
             Some(path) => book.archive.text(path)?,
             None => None,
         };
-        let content = content.ok_or(Unreadable::Damaged("a sheet is missing"))?;
+        let content = content.ok_or(ImportError::Damaged("a sheet is missing"))?;
         let name = quoted(&sheet.get("name").unwrap_or_default());
         let (rows, hidden_rows) = book.rows(&content)?;
 
@@ -66,12 +66,12 @@ pub(crate) fn read(
             let text = format!(
                 "the sheet {name} has addresses, but only the first visible sheet with addresses is read"
             );
-            report.add(None, Outcome::Skipped, text);
+            report.add(None, RowStatus::Skipped, text);
         } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(Vec::is_empty) {
             if has_addresses && hidden_rows {
                 report.add(
                     None,
-                    Outcome::Used,
+                    RowStatus::Used,
                     format!("the sheet {name} has hidden or filtered rows, which are read too"),
                 );
             }
@@ -79,7 +79,7 @@ pub(crate) fn read(
             chosen_has_addresses = has_addresses;
         }
     }
-    chosen.ok_or(Unreadable::Damaged("it has no visible sheet"))
+    chosen.ok_or(ImportError::Damaged("it has no visible sheet"))
 }
 
 /// Says what an archive without a workbook seems to be.
@@ -96,7 +96,7 @@ fn describe_other_format(archive: &Archive<'_>) -> &'static str {
 }
 
 /// Returns the paths of the workbook's parts by their ids.
-fn paths(relationships: &str) -> Result<HashMap<String, String>, Unreadable> {
+fn paths(relationships: &str) -> Result<HashMap<String, String>, ImportError> {
     let mut paths = HashMap::new();
     let mut reader = Reader::new(relationships);
     while let Some(relationship) = reader.find("Relationship")? {
@@ -136,13 +136,15 @@ impl Value {
 }
 
 /// Reads the texts to which cells refer by number.
-fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
+fn strings(document: &str) -> Result<Vec<String>, ImportError> {
     let mut all = Vec::new();
     let mut value = Value::default();
     let mut reader = Reader::new(document);
     while let Some(event) = reader.read()? {
         match event {
-            Event::End("si") if all.len() == CELLS_MAX => return Err(Unreadable::Cells(CELLS_MAX)),
+            Event::End("si") if all.len() == CELLS_MAX => {
+                return Err(ImportError::Cells(CELLS_MAX));
+            }
             Event::End("si") => all.push(value.take()),
             event => value.add(event),
         }
@@ -151,7 +153,7 @@ fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
 }
 
 /// Returns for each style whether it shows numbers as dates.
-fn date_styles(document: &str) -> Result<Vec<bool>, Unreadable> {
+fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
     // A workbook may add formats, and redefine the built-in ones.
     let mut is_date_format = HashMap::from(DATE_FORMATS.map(|id| (id, true)));
     let mut reader = Reader::new(document);
@@ -193,7 +195,7 @@ struct Workbook<'a> {
 
 impl Workbook<'_> {
     /// Reads a sheet. Also returns whether it hides rows with content.
-    fn rows(&mut self, sheet: &str) -> Result<(Vec<Row>, bool), Unreadable> {
+    fn rows(&mut self, sheet: &str) -> Result<(Vec<Row>, bool), ImportError> {
         let mut rows = Vec::new();
         let mut row = Row::default();
         let mut value = Value::default();
@@ -215,7 +217,7 @@ impl Workbook<'_> {
                 }
                 Event::End("row") if !row.cells.is_empty() => {
                     if rows.len() == self.rows_max {
-                        return Err(Unreadable::Rows(self.rows_max));
+                        return Err(ImportError::Rows(self.rows_max));
                     }
                     hides_rows |= is_hidden;
                     rows.push(Row { number: row.number, cells: std::mem::take(&mut row.cells) });
@@ -234,22 +236,22 @@ impl Workbook<'_> {
             }
         }
         if is_open {
-            Err(Unreadable::Damaged("a sheet is incomplete"))
+            Err(ImportError::Damaged("a sheet is incomplete"))
         } else {
             Ok((rows, hides_rows))
         }
     }
 
-    fn place(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), Unreadable> {
+    fn place(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), ImportError> {
         if text.is_empty() {
             return Ok(());
         }
         let Some(gap) = column.checked_sub(row.cells.len()) else {
-            return Err(Unreadable::Damaged("the cells of a row are out of order"));
+            return Err(ImportError::Damaged("the cells of a row are out of order"));
         };
         self.cells += gap + 1;
         if self.cells > CELLS_MAX {
-            return Err(Unreadable::Cells(CELLS_MAX));
+            return Err(ImportError::Cells(CELLS_MAX));
         }
         row.cells.resize(column, String::new());
         row.cells.push(text);
@@ -257,13 +259,13 @@ impl Workbook<'_> {
     }
 
     /// Returns the text of a cell with this value.
-    fn cell_text(&mut self, cell: Attributes<'_>, value: String) -> Result<String, Unreadable> {
+    fn cell_text(&mut self, cell: Attributes<'_>, value: String) -> Result<String, ImportError> {
         let is_date =
             cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
         match cell.get("t").as_deref() {
             Some("s") if !value.is_empty() => {
                 let text = value.parse().ok().and_then(|number: usize| self.strings.get(number));
-                let text = text.ok_or(Unreadable::Damaged("the text of a cell is missing"))?;
+                let text = text.ok_or(ImportError::Damaged("the text of a cell is missing"))?;
                 // Many cells can refer to one long text.
                 self.archive.spend(text.len())?;
                 Ok(text.clone())

@@ -8,7 +8,7 @@ use quick_xml::{
     events::{BytesStart, Event as Token},
 };
 
-use crate::error::Unreadable;
+use crate::error::ImportError;
 
 /// Maximum nesting, because the library remembers all open elements. Workbooks need about ten.
 const DEPTH_MAX: usize = 64;
@@ -63,13 +63,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the next piece, or `None` at the end.
-    pub(crate) fn read(&mut self) -> Result<Option<Event<'_, 'a>>, Unreadable> {
+    pub(crate) fn read(&mut self) -> Result<Option<Event<'_, 'a>>, ImportError> {
         let token = self.tokens.read_event();
         self.current =
-            token.map_err(|_| Unreadable::Damaged("its XML is invalid or incomplete"))?;
+            token.map_err(|_| ImportError::Damaged("its XML is invalid or incomplete"))?;
         Ok(Some(match &self.current {
             Token::Start(_) if self.depth == DEPTH_MAX => {
-                return Err(Unreadable::Damaged("its XML is nested too deeply"));
+                return Err(ImportError::Damaged("its XML is nested too deeply"));
             }
             Token::Start(tag) => {
                 self.depth += 1;
@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips to the next element with this name.
-    pub(crate) fn find(&mut self, wanted: &str) -> Result<Option<Attributes<'a>>, Unreadable> {
+    pub(crate) fn find(&mut self, wanted: &str) -> Result<Option<Attributes<'a>>, ImportError> {
         loop {
             match self.read()? {
                 Some(Event::Start(name, found)) if name == wanted => return Ok(Some(found)),

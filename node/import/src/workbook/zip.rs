@@ -12,7 +12,7 @@ use zip::{
     read::{ArchiveOffset, Config},
 };
 
-use crate::error::Unreadable;
+use crate::error::ImportError;
 
 /// Maximum unpacked size of a workbook. A small archive can claim, or really contain, gigabytes.
 const UNPACKED_MIB_MAX: usize = 64;
@@ -21,7 +21,7 @@ const UNPACKED_MIB_MAX: usize = 64;
 /// and starts again for each false end record.
 const DIRECTORY_BYTES_MAX: usize = 2 << 20;
 
-const UNUSUAL_PACKING: Unreadable = Unreadable::Damaged("it is packed in an unusual way");
+const UNUSUAL_PACKING: ImportError = ImportError::Damaged("it is packed in an unusual way");
 
 pub(crate) struct Archive<'a> {
     files: ZipArchive<Metered<'a>>,
@@ -32,13 +32,13 @@ pub(crate) struct Archive<'a> {
 }
 
 impl<'a> Archive<'a> {
-    pub(crate) fn open(file: &'a [u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn open(file: &'a [u8]) -> Result<Self, ImportError> {
         let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
         let metered = Metered { file: Cursor::new(file), left: Rc::clone(&left) };
         let config = Config { archive_offset: ArchiveOffset::Known(0) };
         let files = ZipArchive::with_config(config, metered).map_err(|_| match left.get() {
-            0 => Unreadable::Damaged("its list of parts is too long"),
-            _ => Unreadable::Damaged("it is incomplete"),
+            0 => ImportError::Damaged("its list of parts is too long"),
+            _ => ImportError::Damaged("it is incomplete"),
         })?;
         left.set(usize::MAX);
 
@@ -57,7 +57,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Unpacks a text file. Returns `None` if the archive does not have it.
-    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Unreadable> {
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ImportError> {
         let Some(&index) = self.indexes.get(&name.to_lowercase()) else { return Ok(None) };
         let entry = self.files.by_index_data(index).map_err(|_| UNUSUAL_PACKING)?;
         let size = entry.size();
@@ -70,17 +70,17 @@ impl<'a> Archive<'a> {
         let mut file = self.files.by_index(index).map_err(|_| UNUSUAL_PACKING)?;
         let unpacked = file.read_to_end(&mut content);
         if unpacked.is_err() || content.len() as u64 != size {
-            return Err(Unreadable::Damaged("it cannot be unpacked"));
+            return Err(ImportError::Damaged("it cannot be unpacked"));
         }
         String::from_utf8(content)
             .map(Some)
-            .map_err(|_| Unreadable::Damaged("a part of it is not in UTF-8"))
+            .map_err(|_| ImportError::Damaged("a part of it is not in UTF-8"))
     }
 
     /// Counts bytes that the content takes in memory.
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Unreadable> {
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ImportError> {
         self.budget =
-            self.budget.checked_sub(bytes).ok_or(Unreadable::Unpacked(UNPACKED_MIB_MAX))?;
+            self.budget.checked_sub(bytes).ok_or(ImportError::Unpacked(UNPACKED_MIB_MAX))?;
         Ok(())
     }
 }

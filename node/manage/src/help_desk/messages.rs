@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use jiff::civil::DateTime;
-use ppsw_control::{Pattern, Verb, Wanted};
+use ppsw_control::{Pattern, QueueAction, Verb};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::Configuration;
 use ppsw_proto::control::{MailLogQuery, Party};
@@ -307,7 +307,7 @@ pub(crate) async fn operate(
         "release" if is_queue_id(&id) => Verb::ReleaseQuarantined,
         _ => return Err(PageError::NoPage),
     };
-    let wanted = Wanted { verb, by: member.title(), reason: String::new() };
+    let wanted = QueueAction { verb, by: member.title(), reason: String::new() };
     let result = match site.cluster.operate(&id, None, &wanted).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(PageError::Form("This message is no longer in the queue.".to_owned())),

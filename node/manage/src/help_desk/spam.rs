@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::Owner;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration,
@@ -146,7 +146,7 @@ pub(crate) async fn release(
     check_owner(&site, id, recipient).await?;
 
     let reason = "released by the help desk".to_owned();
-    let wanted = Wanted { verb: Verb::ReleaseCopy, by: member.title(), reason };
+    let wanted = QueueAction { verb: Verb::ReleaseCopy, by: member.title(), reason };
     let result = match site.cluster.operate(id, Some(recipient), &wanted).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(PageError::Form("This message is no longer held.".to_owned())),

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::levels::QUARANTINE_LEVEL;
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{QueueAction, Verb};
 use ppsw_lists::Received;
 use ppsw_mail::{
     AddrSpec,
@@ -203,7 +203,7 @@ async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool
 
 /// Translates an action into a queue operation. A message is released to the user's main address
 /// if the address for which it was held is gone by now, or is somebody else's.
-fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Wanted {
+fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> QueueAction {
     let (verb, reason) = match action {
         Action::Release | Action::Accept => {
             let verb = match me.configuration.owner_of(&message.recipient) {
@@ -214,7 +214,7 @@ fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Wante
         }
         Action::Delete | Action::Refuse => (Verb::Drop, "deleted by its recipient"),
     };
-    Wanted { verb, by: by.to_owned(), reason: reason.to_owned() }
+    QueueAction { verb, by: by.to_owned(), reason: reason.to_owned() }
 }
 
 /// Puts the sender on the list of accepted or of refused senders, and takes them off the other.

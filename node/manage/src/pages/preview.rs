@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use ppsw_base::units::counted;
-use ppsw_import::{Outcome, Report};
+use ppsw_import::{Report, RowStatus};
 
 use super::{Visitor, heading, page};
 use crate::{form::Form, history::EntryChange, rights::ManagedObject};
@@ -41,7 +41,7 @@ pub(crate) struct Preview<'a> {
 pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
     let removed = view.changes.iter().filter(|changed| changed.after.is_none()).count();
     let added = view.changes.iter().filter(|changed| changed.before.is_none()).count();
-    let skipped = view.report.count(Outcome::Invalid) + view.report.count(Outcome::Skipped);
+    let skipped = view.report.count(RowStatus::Invalid) + view.report.count(RowStatus::Skipped);
     let body = html! {
         (heading(view.object, &view.object.name, ""))
         h2 { "Preview" }
@@ -98,7 +98,7 @@ fn remarks(report: &Report) -> Markup {
             div.notice.warn role="status" {
                 ul.long tabindex="0" aria-label="Remarks about the input" {
                     @for remark in remarks.iter().take(REMARKS_SHOWN) {
-                        @let label = if remark.outcome == Outcome::Used { "Check" } else { "Skipped" };
+                        @let label = if remark.outcome == RowStatus::Used { "Check" } else { "Skipped" };
                         li { strong { (label) } " – " (remark.to_string()) }
                     }
                     @if more > 0 { li { "and " (more) " more" } }

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use maud::html;
-use ppsw_lists::{Join, List, Settings, Subscription};
+use ppsw_lists::{List, MembershipRequest, Settings, Subscription};
 
 use super::{fields::Field, page};
 use crate::entry::Problem;
@@ -48,7 +48,7 @@ pub(crate) fn asked(list: &List<'_>, address: &str) -> Response {
 }
 
 /// Asks somebody who has opened a signed link.
-pub(crate) fn confirm(join: &Join, list: &str) -> Response {
+pub(crate) fn confirm(join: &MembershipRequest, list: &str) -> Response {
     let (title, button) = if join.joins {
         ("Subscribe to a list", "Subscribe")
     } else {
@@ -64,7 +64,7 @@ pub(crate) fn confirm(join: &Join, list: &str) -> Response {
 }
 
 /// Says that it is done.
-pub(crate) fn confirmed(join: &Join, list: &str) -> Response {
+pub(crate) fn confirmed(join: &MembershipRequest, list: &str) -> Response {
     let done = if join.joins { "has been subscribed to" } else { "has been unsubscribed from" };
     page(
         "Done",

@@ -326,7 +326,11 @@ async fn moderators_decide_about_many_messages_and_ban_senders() {
 #[tokio::test]
 async fn link_to_join_obeys_the_present_settings() {
     let world = World::new();
-    let join = Join { joins: true, list: "punting".to_owned(), address: "jo@x.example".to_owned() };
+    let join = MembershipRequest {
+        joins: true,
+        list: "punting".to_owned(),
+        address: "jo@x.example".to_owned(),
+    };
     let link = join.url("", &join.sign(&world.site.keys, 1_800_000_000_000).unwrap());
     for (subscription, bans, status) in [
         ("approved", "", 403),

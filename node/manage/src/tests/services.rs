@@ -1,6 +1,6 @@
 //! The mail log, the queue and the locks of the cluster in memory.
 
-use ppsw_control::Wanted;
+use ppsw_control::QueueAction;
 use ppsw_policy::rate::Rate;
 use ppsw_proto::control::{HeldSpam, MailLogQuery, QuarantineReply, QuarantineRequest, UserLock};
 
@@ -44,7 +44,7 @@ impl Services for Memory {
         &self,
         id: &str,
         recipient: Option<&str>,
-        Wanted { verb, by, .. }: &Wanted,
+        QueueAction { verb, by, .. }: &QueueAction,
     ) -> Result<bool, Unavailable> {
         let text = format!("{by}: {verb:?} {id} {}", recipient.unwrap_or("*"));
         self.services.lock().unwrap().operations.push(text);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
-use ppsw_dial::{Dialler, dial};
+use ppsw_dial::{Dialer, dial};
 use ppsw_proto::otlp::Exported;
 use prost::Message;
 use tonic::{
@@ -54,13 +54,13 @@ fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
 
 impl Collector {
     /// Creates a client that connects when it sends its first request.
-    pub(super) fn new(address: &str, dialler: Arc<dyn Dialler>) -> Result<Self, AddressError> {
+    pub(super) fn new(address: &str, dialer: Arc<dyn Dialer>) -> Result<Self, AddressError> {
         let connector = service_fn(move |uri: Uri| {
-            let dialler = Arc::clone(&dialler);
+            let dialer = Arc::clone(&dialer);
             let host = uri.host().unwrap_or_default();
             let port = uri.port_u16().unwrap_or_default();
             let server = format!("{host}:{port}");
-            async move { dial(&*dialler, &server, REQUEST_TIMEOUT).await.map(TokioIo::new) }
+            async move { dial(&*dialer, &server, REQUEST_TIMEOUT).await.map(TokioIo::new) }
         });
         let client = Grpc::new(endpoint(address)?.connect_with_connector_lazy(connector));
         Ok(Self { client, is_failing: false })

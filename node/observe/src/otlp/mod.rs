@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use metrics::counter;
 use ppsw_base::{Clock, UnixMs};
-use ppsw_dial::Dialler;
+use ppsw_dial::Dialer;
 use ppsw_proto::otlp::{
     AnyValue, ExportMetrics, ExportSpans, KeyValue, Resource, ResourceMetrics, ResourceSpans,
     ScopeMetrics, ScopeSpans, Span, any_value::Value,
@@ -56,14 +56,14 @@ pub struct Node<'a> {
 /// See [`check`].
 pub fn start(
     address: &str,
-    dialler: Arc<dyn Dialler>,
+    dialer: Arc<dyn Dialer>,
     node: Node<'_>,
     clock: Arc<dyn Clock>,
     read_metrics: ReadMetrics,
 ) -> Result<Spans, AddressError> {
     let (sender, spans) = mpsc::channel(SPANS_MAX);
     let exporter = Exporter {
-        collector: Collector::new(address, dialler)?,
+        collector: Collector::new(address, dialer)?,
         resource: resource(node),
         started: clock.now(),
         clock,

@@ -70,8 +70,8 @@ async fn collector_gets_metrics_and_one_trace_for_each_message() {
     let (address, requests) = collector().await;
     let node = Node { number: 2, name: "ppsw-2.example" };
     let read = || "# TYPE ppsw_drained gauge\nppsw_drained 1\n".to_owned();
-    let dialler = Arc::new(ppsw_dial::TcpConnector::default());
-    let spans = start(&address, dialler, node, Arc::new(SystemClock), Box::new(read)).unwrap();
+    let dialer = Arc::new(ppsw_dial::TcpConnector::default());
+    let spans = start(&address, dialer, node, Arc::new(SystemClock), Box::new(read)).unwrap();
     let (id, at) = (MessageId { second: 1, counter: 2, node: 1 }, UnixMs(10_000));
     let origin = Origin { client: "192.0.2.7:4321".to_owned(), ..Origin::default() };
     let (elapsed, commit) = (Duration::from_secs(2), Duration::from_millis(5));

@@ -2,7 +2,7 @@
 
 use ppsw_base::{Envelope, MessageId, Origin, Recipient, UnixMs};
 use ppsw_search::{Event, Kind};
-use ppsw_spool::queue::{Delivered, MessageChange, Observer, Outcome, Verdict};
+use ppsw_spool::queue::{AddressOutcome, AddressStatus, AttemptOutcome, MessageChange, Observer};
 
 use super::*;
 use crate::{
@@ -141,18 +141,18 @@ async fn message_history_can_be_searched() {
     let dir = tempfile::tempdir().unwrap();
     let history = History::open(dir.path().join("history"), Duration::MAX, 0).unwrap();
     let history_writer = HistoryWriter::new(Arc::clone(&history), Arc::new(SystemClock));
-    let result = |recipient, address: &str| Delivered {
+    let result = |recipient, address: &str| AddressOutcome {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         recipient,
         address: address.to_owned(),
-        verdict: Verdict::Delivered,
+        verdict: AddressStatus::Delivered,
         text: "250 ok".to_owned(),
         host: "mx.x".to_owned(),
         began: None,
         has_siblings: false,
     };
-    let outcome = Outcome {
+    let outcome = AttemptOutcome {
         message: id(1),
         results: vec![result(0, "list@y"), result(1, "b@x via copy")],
         finished: vec![0, 1],

@@ -483,7 +483,7 @@ impl Evaluation<'_> {
     }
 
     fn parameter_of(&self, address: IpAddr, name: &str) -> bool {
-        self.acls.definitions.personalities.says_yes(address, name)
+        self.acls.definitions.personalities.has_flag(address, name)
     }
 
     fn recipient(&self) -> Option<(&str, &str)> {

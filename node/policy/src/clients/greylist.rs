@@ -33,15 +33,15 @@ pub type TryId = [u8; 16];
 
 /// The first attempt of a delivery, and the last one after the wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Try {
+pub struct GreylistEntry {
     pub first: UnixMs,
     pub passed: Option<UnixMs>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Greylist {
-    pub(super) tries: HashMap<TryId, Try>,
-    pending: Vec<(TryId, Try)>,
+    pub(super) tries: HashMap<TryId, GreylistEntry>,
+    pending: Vec<(TryId, GreylistEntry)>,
     swept: UnixMs,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn id(client: IpAddr, name: Option<&str>, sender: &str, recipient: &s
     id
 }
 
-impl Try {
+impl GreylistEntry {
     fn has_expired(self, now: UnixMs) -> bool {
         match self.passed {
             Some(passed) => now >= passed.plus(PASSED_TIME),
@@ -83,7 +83,7 @@ impl Greylist {
             if !self.has_room(now) {
                 return None;
             }
-            self.record(id, Try { first: now, passed: None });
+            self.record(id, GreylistEntry { first: now, passed: None });
             return Some(time);
         };
         let end = known.first.plus(time);
@@ -109,7 +109,7 @@ impl Greylist {
     }
 
     /// Stores a delivery, and queues it for the other nodes.
-    fn record(&mut self, id: TryId, known: Try) {
+    fn record(&mut self, id: TryId, known: GreylistEntry) {
         self.tries.insert(id, known);
         if self.pending.len() < UPDATES_MAX {
             self.pending.push((id, known));
@@ -117,11 +117,11 @@ impl Greylist {
     }
 
     /// Takes what another node has seen.
-    pub(super) fn learn(&mut self, id: TryId, reported: Try, now: UnixMs) {
+    pub(super) fn learn(&mut self, id: TryId, reported: GreylistEntry, now: UnixMs) {
         // The clock of the other node may be ahead.
         let first = reported.first.min(now);
         let passed = reported.passed.map(|passed| passed.min(now));
-        let reported = Try { first, passed };
+        let reported = GreylistEntry { first, passed };
         if reported.has_expired(now) || !self.tries.contains_key(&id) && !self.has_room(now) {
             return;
         }
@@ -142,7 +142,7 @@ impl Greylist {
         self.tries.len() < TRIES_MAX
     }
 
-    pub(super) fn take_pending(&mut self) -> Vec<(TryId, Try)> {
+    pub(super) fn take_pending(&mut self) -> Vec<(TryId, GreylistEntry)> {
         std::mem::take(&mut self.pending)
     }
 }

@@ -22,7 +22,7 @@ use ipnet::IpNet;
 use ppsw_base::{MutexExt as _, UnixMs};
 
 pub use counts::{CLIENT_EVENTS, ClientEvent, Counts, History, Period};
-pub use greylist::{Try, TryId};
+pub use greylist::{GreylistEntry, TryId};
 pub use reputation::{Reputation, ReputationKey};
 pub use resets::Reset;
 
@@ -51,7 +51,7 @@ struct ClientState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateUpdate {
     pub acts: Vec<(ReputationKey, Counts)>,
-    pub tries: Vec<(TryId, Try)>,
+    pub tries: Vec<(TryId, GreylistEntry)>,
     /// Networks whose reputation an operator wants to be forgotten.
     pub forgotten: Vec<Reset>,
 }
@@ -60,7 +60,7 @@ pub struct StateUpdate {
 #[derive(Clone, Debug, Default)]
 pub struct Records {
     pub histories: Vec<(ReputationKey, History)>,
-    pub tries: Vec<(TryId, Try)>,
+    pub tries: Vec<(TryId, GreylistEntry)>,
     /// The resets that have been applied to the histories.
     pub resets: Vec<Reset>,
 }
@@ -75,7 +75,7 @@ pub struct ClientRecord {
 
 /// The records that somebody wants to see.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted {
+pub struct RecordFilter {
     /// Networks that contain this one, or lie in it.
     pub network: Option<IpNet>,
     /// Counts only mail that was sent in the name of this domain.
@@ -190,7 +190,7 @@ impl Clients {
     #[must_use]
     pub fn list(
         &self,
-        wanted: &Wanted,
+        wanted: &RecordFilter,
         period: Period,
         limit: usize,
         now: UnixMs,
@@ -272,7 +272,7 @@ impl ClientState {
     }
 }
 
-impl Wanted {
+impl RecordFilter {
     fn matches(&self, subject: &ReputationKey) -> bool {
         let Self { network, domain } = self;
         if network.is_none() && domain.is_none() {

@@ -167,7 +167,7 @@ fn operators_find_the_worst_first() {
         }
     }
     let list = |network: &str, domain: &str| {
-        let wanted = Wanted {
+        let wanted = RecordFilter {
             network: network.parse().ok(),
             domain: Some(domain.to_owned()).filter(|domain| !domain.is_empty()),
         };
@@ -198,7 +198,7 @@ fn operators_find_the_worst_first() {
 }
 
 fn spam(clients: &Clients, now: UnixMs) -> u32 {
-    let (found, _) = clients.list(&Wanted::default(), Period::Month, 10, now);
+    let (found, _) = clients.list(&RecordFilter::default(), Period::Month, 10, now);
     found.iter().map(|record| record.counts.get(ClientEvent::Spam)).sum()
 }
 

@@ -10,8 +10,8 @@ use ppsw_base::SenderKind;
 
 use super::{Configuration, EvaluationContext, review::faults_of};
 use crate::{
-    Answer, Callouts, Connection, Edit, PolicyService, Question, Service, ServiceAnswer, Stage,
-    Transaction, Verdict, dns::FixedDns, example, files::POLICY,
+    Answer, CalloutRequest, Callouts, Connection, Edit, PolicyService, Service, ServiceAnswer,
+    Stage, Transaction, Verdict, dns::FixedDns, example, files::POLICY,
 };
 
 const LISTS: &str = r#"
@@ -216,7 +216,7 @@ struct Echo(Mutex<Vec<String>>);
 
 #[async_trait]
 impl Callouts for Echo {
-    async fn ask(&self, _: Question<'_>) -> Answer {
+    async fn ask(&self, _: CalloutRequest<'_>) -> Answer {
         Answer::Yes
     }
 

@@ -12,7 +12,7 @@ use crate::{
 
 /// The address to ask about, and how.
 #[derive(Clone, Copy, Debug)]
-pub struct Question<'a> {
+pub struct CalloutRequest<'a> {
     /// The address after routing.
     pub address: &'a str,
     /// The destination of the address. If it has no hosts, no callout is made.
@@ -39,7 +39,7 @@ pub enum Answer {
 #[async_trait]
 pub trait Callouts: Send + Sync + 'static {
     /// Asks the hosts about an address. Returns within `maxwait` of the options.
-    async fn ask(&self, question: Question<'_>) -> Answer;
+    async fn ask(&self, question: CalloutRequest<'_>) -> Answer;
 
     /// Sends a complete request to a policy service. Simulations keep this default.
     async fn ask_service(&self, _service: &PolicyService, _request: &str) -> ServiceAnswer {

@@ -648,8 +648,8 @@ impl Configuration {
     }
 
     /// Whether an address has a parameter in `addrparams` with a value other than `no` or similar.
-    pub fn says_yes(&self, address: IpAddr, name: &str) -> bool {
-        self.definitions.personalities.says_yes(address, name)
+    pub fn has_flag(&self, address: IpAddr, name: &str) -> bool {
+        self.definitions.personalities.has_flag(address, name)
     }
 
     fn acls(&self) -> Acls<'_> {

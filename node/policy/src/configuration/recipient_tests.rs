@@ -189,7 +189,7 @@ struct Asked(std::sync::Mutex<Vec<(String, String)>>);
 
 #[async_trait::async_trait]
 impl Callouts for Asked {
-    async fn ask(&self, question: callouts::Question<'_>) -> callouts::Answer {
+    async fn ask(&self, question: callouts::CalloutRequest<'_>) -> callouts::Answer {
         self.0.lock().unwrap().push((question.address.into(), question.reverse_path.into()));
         callouts::Answer::Yes
     }

@@ -10,7 +10,7 @@ use ppsw_base::{Clock as _, SystemClock};
 
 use super::{
     EvaluationContext,
-    callouts::{Answer, Callouts, Question},
+    callouts::{Answer, CalloutRequest, Callouts},
 };
 use crate::{
     acl::context::LoadMetrics,
@@ -75,7 +75,7 @@ impl Dns for Permissive {
 
 #[async_trait]
 impl Callouts for Permissive {
-    async fn ask(&self, _: Question<'_>) -> Answer {
+    async fn ask(&self, _: CalloutRequest<'_>) -> Answer {
         Answer::Yes
     }
 }

@@ -8,7 +8,7 @@ use ppsw_mail::AddrSpec;
 use super::simulated::Permissive;
 use super::{
     Configuration, EvaluationContext,
-    callouts::{Answer, Callouts, Question},
+    callouts::{Answer, CalloutRequest, Callouts},
     senders,
 };
 use crate::{
@@ -201,7 +201,7 @@ impl RouteVerifier<'_> {
         let address = address.as_deref().unwrap_or(&to.address);
 
         let calls_back = request.is_sender;
-        let question = Question { address, destination, reverse_path, calls_back, options };
+        let question = CalloutRequest { address, destination, reverse_path, calls_back, options };
         match self.callouts.ask(question).await {
             Answer::Yes => Verification::Yes,
             Answer::No(why) => Verification::No { why, by_host: true },

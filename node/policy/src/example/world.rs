@@ -6,8 +6,8 @@ use std::{net::IpAddr, sync::Arc};
 use async_trait::async_trait;
 
 use crate::{
-    Answer, Callouts, EvaluationContext, LoadMetrics, Question, clients::Clients, dns::FixedDns,
-    rate::Rates,
+    Answer, CalloutRequest, Callouts, EvaluationContext, LoadMetrics, clients::Clients,
+    dns::FixedDns, rate::Rates,
 };
 
 /// The replies of other hosts to callouts. They accept addresses that are not in this file.
@@ -30,7 +30,7 @@ struct Hosts;
 
 #[async_trait]
 impl Callouts for Hosts {
-    async fn ask(&self, question: Question<'_>) -> Answer {
+    async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
         let mut answers = ANSWERS.lines().filter_map(|line| line.split_once(' '));
         let Some((_, text)) = answers.find(|(address, _)| *address == question.address) else {
             return Answer::Yes;

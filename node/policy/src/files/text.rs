@@ -13,7 +13,7 @@ const SHOWN_CHARS: usize = 20;
 /// An error in the encoding of a text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]
-pub struct NoText {
+pub struct EncodingError {
     /// Line number, starting at 1.
     pub line: usize,
     pub what: String,
@@ -25,10 +25,13 @@ pub struct NoText {
 ///
 /// # Errors
 /// Refuses other encodings. Several may fit, and a wrong guess would change names.
-pub fn text(content: &[u8]) -> Result<Cow<'_, str>, NoText> {
+pub fn text(content: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     let text = match content {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(NoText { line: 1, what: "this is UTF-32; save the file as UTF-8".into() });
+            return Err(EncodingError {
+                line: 1,
+                what: "this is UTF-32; save the file as UTF-8".into(),
+            });
         }
         [0xff, 0xfe, rest @ ..] => Cow::Owned(utf16(rest, u16::from_le_bytes)?),
         [0xfe, 0xff, rest @ ..] => Cow::Owned(utf16(rest, u16::from_be_bytes)?),
@@ -63,7 +66,7 @@ fn has_invisible(text: &str) -> bool {
 }
 
 /// Like [`text`], for owned content. Valid content is not copied.
-pub fn as_utf8(content: Vec<u8>) -> Result<Vec<u8>, NoText> {
+pub fn as_utf8(content: Vec<u8>) -> Result<Vec<u8>, EncodingError> {
     let text = text(&content)?;
     if matches!(&text, Cow::Borrowed(text) if text.len() == content.len()) {
         return Ok(content);
@@ -71,11 +74,11 @@ pub fn as_utf8(content: Vec<u8>) -> Result<Vec<u8>, NoText> {
     Ok(text.into_owned().into_bytes())
 }
 
-fn utf8(content: &[u8]) -> Result<&str, NoText> {
+fn utf8(content: &[u8]) -> Result<&str, EncodingError> {
     std::str::from_utf8(content).map_err(|error| {
         if memchr(0, content).is_some() {
             let what = "this looks like UTF-16 without its byte order mark; save the file as UTF-8";
-            return NoText { line: 1, what: what.to_owned() };
+            return EncodingError { line: 1, what: what.to_owned() };
         }
         let (good, bad) = content.split_at(error.valid_up_to());
         let line = memchr_iter(b'\n', good).count() + 1;
@@ -91,7 +94,7 @@ fn utf8(content: &[u8]) -> Result<&str, NoText> {
                 let _ = write!(what, ", which is {c:?} in Windows-1252");
             }
         }
-        NoText { line, what: what + "; save the file as UTF-8" }
+        EncodingError { line, what: what + "; save the file as UTF-8" }
     })
 }
 
@@ -103,7 +106,7 @@ fn windows_1252(byte: u8) -> Option<char> {
     if c.is_control() { None } else { Some(c) }
 }
 
-fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
+fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (pairs, rest) = content.as_chunks::<2>();
     let mut text = String::with_capacity(content.len() / 2);
     for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
@@ -117,9 +120,9 @@ fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
 }
 
 /// Returns an error for the position that follows the text decoded so far.
-fn error_after(decoded: &str, what: &str) -> NoText {
+fn error_after(decoded: &str, what: &str) -> EncodingError {
     let line = memchr_iter(b'\n', decoded.as_bytes()).count() + 1;
-    NoText { line, what: format!("{what}; save the file as UTF-8") }
+    EncodingError { line, what: format!("{what}; save the file as UTF-8") }
 }
 
 /// Finds a quotation mark that a word processor has put in place of `"` or `'`.

@@ -8,7 +8,7 @@ use std::{fmt, ops::Range};
 
 use ppsw_mail::AddrSpec;
 
-use crate::tables::Found;
+use crate::tables::TableMatch;
 
 /// The part that a value has played where it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl Filled {
     }
 
     /// Appends the value of a table entry. Each capture keeps the roles that it had in `key`.
-    pub(crate) fn push_entry(&mut self, found: &Found<'_>, key: Span<'_>) {
+    pub(crate) fn push_entry(&mut self, found: &TableMatch<'_>, key: Span<'_>) {
         let mut end = 0;
         for capture in &found.captures {
             self.push(&found.value[end..capture.start], None);

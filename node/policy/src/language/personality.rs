@@ -164,7 +164,7 @@ impl Personalities {
     }
 
     /// Whether an address has a parameter, and its value does not mean no.
-    pub(crate) fn says_yes(&self, address: IpAddr, name: &str) -> bool {
+    pub(crate) fn has_flag(&self, address: IpAddr, name: &str) -> bool {
         self.parameter(address, name).is_some_and(|text| found(text) && !text.trim().is_empty())
     }
 

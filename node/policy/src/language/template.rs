@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     limits,
-    tables::{Found, Hit, Order, Search, Tables},
+    tables::{Hit, Order, Search, TableMatch, Tables},
 };
 
 /// Maximum length of the text for a reply or a variable: 4 reply lines of 512 bytes (RFC 5321
@@ -506,7 +506,9 @@ pub(crate) fn entry(hit: &Hit<'_>, key: Span<'_>) -> Filled {
 }
 
 /// Returns a function that passes the lookups of a search on to `facts`.
-pub(crate) fn lookup_reporter(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_>>) {
+pub(crate) fn lookup_reporter(
+    facts: &dyn Facts,
+) -> impl FnMut(&str, &str, Option<&TableMatch<'_>>) {
     move |table, key, found| {
         facts.looked_up(table, key, found.map(|found| &*found.value));
         if found.is_some_and(|found| !found.is_pattern()) {

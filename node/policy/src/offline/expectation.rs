@@ -3,7 +3,7 @@
 use ppsw_mail::AddrSpec;
 
 use super::{
-    simulator::{Fate, Outcome, Recipient},
+    simulator::{Fate, Recipient, SimulationResult},
     zone::{assumed_mx, describe, is_discarded},
 };
 use crate::{
@@ -43,7 +43,7 @@ pub(super) struct Expectation {
 impl Expectation {
     /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of
     /// the envelope.
-    pub(super) fn failures(&self, given: &[String], outcome: &Outcome) -> Vec<String> {
+    pub(super) fn failures(&self, given: &[String], outcome: &SimulationResult) -> Vec<String> {
         let mut failures = Vec::new();
         for (address, recipient) in given.iter().zip(&outcome.recipients) {
             if !self.verdict.holds(recipient) {
@@ -117,7 +117,7 @@ impl ExpectedTarget {
     }
 
     /// Whether a target with this address is routed as expected.
-    fn holds(&self, target: &Target, outcome: &Outcome) -> bool {
+    fn holds(&self, target: &Target, outcome: &SimulationResult) -> bool {
         match &target.result {
             RouteResult::Fail(_) => self.bounces,
             RouteResult::Deliver(to) if !self.bounces && !is_discarded(target) => {
@@ -168,7 +168,7 @@ fn fate(recipient: &Recipient) -> String {
     format!("{what} ({})", recipient.cause())
 }
 
-fn details(target: &Target, outcome: &Outcome) -> String {
+fn details(target: &Target, outcome: &SimulationResult) -> String {
     let RouteResult::Deliver(to) = &target.result else {
         return format!("it {}", describe(target));
     };

@@ -16,7 +16,7 @@ mod zone;
 pub use comparison::{Comparison, Difference, changed_targets};
 pub use content::Content;
 pub use session::Session;
-pub use simulator::{Client, Envelope, Fate, Outcome, Recipient, Simulator};
+pub use simulator::{Client, Envelope, Fate, Recipient, SimulationResult, Simulator};
 pub use zone::{ASSUMED_ADDRESS, Zone, assumed_mx, describe, is_discarded};
 
 pub use crate::acl::guess::{Guesses, Unknown, Unknowns};

@@ -17,8 +17,8 @@ use super::{
     zone::{OfflineDns, Zone},
 };
 use crate::{
-    Answer, Callouts, ClientCertificate, Configuration, Connection, EvaluationContext, Extension,
-    Place, Question, Service, Stage,
+    Answer, CalloutRequest, Callouts, ClientCertificate, Configuration, Connection,
+    EvaluationContext, Extension, Place, Service, Stage,
     acl::{
         access::service::{PolicyService, ServiceAnswer},
         guess::{Guesses, Unknown},
@@ -101,7 +101,7 @@ impl Envelope {
 
 /// The result for an envelope.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct SimulationResult {
     /// In the order of the envelope.
     pub recipients: Vec<Recipient>,
     /// Recipients that rules have added.
@@ -233,8 +233,8 @@ impl Simulator {
 
     /// Returns what a node would do with an envelope. Like a real client, this sends the message
     /// again to the recipients that need another transaction.
-    pub async fn run(&self, envelope: &Envelope) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub async fn run(&self, envelope: &Envelope) -> SimulationResult {
+        let mut outcome = SimulationResult::default();
         let mut results = BTreeMap::new();
         loop {
             let all = 0..envelope.recipients.len();
@@ -260,7 +260,7 @@ impl Simulator {
         &self,
         envelope: &Envelope,
         addresses: &[&str],
-        outcome: &mut Outcome,
+        outcome: &mut SimulationResult,
     ) -> Vec<Recipient> {
         let mut session = self.session_for(envelope).await;
         outcome.acl.clone_from(&session.dialogue().personality.acl);
@@ -328,7 +328,11 @@ impl Simulator {
     }
 
     /// Returns the first router that decides about an accepted recipient.
-    pub async fn router_of(&self, outcome: &Outcome, address: &str) -> Option<TriedRouter> {
+    pub async fn router_of(
+        &self,
+        outcome: &SimulationResult,
+        address: &str,
+    ) -> Option<TriedRouter> {
         let routes = self.configuration.routes();
         let context = outcome.context();
         let (_, steps) = route::explain(routes, self.dns(), &context, address, false).await;
@@ -342,7 +346,7 @@ impl Simulator {
         mail: &mut MailTransaction,
         accepted: Accepted,
         mut members: Vec<&mut Recipient>,
-        outcome: &mut Outcome,
+        outcome: &mut SimulationResult,
     ) {
         for (member, rewritten) in members.iter_mut().zip(&mail.recipients) {
             member.address.clone_from(&rewritten.address);
@@ -374,13 +378,13 @@ impl Simulator {
         }
     }
 
-    async fn route(&self, outcome: &Outcome, address: &str) -> Fate {
+    async fn route(&self, outcome: &SimulationResult, address: &str) -> Fate {
         let routes = self.configuration.routes();
         Fate::Accepted(route::route(routes, self.dns(), &outcome.context(), address).await)
     }
 }
 
-impl Outcome {
+impl SimulationResult {
     /// Returns the final addresses of all recipients.
     pub fn targets(&self) -> impl Iterator<Item = &Target> {
         self.recipients.iter().chain(&self.added).flat_map(Recipient::targets)
@@ -473,7 +477,7 @@ struct Unasked(Arc<Guesses>);
 
 #[async_trait]
 impl Callouts for Unasked {
-    async fn ask(&self, question: Question<'_>) -> Answer {
+    async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
         let subject = BuildHasherDefault::<DefaultHasher>::default().hash_one(question.address);
         let text = "the host was not asked offline";
         let all = [Answer::Yes, Answer::No(text.to_owned()), Answer::Later(text.to_owned())];

@@ -76,7 +76,7 @@ impl SharedTable {
 
 /// A result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found<'a> {
+pub struct TableMatch<'a> {
     /// `exact`, `wildcard`, `network`, `pattern` or `line`.
     pub how: &'static str,
     /// The key or the pattern of the entry.
@@ -97,7 +97,7 @@ pub(crate) struct Capture {
     pub(crate) in_key: Range<usize>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> TableMatch<'a> {
     fn new(how: &'static str, entry: map::EntryRef<'a>) -> Self {
         Self::plain(how, entry.key, entry.value, entry.line)
     }
@@ -144,25 +144,26 @@ impl Tables {
     /// Finds all entries that a key could match: the exact one, the most specific wildcard, the
     /// longest prefix, the first pattern, or the line of a list. Returns `None` if the table does
     /// not exist.
-    pub fn find(&self, table: &str, key: &str) -> Option<Vec<Found<'_>>> {
+    pub fn find(&self, table: &str, key: &str) -> Option<Vec<TableMatch<'_>>> {
         let map = match &self.table(table)?.entries {
             Entries::Map(map) => map,
             Entries::Patterns(patterns) => return Some(patterns.find(key).into_iter().collect()),
             Entries::List(list) => {
-                let found = list.find(key).map(|(key, line)| Found::plain("line", key, "", line));
+                let found =
+                    list.find(key).map(|(key, line)| TableMatch::plain("line", key, "", line));
                 return Some(found.into_iter().collect());
             }
         };
 
         let key = map.form(key);
-        let exact = map.entry(&key).map(|entry| Found::new("exact", entry));
+        let exact = map.entry(&key).map(|entry| TableMatch::new("exact", entry));
         let parents = std::iter::successors(key.split_once('.'), |(_, rest)| rest.split_once('.'));
         let mut wild = parents.map(|(_, parent)| format!("*.{parent}")).chain(["*".to_owned()]);
         let wild = wild.find_map(|pattern| map.entry(&pattern));
-        let wild = wild.map(|entry| Found::new("wildcard", entry));
+        let wild = wild.map(|entry| TableMatch::new("wildcard", entry));
         let address: Option<IpAddr> = key.parse().ok();
         let net =
-            address.and_then(|address| map.net(address)).map(|net| Found::new("network", net));
+            address.and_then(|address| map.net(address)).map(|net| TableMatch::new("network", net));
         Some(exact.into_iter().chain(wild).chain(net).collect())
     }
 
@@ -182,11 +183,13 @@ impl Tables {
 
     /// Looks up a whole key in a map or a pattern table. In a map, an IP address also matches the
     /// longest prefix.
-    pub fn lookup(&self, table: &str, key: &str) -> Option<Found<'_>> {
+    pub fn lookup(&self, table: &str, key: &str) -> Option<TableMatch<'_>> {
         match &self.table(table)?.entries {
             Entries::Map(map) => match map.entry(&map.form(key)) {
-                Some(entry) => Some(Found::new("exact", entry)),
-                None if map.has_nets() => Some(Found::new("network", map.net(key.parse().ok()?)?)),
+                Some(entry) => Some(TableMatch::new("exact", entry)),
+                None if map.has_nets() => {
+                    Some(TableMatch::new("network", map.net(key.parse().ok()?)?))
+                }
                 None => None,
             },
             Entries::Patterns(patterns) => patterns.find(key),

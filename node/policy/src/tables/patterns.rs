@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{
-    Capture, Found,
+    Capture, TableMatch,
     expression::{BadExpression, Expression, Flags, Syntax},
     line::{looks_like_net, net},
 };
 use crate::{files, limits};
 
-/// The value of [`Found::how`] for a rule.
+/// The value of [`TableMatch::how`] for a rule.
 pub(super) const HOW: &str = "pattern";
 
 /// Maximum number of rules. A lookup may try all of them.
@@ -196,7 +196,7 @@ impl Patterns {
     }
 
     /// Returns the result of the first rule that matches.
-    pub(super) fn find(&self, key: &str) -> Option<Found<'_>> {
+    pub(super) fn find(&self, key: &str) -> Option<TableMatch<'_>> {
         let address = key.parse::<IpAddr>().ok().map(|address| address.to_canonical());
         let mut next = 0;
         while let Some(rule) = self.rules.get(next) {
@@ -264,9 +264,9 @@ impl Patterns {
 
 impl Rule {
     /// Returns the result for a key that matches, or `None` if the rule has no value.
-    fn found(&self, key: &str) -> Option<Found<'_>> {
+    fn found(&self, key: &str) -> Option<TableMatch<'_>> {
         let Then::Value { text, pieces } = &self.then else { return None };
-        let mut found = Found::plain(HOW, &self.text, text, self.line);
+        let mut found = TableMatch::plain(HOW, &self.text, text, self.line);
         if pieces.is_empty() {
             return Some(found);
         }
@@ -303,7 +303,7 @@ impl<'a> PatternRule<'a> {
     }
 
     /// Returns the result for a key that the rule's first expression matches, whatever the others say.
-    pub(crate) fn apply(&self, key: &str) -> Option<Found<'a>> {
+    pub(crate) fn apply(&self, key: &str) -> Option<TableMatch<'a>> {
         let (expression, _) = self.expressions.first()?;
         if expression.is_match(key) { self.rule.found(key) } else { None }
     }

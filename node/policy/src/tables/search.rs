@@ -7,7 +7,7 @@ use ppsw_mail::{
     local_part::{quoted, unquoted},
 };
 
-use super::{Found, Tables, local_part::split_suffix};
+use super::{TableMatch, Tables, local_part::split_suffix};
 
 /// The key of the null sender.
 pub(crate) const NULL_SENDER: &str = "<>";
@@ -79,7 +79,7 @@ impl Search {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hit<'a> {
     pub table: &'a str,
-    pub found: Found<'a>,
+    pub found: TableMatch<'a>,
     /// The key with which it was found.
     pub(crate) key: String,
     /// The suffix of the address with its delimiter, if the key of the entry lacks it.
@@ -123,7 +123,7 @@ impl Tables {
         &'a self,
         search: &'a Search,
         key: &str,
-        mut tried: impl FnMut(&str, &str, Option<&Found<'_>>),
+        mut tried: impl FnMut(&str, &str, Option<&TableMatch<'_>>),
     ) -> Option<Hit<'a>> {
         for key in self.keys(search.order, key) {
             for table in search.tables.iter().filter(|t| key.is_whole || !self.is_patterns(t)) {

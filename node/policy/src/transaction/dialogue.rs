@@ -230,7 +230,7 @@ impl Dialogue {
 
     /// Whether the client may name the user for whom it submits (`mua` in `addrparams`).
     pub fn is_trusted(&self, policy: &Configuration) -> bool {
-        policy.says_yes(self.connection.client.ip(), "mua")
+        policy.has_flag(self.connection.client.ip(), "mua")
     }
 }
 

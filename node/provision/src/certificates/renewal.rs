@@ -10,7 +10,7 @@ use ppsw_client::https::{Call, FetchLimits};
 use ppsw_control::{
     Plane, PlaneError,
     limits::URL_BYTES_MAX,
-    secrets::certificates::{Unfit, read},
+    secrets::certificates::{UnusableCertificate, read},
     state::certificates::{due_with_old_key, order_ms},
 };
 use ppsw_proto::control as pb;
@@ -47,7 +47,7 @@ enum RenewalError {
     #[error(transparent)]
     Acme(#[from] AcmeError),
     #[error("the CA has sent a useless certificate: {0}")]
-    Unfit(#[from] Unfit),
+    Unfit(#[from] UnusableCertificate),
     #[error("the settings have been changed in the meantime")]
     Changed,
 }

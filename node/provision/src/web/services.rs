@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
-use ppsw_control::{Operator, PlaneError, Wanted};
+use ppsw_control::{Operator, PlaneError, QueueAction};
 use ppsw_mail::message::OwnMessage;
 use ppsw_manage::{Actor, Notice, Searched, Services, Unavailable};
 use ppsw_policy::{accounts::MAILBOX_NOTICE, rate::Rate};
@@ -49,7 +49,7 @@ impl Services for Node {
         &self,
         id: &str,
         recipient: Option<&str>,
-        wanted: &Wanted,
+        wanted: &QueueAction,
     ) -> Result<bool, Unavailable> {
         let operated = self.plane.operate(id.to_owned(), recipient.map(str::to_owned), wanted);
         operated.await.map_err(unavailable)

@@ -362,10 +362,10 @@ async fn ask_login_server(
     request: &dovecot::Request<'_>,
 ) -> Answer {
     let options = policy.options();
-    let dialler = front.filters.dialler();
+    let dialer = front.filters.dialer();
     match &options.saslauthd {
-        Some(path) => saslauthd::check(dialler, path, &options.saslauthd_realm, request).await,
-        None => dovecot::check(dialler, &options.dovecot_auth, request).await,
+        Some(path) => saslauthd::check(dialer, path, &options.saslauthd_realm, request).await,
+        None => dovecot::check(dialer, &options.dovecot_auth, request).await,
     }
 }
 

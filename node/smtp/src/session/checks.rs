@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
-use ppsw_filter::{Opinion, unchecked};
+use ppsw_filter::{MilterResult, unchecked};
 use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
 use ppsw_policy::{Check, Checks, Edit, Filter, FilterResult, Finding, Protocol};
 use ppsw_signing::verify::SenderCheck;
 use ppsw_sys::{blocking, limits::LONG_HEADER_BYTES};
 use tokio::{sync::Mutex, task::yield_now};
 
-use crate::{filtering::Filtering, intake::Arrived, new_body::BodyError};
+use crate::{filtering::Filtering, intake::StoredBody, new_body::BodyError};
 
 /// Answers the questions of the rules about one message.
 #[derive(Debug)]
@@ -28,10 +28,10 @@ pub(super) struct MessageChecks {
     /// Empty unless rules ask for them.
     pub(super) parts: Parts,
     /// The body for filters, or why it cannot be read.
-    pub(super) body: Result<Arc<dyn Arrived>, BodyError>,
+    pub(super) body: Result<Arc<dyn StoredBody>, BodyError>,
     pub(super) filtering: Filtering,
     /// Opinions of milters. Each is asked once.
-    pub(super) milters: Mutex<Vec<(Arc<Filter>, Opinion)>>,
+    pub(super) milters: Mutex<Vec<(Arc<Filter>, MilterResult)>>,
     /// The numbers of the recipients for which the rules run at the moment.
     pub(super) recipients: std::sync::Mutex<Vec<usize>>,
 }
@@ -84,14 +84,14 @@ fn unreadable(filter: &Filter, why: &BodyError) -> FilterResult {
 impl MessageChecks {
     /// Returns a milter's result for the first of the current recipients. Recipients with another
     /// result are later split off into a group of their own.
-    fn for_recipients(&self, opinion: &Opinion) -> FilterResult {
+    fn for_recipients(&self, opinion: &MilterResult) -> FilterResult {
         let first = self.recipients.locked().first().copied();
         let refused = opinion.refused.iter().find(|(number, _)| Some(*number) == first);
         refused.map_or(&opinion.result, |(_, refusal)| refusal).clone()
     }
 
     /// Shows a milter the message as it would be after `edits`.
-    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
+    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> MilterResult {
         let mut header = self.header.clone();
         let mut body = self.body.clone();
         for edit in edits {
@@ -103,7 +103,7 @@ impl MessageChecks {
         }
         match body {
             Ok(body) => self.filtering.ask_milter(filter, header.as_bytes(), &*body).await,
-            Err(why) => Opinion { result: unreadable(filter, &why), refused: Vec::new() },
+            Err(why) => MilterResult { result: unreadable(filter, &why), refused: Vec::new() },
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ppsw_base::{Authentication, MessageId, MutexExt as _};
-use ppsw_filter::Opinion;
+use ppsw_filter::MilterResult;
 use ppsw_mail::message::{Authors, Header, MimeScan};
 use ppsw_policy::{
     Checks, Edit,
@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use super::{Session, checks::MessageChecks};
 use crate::{
     content::{Content, Inspected},
-    intake::Arrived,
+    intake::StoredBody,
     new_body::{BodyError, NewBody},
 };
 
@@ -76,7 +76,7 @@ impl Session {
         mail: &MailTransaction,
         content: &mut Content,
         id: MessageId,
-        body: Result<Arc<dyn Arrived>, BodyError>,
+        body: Result<Arc<dyn StoredBody>, BodyError>,
     ) -> Option<Inspection> {
         let Inspected { original, is_header_broken, parts, mut filtering } =
             content.inspected.take()?;
@@ -132,7 +132,7 @@ impl Inspection {
     }
 
     /// Copies a body, as a new message.
-    pub(super) async fn copy(&self, body: &dyn Arrived) -> Result<NewBody, BodyError> {
+    pub(super) async fn copy(&self, body: &dyn StoredBody) -> Result<NewBody, BodyError> {
         self.0.filtering.new_bodies.copy(body).await
     }
 
@@ -219,7 +219,7 @@ impl RecipientFilters for Inspection {
 }
 
 /// Returns the name of the verdict with which a milter has refused the recipient with this number.
-fn refusal_name(opinion: &Opinion, recipient: usize) -> Option<&'static str> {
+fn refusal_name(opinion: &MilterResult, recipient: usize) -> Option<&'static str> {
     let (_, refusal) = opinion.refused.iter().find(|(number, _)| *number == recipient)?;
     Some(refusal.verdict.name())
 }

@@ -13,8 +13,8 @@ use ppsw_filter::Filters;
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
-    Answer, Callouts, Configuration, Connection, Decision, EvaluationContext, LoadMetrics, Options,
-    POLICY, Question, Rewriting, Service, Stage, Transaction, Verdict,
+    Answer, CalloutRequest, Callouts, Configuration, Connection, Decision, EvaluationContext,
+    LoadMetrics, Options, POLICY, Rewriting, Service, Stage, Transaction, Verdict,
     clients::Clients,
     dns::{Dns, DnsError, Mx},
     example,
@@ -30,8 +30,8 @@ use tokio::{
 
 use super::{Ends, serve, serve_from};
 use crate::{
-    Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Rejection,
-    Rules,
+    Activity, Arrival, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules,
+    StoredBody,
 };
 
 /// A client that may name its user by AUTH EXTERNAL.
@@ -152,7 +152,7 @@ impl Incoming for TestMessage {
         Ok(())
     }
 
-    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
+    async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, AcceptError> {
         Ok(Arc::new(Bytes::copy_from_slice(&self.body)))
     }
 
@@ -240,7 +240,7 @@ struct NoCallouts;
 
 #[async_trait]
 impl Callouts for NoCallouts {
-    async fn ask(&self, _: Question<'_>) -> Answer {
+    async fn ask(&self, _: CalloutRequest<'_>) -> Answer {
         Answer::Yes
     }
 }

@@ -19,13 +19,13 @@ use ppsw_control::DryRun;
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
-    Answer, Callouts, Configuration, Connection, Decision, EvaluationContext, Question, Stage,
-    Transaction, rate::Rates, wire,
+    Answer, CalloutRequest, Callouts, Configuration, Connection, Decision, EvaluationContext,
+    Stage, Transaction, rate::Rates, wire,
 };
 use ppsw_proto::control as pb;
 use ppsw_smtp::{
-    Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules,
-    SigningNote, Transport, serve_from,
+    Activity, Arrival, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules, SigningNote,
+    StoredBody, Transport, serve_from,
 };
 use ppsw_spool::queue::AcceptError;
 use tokio::{
@@ -308,7 +308,7 @@ struct NoCallouts;
 
 #[async_trait]
 impl Callouts for NoCallouts {
-    async fn ask(&self, _: Question<'_>) -> Answer {
+    async fn ask(&self, _: CalloutRequest<'_>) -> Answer {
         Answer::Yes
     }
 }
@@ -337,7 +337,7 @@ impl Incoming for DiscardedMessage {
         Ok(())
     }
 
-    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
+    async fn so_far(&mut self) -> Result<Arc<dyn StoredBody>, AcceptError> {
         Ok(Arc::new(self.0.clone().freeze()))
     }
 

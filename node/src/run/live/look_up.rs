@@ -1,6 +1,6 @@
 //! Answers `ppswctl tables get`.
 
-use ppsw_policy::tables::{Found, Order, Search, Tables};
+use ppsw_policy::tables::{Order, Search, TableMatch, Tables};
 use ppsw_proto::control as pb;
 
 /// Looks up a key in one table, or searches several if `order` is not empty. `None` if a table or
@@ -30,7 +30,7 @@ pub(super) fn look_up(
     Some(reply)
 }
 
-fn wire(found: Found<'_>) -> pb::get_reply::Match {
+fn wire(found: TableMatch<'_>) -> pb::get_reply::Match {
     pb::get_reply::Match {
         how: found.how.to_owned(),
         key: found.key.to_owned(),

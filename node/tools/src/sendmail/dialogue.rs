@@ -8,7 +8,7 @@ use ppsw_mail::smtp::{
 };
 
 /// A message as the client wrote it.
-pub(super) struct Dictated {
+pub(super) struct SubmittedMessage {
     pub(super) sender: String,
     pub(super) recipients: Vec<String>,
     pub(super) content: Vec<u8>,
@@ -26,7 +26,7 @@ pub(super) fn speak(
     mut output: impl Write,
     name: &str,
     bytes_max: usize,
-    mut accept: impl FnMut(Dictated) -> String,
+    mut accept: impl FnMut(SubmittedMessage) -> String,
 ) -> io::Result<()> {
     write_reply(&mut output, &format!("220 {name} ESMTP"))?;
 
@@ -52,7 +52,7 @@ pub(super) fn speak(
                 let sender = sender.take().unwrap_or_default();
                 let recipients = std::mem::take(&mut recipients);
                 match content {
-                    Some(content) => accept(Dictated { sender, recipients, content }),
+                    Some(content) => accept(SubmittedMessage { sender, recipients, content }),
                     None => "552 5.3.4 Message is too large".to_owned(),
                 }
             }

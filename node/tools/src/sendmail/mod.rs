@@ -30,7 +30,7 @@ use ppsw_sys::journal::{self, Priority};
 
 use self::{
     compose::{Author, Message, header_of, named_recipients, read_message},
-    dialogue::Dictated,
+    dialogue::SubmittedMessage,
     kept::{State, Stored},
     options::{Options, Task},
     outbox::{Outbox, Remedy, Sent},
@@ -159,7 +159,7 @@ impl Program {
             }
             None => self.user.clone(),
         };
-        self.send(Dictated { sender, recipients, content: text }, options.reads_recipients)
+        self.send(SubmittedMessage { sender, recipients, content: text }, options.reads_recipients)
     }
 
     fn speak(&self) -> Result<(), Failure> {
@@ -173,8 +173,8 @@ impl Program {
 
     /// Completes a message, and sends or queues it. With `reads_recipients`, it also goes to the
     /// recipients in its header.
-    fn send(&self, message: Dictated, reads_recipients: bool) -> Result<(), Failure> {
-        let Dictated { sender, mut recipients, content } = message;
+    fn send(&self, message: SubmittedMessage, reads_recipients: bool) -> Result<(), Failure> {
+        let SubmittedMessage { sender, mut recipients, content } = message;
         let header = header_of(&content);
         if header.len() > HEADER_BYTES_MAX {
             return Err(too_large("header", HEADER_BYTES_MAX));

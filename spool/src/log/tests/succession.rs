@@ -24,7 +24,7 @@ fn succeed(log: &Log, done: Done) {
     };
     let checkpoint = Some((position(3), Bytes::from(vec![2; 300])));
     let control = Succession { entries: vec![], checkpoint, ..change(0) };
-    log.succeed(vec![control, change(1), change(2)], done);
+    log.apply_atomically(vec![control, change(1), change(2)], done);
 }
 
 /// The power fails at any moment, also when the change needs a new segment.

@@ -11,8 +11,8 @@ use super::reason::{read_reason, take_obstacle, write_reason_at};
 use super::{AttemptFlags, FormatError, Record};
 use crate::queue::{
     message::{
-        Attempt, Created, CreatedBody, Delivered, Expand, MessageState, Outcome, RecipientState,
-        Verdict, truncate_text,
+        AddressOutcome, AddressStatus, AttemptOutcome, Created, CreatedBody, Expand, MessageState,
+        RecipientEntry, RecipientState, truncate_text,
     },
     provenance::{read_provenance, write_provenance},
     waits::{FinalAddress, Wait},
@@ -131,16 +131,16 @@ pub(in crate::queue) fn read_envelope(
     })
 }
 
-pub(super) fn write_delivered(result: &Delivered) -> pb::Delivered {
+pub(super) fn write_delivered(result: &AddressOutcome) -> pb::Delivered {
     let (verdict, next_due_ms) = match result.verdict {
-        Verdict::Delivered => (pb::Verdict::Delivered, 0),
-        Verdict::Failed => (pb::Verdict::Failed, 0),
-        Verdict::Deferred { next_due } => (pb::Verdict::Deferred, next_due.0),
+        AddressStatus::Delivered => (pb::Verdict::Delivered, 0),
+        AddressStatus::Failed => (pb::Verdict::Failed, 0),
+        AddressStatus::Deferred { next_due } => (pb::Verdict::Deferred, next_due.0),
     };
     let reason = match result.verdict {
-        Verdict::Delivered => None,
-        Verdict::Failed => Some(write_reason_at(result.reason, None)),
-        Verdict::Deferred { .. } => {
+        AddressStatus::Delivered => None,
+        AddressStatus::Failed => Some(write_reason_at(result.reason, None)),
+        AddressStatus::Deferred { .. } => {
             Some(write_reason_at(result.reason, result.obstacle.as_deref()))
         }
     };
@@ -154,7 +154,7 @@ pub(super) fn write_delivered(result: &Delivered) -> pb::Delivered {
         reason,
         host: result.host.clone(),
         began_ms: if result.is_final() { None } else { result.began.map(|began| began.0) },
-        has_siblings: result.has_siblings && result.verdict != Verdict::Delivered,
+        has_siblings: result.has_siblings && result.verdict != AddressStatus::Delivered,
     }
 }
 
@@ -209,20 +209,22 @@ fn read_created(stored: pb::Created) -> Result<Created, FormatError> {
     Ok(Created { once: stored.once, ..Created::with_body(id, envelope, body) })
 }
 
-fn read_delivered(mut stored: pb::Delivered) -> Result<Delivered, FormatError> {
+fn read_delivered(mut stored: pb::Delivered) -> Result<AddressOutcome, FormatError> {
     let verdict = match stored.verdict() {
-        pb::Verdict::Delivered => Verdict::Delivered,
-        pb::Verdict::Failed => Verdict::Failed,
-        pb::Verdict::Deferred => Verdict::Deferred { next_due: UnixMs(stored.next_due_ms) },
+        pb::Verdict::Delivered => AddressStatus::Delivered,
+        pb::Verdict::Failed => AddressStatus::Failed,
+        pb::Verdict::Deferred => AddressStatus::Deferred { next_due: UnixMs(stored.next_due_ms) },
         pb::Verdict::Unspecified => return Err(FormatError::UnknownVerdict(stored.verdict)),
     };
     let obstacle = take_obstacle(&mut stored.reason);
     let reason = match verdict {
-        Verdict::Delivered => Reason::Other,
-        Verdict::Failed | Verdict::Deferred { .. } => read_reason(stored.reason, &stored.text),
+        AddressStatus::Delivered => Reason::Other,
+        AddressStatus::Failed | AddressStatus::Deferred { .. } => {
+            read_reason(stored.reason, &stored.text)
+        }
     };
 
-    Ok(Delivered {
+    Ok(AddressOutcome {
         recipient: stored.recipient,
         address: stored.address,
         verdict,
@@ -235,7 +237,7 @@ fn read_delivered(mut stored: pb::Delivered) -> Result<Delivered, FormatError> {
     })
 }
 
-pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, FormatError> {
+pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<AttemptOutcome, FormatError> {
     let mut results = Vec::with_capacity(outcome.results.len());
     for result in outcome.results {
         results.push(read_delivered(result)?);
@@ -245,7 +247,7 @@ pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, FormatError>
         creates.push(read_created(created)?);
     }
 
-    Ok(Outcome {
+    Ok(AttemptOutcome {
         message: read_id(outcome.message)?,
         results,
         finished: outcome.finished,
@@ -256,13 +258,13 @@ pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, FormatError>
     })
 }
 
-pub(in crate::queue) fn write_attempt(attempt: &Attempt) -> pb::Attempt {
+pub(in crate::queue) fn write_attempt(attempt: &RecipientEntry) -> pb::Attempt {
     let recipient = Some(write_recipient(attempt.recipient.clone()));
     pb::Attempt { recipient, ..write_progress(attempt) }
 }
 
 /// Writes an attempt without its recipient.
-pub(in crate::queue) fn write_progress(attempt: &Attempt) -> pb::Attempt {
+pub(in crate::queue) fn write_progress(attempt: &RecipientEntry) -> pb::Attempt {
     let state = match attempt.state {
         RecipientState::New => pb::RecipientState::New,
         RecipientState::Deferred => pb::RecipientState::Deferred,
@@ -290,7 +292,7 @@ pub(in crate::queue) fn write_progress(attempt: &Attempt) -> pb::Attempt {
 pub(in crate::queue) fn read_attempts(
     attempts: Vec<pb::Attempt>,
     accepted: &[Recipient],
-) -> Result<Vec<Attempt>, FormatError> {
+) -> Result<Vec<RecipientEntry>, FormatError> {
     let mut recipients = Vec::with_capacity(attempts.len());
     for (number, mut attempt) in attempts.into_iter().enumerate() {
         let state = match attempt.state() {
@@ -303,7 +305,7 @@ pub(in crate::queue) fn read_attempts(
             }
         };
         let recipient = attempt.recipient.map(read_recipient);
-        recipients.push(Attempt {
+        recipients.push(RecipientEntry {
             recipient: recipient.or_else(|| accepted.get(number).cloned()).unwrap_or_default(),
             state,
             attempts: attempt.attempts,

@@ -16,7 +16,8 @@ use crate::{
     queue::{
         entry::{AttemptFlags, Change, NewBody, Record, RecordChunks},
         message::{
-            Attempt, Body, Expand, Former, MessageState, Outcome, QueuedMessage, RecipientState,
+            AttemptOutcome, Body, Expand, FormerId, MessageState, QueuedMessage, RecipientEntry,
+            RecipientState,
         },
     },
 };
@@ -158,7 +159,7 @@ impl Index {
         &mut self,
         index: u64,
         id: MessageId,
-        former: &Former,
+        former: &FormerId,
         at: UnixMs,
         mut record: Record,
         body: NewBody,
@@ -174,7 +175,7 @@ impl Index {
         if self.imports.contains(former, at) {
             return Err(format!("{former} was imported before"));
         }
-        if !record.recipients.iter().any(Attempt::is_open) {
+        if !record.recipients.iter().any(RecipientEntry::is_open) {
             return Err(format!("the record of {former} has no unfinished recipient"));
         }
 
@@ -200,7 +201,7 @@ impl Index {
         }
     }
 
-    fn outcome(&mut self, index: u64, outcome: Outcome) -> Result<Effects, Refusal> {
+    fn outcome(&mut self, index: u64, outcome: AttemptOutcome) -> Result<Effects, Refusal> {
         let id = outcome.message;
         let slot = Key::of(id).and_then(|key| self.messages.get(&key));
         if outcome.creates.is_empty() && slot.is_some_and(|slot| slot.is_finished_by(&outcome)) {
@@ -249,7 +250,7 @@ impl Index {
         &mut self,
         index: u64,
         parent: &QueuedMessage,
-        outcome: &Outcome,
+        outcome: &AttemptOutcome,
         uploads: Vec<Option<PendingUpload>>,
     ) -> Result<Vec<(QueuedMessage, u64)>, Refusal> {
         let mut new: Vec<(QueuedMessage, u64)> = Vec::new();
@@ -284,7 +285,7 @@ impl Index {
         };
         if let Some(recipient) = unfinished {
             let found = message.recipients.get(recipient as usize);
-            if !found.is_some_and(Attempt::is_open) {
+            if !found.is_some_and(RecipientEntry::is_open) {
                 return Err(format!("{id} has no unfinished recipient {recipient}"));
             }
         }
@@ -369,7 +370,7 @@ impl Index {
             record.complete(&bytes).map_err(|error| error.to_string())?;
             first = at;
         }
-        if !record.recipients.iter().any(Attempt::is_open) {
+        if !record.recipients.iter().any(RecipientEntry::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
         let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
@@ -474,7 +475,7 @@ pub(super) fn fresh(
         recipients: envelope
             .recipients
             .iter()
-            .map(|to| Attempt::untried(to.clone(), due))
+            .map(|to| RecipientEntry::untried(to.clone(), due))
             .collect(),
         expansions: Vec::new(),
         body,
@@ -507,7 +508,7 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
     if from.address.is_empty() {
         attempt.state = RecipientState::Delivered;
         attempt.done.clear();
-        message.recipients.extend(into.into_iter().map(|to| Attempt::untried(to, due)));
+        message.recipients.extend(into.into_iter().map(|to| RecipientEntry::untried(to, due)));
         return Ok(());
     }
 
@@ -530,13 +531,14 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         }
     };
     let expansion = u32::try_from(number).ok();
-    let attempts = into.into_iter().map(|to| Attempt { expansion, ..Attempt::untried(to, due) });
+    let attempts =
+        into.into_iter().map(|to| RecipientEntry { expansion, ..RecipientEntry::untried(to, due) });
     message.recipients.extend(attempts);
     Ok(())
 }
 
 /// Refuses an outcome that names unknown recipients, or that is recorded already.
-fn check_outcome(message: &QueuedMessage, outcome: &Outcome) -> Result<(), Refusal> {
+fn check_outcome(message: &QueuedMessage, outcome: &AttemptOutcome) -> Result<(), Refusal> {
     let mut open = false;
     for number in outcome.named_recipients() {
         let attempt = message.recipients.get(number as usize).ok_or_else(|| {
@@ -550,7 +552,7 @@ fn check_outcome(message: &QueuedMessage, outcome: &Outcome) -> Result<(), Refus
     Ok(())
 }
 
-fn created_ids(outcome: &Outcome) -> Vec<MessageId> {
+fn created_ids(outcome: &AttemptOutcome) -> Vec<MessageId> {
     outcome.creates.iter().map(|created| created.id).collect()
 }
 

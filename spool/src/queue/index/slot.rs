@@ -25,7 +25,7 @@ use crate::{
             AttemptFlags, read_attempts, read_envelope, read_expansion, write_envelope,
             write_expansion, write_progress, write_recipient,
         },
-        message::{Attempt, Body, MessageState, Outcome, QueuedMessage, Turn},
+        message::{AttemptOutcome, Body, MessageState, QueuedMessage, RecipientEntry, Turn},
     },
 };
 
@@ -253,7 +253,7 @@ impl Slot {
 
     /// Whether an outcome finishes exactly the open recipients, in order, and names no unknown
     /// one. Most outcomes do, and then the envelope need not be decoded.
-    pub(super) fn is_finished_by(&self, outcome: &Outcome) -> bool {
+    pub(super) fn is_finished_by(&self, outcome: &AttemptOutcome) -> bool {
         let mut finished = outcome.finished.iter();
         let mut count = 0;
         for bytes in self.attempts() {
@@ -293,7 +293,7 @@ impl Slot {
         let head = Head::read(&mut rest)?;
         let stored = pb::Kept::decode(rest).ok()?;
         let envelope = read_envelope(stored.envelope).ok()?;
-        let recipients: Vec<Attempt> =
+        let recipients: Vec<RecipientEntry> =
             read_attempts(stored.recipients, &envelope.recipients).ok()?;
         let body = if head.chunked {
             let indexes = stored.chunks.iter().map(|distance| head.pin.wrapping_add(*distance));

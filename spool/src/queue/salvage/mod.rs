@@ -21,7 +21,7 @@ use super::{
     entry::{self, Change, EntryError, NewBody, Part},
     imports::Imports,
     index::Index,
-    message::{Attempt, Body, QueuedMessage},
+    message::{Body, QueuedMessage, RecipientEntry},
 };
 use crate::{
     env::Disk,
@@ -229,7 +229,7 @@ impl Salvage {
         }
 
         // With thousands of recipients, the error texts can make the record too long to import.
-        message.recipients.iter_mut().for_each(Attempt::forget_error);
+        message.recipients.iter_mut().for_each(RecipientEntry::forget_error);
         Ok(entry::record(&message, tried, body_bytes).encode_to_vec().into())
     }
 

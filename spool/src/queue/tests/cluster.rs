@@ -148,10 +148,10 @@ async fn restart_restores_the_queue() {
     let small = node.accept(2, b"small").await;
     let large = content(CHUNK_BYTES_MAX * 5 + 77);
     let large_id = node.accept(1, &large).await;
-    let finished = outcome(done, 0, Verdict::Delivered, true);
+    let finished = outcome(done, 0, AddressStatus::Delivered, true);
     node.partition.record(finished, PATIENCE).await.unwrap();
     let next_due = SystemClock.now().plus(Duration::from_secs(900));
-    let deferred = outcome(small, 1, Verdict::Deferred { next_due }, false);
+    let deferred = outcome(small, 1, AddressStatus::Deferred { next_due }, false);
     node.partition.record(deferred, PATIENCE).await.unwrap();
     node.partition.hold(large_id, PATIENCE).await.unwrap();
     // The restart interrupts this session.
@@ -192,7 +192,7 @@ async fn trimmed_log_still_has_every_message() {
     let kept = node.accept(1, b"from the very beginning").await;
     for _ in 0..1200 {
         let id = node.accept(1, b"soon gone").await;
-        let finished = outcome(id, 0, Verdict::Delivered, true);
+        let finished = outcome(id, 0, AddressStatus::Delivered, true);
         node.partition.record(finished, PATIENCE).await.unwrap();
     }
     node.partition.group().checkpoint().await.unwrap();
@@ -237,7 +237,8 @@ async fn planned_change_of_leader_has_no_delay_but_an_unplanned_one_has() {
     let due = nodes[1].partition.due(SystemClock.now(), Turn::First, 10);
     assert_eq!(due.len(), 1, "a planned takeover has no delay");
     assert_eq!(nodes[1].body(id).await[16..], large[..]);
-    let moved = nodes[0].partition.record(outcome(id, 0, Verdict::Delivered, true), PATIENCE).await;
+    let moved =
+        nodes[0].partition.record(outcome(id, 0, AddressStatus::Delivered, true), PATIENCE).await;
     use crate::group::ProposeError::NotLeader;
     assert!(matches!(moved, Err(RecordError::Propose(NotLeader { leader: Some(2) }))), "{moved:?}");
     assert!(nodes[0].spool.begin(Duration::ZERO).await.is_err());

@@ -44,8 +44,12 @@ async fn copy(world: &World, number: u64, content: &[u8]) -> Created {
 }
 
 /// The outcome of a list that has made a copy for the first recipient's address.
-fn posted(post: MessageId, copy: Created) -> Outcome {
-    Outcome { creates: vec![copy], partial: true, ..outcome(post, 0, Verdict::Delivered, false) }
+fn posted(post: MessageId, copy: Created) -> AttemptOutcome {
+    AttemptOutcome {
+        creates: vec![copy],
+        partial: true,
+        ..outcome(post, 0, AddressStatus::Delivered, false)
+    }
 }
 
 fn is_open(world: &World, post: MessageId) -> bool {
@@ -93,7 +97,7 @@ async fn outcome_whose_copy_is_gone_is_an_error_and_finishes_nothing() {
     // A new leader aborts the uploads of earlier terms.
     world.fake.elect();
     upkeep::settle(&world.replica).await.unwrap();
-    let outcome = Outcome { finished: vec![0], ..posted(post, made) };
+    let outcome = AttemptOutcome { finished: vec![0], ..posted(post, made) };
     let error = world.replica.record(outcome, DEADLINE).await.unwrap_err();
     assert!(matches!(error, RecordError::Refused(_)), "{error}");
     assert!(is_open(&world, post) && world.get(id(2)).is_none());
@@ -103,7 +107,7 @@ async fn outcome_whose_copy_is_gone_is_an_error_and_finishes_nothing() {
 async fn nothing_is_recorded_after_a_refused_part() {
     let (world, post) = with_post(1);
     let too_long = Created::new(id(2), envelope(1), content(ENTRY_BYTES_MAX).into());
-    let outcome = Outcome { finished: vec![0], ..posted(post, too_long) };
+    let outcome = AttemptOutcome { finished: vec![0], ..posted(post, too_long) };
     let error = world.replica.record(outcome, DEADLINE).await.unwrap_err();
     assert!(matches!(error, RecordError::Refused(_)), "{error}");
     assert!(is_open(&world, post));
@@ -112,9 +116,12 @@ async fn nothing_is_recorded_after_a_refused_part() {
 #[tokio::test]
 async fn interrupted_outcome_has_recorded_each_bounce_with_its_failure() {
     let (world, post) = with_post(100);
-    let mut all =
-        Outcome { finished: (0..100).collect(), ..outcome(post, 0, Verdict::Failed, true) };
-    all.results = (0..100).flat_map(|n| outcome(post, n, Verdict::Failed, true).results).collect();
+    let mut all = AttemptOutcome {
+        finished: (0..100).collect(),
+        ..outcome(post, 0, AddressStatus::Failed, true)
+    };
+    all.results =
+        (0..100).flat_map(|n| outcome(post, n, AddressStatus::Failed, true).results).collect();
     for result in &all.results {
         let number = id(u64::from(result.recipient) + 2);
         let mut bounce = Created::new(number, envelope(1), content(60_000).into());

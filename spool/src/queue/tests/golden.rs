@@ -59,7 +59,7 @@ fn full_envelope() -> Envelope {
 
 fn message() -> QueuedMessage {
     let envelope = full_envelope();
-    let attempt = |(number, state): (usize, RecipientState)| Attempt {
+    let attempt = |(number, state): (usize, RecipientState)| RecipientEntry {
         recipient: envelope.recipients[number].clone(),
         state,
         attempts: 2,
@@ -91,9 +91,9 @@ fn message() -> QueuedMessage {
 fn entries() -> Vec<Bytes> {
     let (envelope, due) = (full_envelope(), UnixMs(1_700_000_060_000));
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
-    let mut full = outcome(id(9), 0, Verdict::Deferred { next_due: due }, false);
-    full.results.extend(outcome(id(9), 1, Verdict::Failed, true).results);
-    full.results.extend(outcome(id(9), 2, Verdict::Delivered, true).results);
+    let mut full = outcome(id(9), 0, AddressStatus::Deferred { next_due: due }, false);
+    full.results.extend(outcome(id(9), 1, AddressStatus::Failed, true).results);
+    full.results.extend(outcome(id(9), 2, AddressStatus::Delivered, true).results);
     full.finished = vec![1, 2];
     full.creates = vec![Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))];
     (full.warned, full.partial) = (true, true);
@@ -135,7 +135,7 @@ fn entries_of_version_2() -> Vec<Bytes> {
     };
     let mut expanded = message();
     expanded.recipients[1].done.insert(Expansion::key(&from.address));
-    expanded.recipients.push(Attempt {
+    expanded.recipients.push(RecipientEntry {
         recipient: Recipient { address: "m@example.net".to_owned(), ..Recipient::default() },
         state: RecipientState::New,
         attempts: 0,
@@ -160,7 +160,7 @@ fn entries_of_version_2() -> Vec<Bytes> {
     let last = Expand { first: 4, partial: false, ..expand.clone() };
     let small = BodyBytes::Inline(Bytes::from_static(b"small"));
     let chunks = BodyBytes::Chunks { count: 2, bytes: 20 };
-    let (former, at) = (Former { cluster: "c0ffee".to_owned(), id: id(8) }, expand.due);
+    let (former, at) = (FormerId { cluster: "c0ffee".to_owned(), id: id(8) }, expand.due);
     let import = |body| {
         let record = entry::record(&message(), AttemptFlags { recorded: true, begun: false }, 0);
         entry::import(id(9), &former, at, record, body)
@@ -183,7 +183,7 @@ fn entries_of_version_3() -> Vec<Bytes> {
     let envelope = Envelope { quarantine: Some(quarantine.clone()), ..full_envelope() };
     let message = QueuedMessage { envelope: envelope.clone(), ..message() };
     let record = entry::record(&message, AttemptFlags::default(), 0);
-    let former = Former { cluster: "c0ffee".to_owned(), id: id(8) };
+    let former = FormerId { cluster: "c0ffee".to_owned(), id: id(8) };
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
     vec![
         entry::accept(id(9), envelope, small()),
@@ -209,7 +209,10 @@ fn entries_of_version_4() -> Vec<Bytes> {
 fn entries_of_version_5() -> Vec<Bytes> {
     let creating = |created: Created| {
         let creates = vec![Created { once: true, ..created }];
-        entry::outcome(&Outcome { creates, ..outcome(id(9), 0, Verdict::Delivered, false) })
+        entry::outcome(&AttemptOutcome {
+            creates,
+            ..outcome(id(9), 0, AddressStatus::Delivered, false)
+        })
     };
     let chunks = CreatedBody::Chunks { count: 2, bytes: 20 };
     let small = BodyBytes::Inline(Bytes::from_static(b"small"));
@@ -229,7 +232,7 @@ fn entries_of_version_5() -> Vec<Bytes> {
 fn entries_of_version_6() -> Vec<Bytes> {
     let due = UnixMs(1_700_000_060_000);
     let member = FinalAddress { recipient: 1, address: "m@example.net".to_owned() };
-    let mut deferral = outcome(id(9), 0, Verdict::Deferred { next_due: due }, false);
+    let mut deferral = outcome(id(9), 0, AddressStatus::Deferred { next_due: due }, false);
     deferral.results[0].began = Some(UnixMs(1_700_000_000_123));
     deferral.results[0].has_siblings = true;
     deferral.obsolete = vec![FinalAddress::others(0)];

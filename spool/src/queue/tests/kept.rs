@@ -68,9 +68,9 @@ async fn stopped() -> Stopped {
     let large = node.accept(1, &[7; crate::limits::CHUNK_BYTES_MAX + 9]).await;
     node.spool.save().await;
     let earlier = files::read(dir.path());
-    let delivered = outcome(tried, 1, Verdict::Delivered, true);
+    let delivered = outcome(tried, 1, AddressStatus::Delivered, true);
     node.partition.record(delivered, PATIENCE).await.unwrap();
-    let delivered = outcome(gone, 0, Verdict::Delivered, true);
+    let delivered = outcome(gone, 0, AddressStatus::Delivered, true);
     node.partition.record(delivered, PATIENCE).await.unwrap();
     node.partition.hold(held, PATIENCE).await.unwrap();
     for _ in 0..20 {

@@ -40,9 +40,9 @@ async fn messages_in_flight_wait_after_an_unplanned_takeover() {
     let all: Vec<_> = (1..=4).map(|n| accept(&world, n, 1_000_000 + n)).collect();
     let (tried, in_flight, deferred, untouched) = (all[0], all[1], all[2], all[3]);
     begin(&world, &all[..3]);
-    let done = outcome(tried, 0, Verdict::Delivered, true);
+    let done = outcome(tried, 0, AddressStatus::Delivered, true);
     assert_eq!(world.fake.append(entry::outcome(&done)), Reply::Done);
-    let later = Verdict::Deferred { next_due: UnixMs(2_010_000) };
+    let later = AddressStatus::Deferred { next_due: UnixMs(2_010_000) };
     assert_eq!(world.fake.append(entry::outcome(&outcome(deferred, 0, later, false))), Reply::Done);
     assert_eq!(world.due(), [in_flight, untouched], "a follower sees the queue as it is");
     world.fake.elect();
@@ -84,12 +84,12 @@ async fn outcome_of_the_former_leader_ends_the_wait() {
     let one = accept(&world, 1, 1_000_000);
     begin(&world, &[one]);
     world.fake.elect();
-    let later = outcome(one, 0, Verdict::Deferred { next_due: UnixMs(2_000_000) }, false);
+    let later = outcome(one, 0, AddressStatus::Deferred { next_due: UnixMs(2_000_000) }, false);
     world.replica.record(later.clone(), SECOND).await.unwrap();
     assert_eq!(world.due(), [one]);
     assert_eq!(world.get(one).unwrap().not_before, UnixMs(0));
     // The same outcome again, and one after the message is finished, change nothing.
-    let done = outcome(one, 0, Verdict::Delivered, true);
+    let done = outcome(one, 0, AddressStatus::Delivered, true);
     world.replica.record(done.clone(), SECOND).await.unwrap();
     world.replica.record(done, SECOND).await.unwrap();
     world.replica.record(later, SECOND).await.unwrap();
@@ -102,16 +102,16 @@ async fn partial_outcome_keeps_mark_and_wait() {
     let (message, body) = (id(1), BodyBytes::Inline(bytes::Bytes::from_static(b"hello")));
     world.fake.append(entry::accept(message, envelope(2), body));
     begin(&world, &[message]);
-    let early = |recipient| Outcome {
+    let early = |recipient| AttemptOutcome {
         partial: true,
-        ..outcome(message, recipient, Verdict::Delivered, true)
+        ..outcome(message, recipient, AddressStatus::Delivered, true)
     };
     world.replica.record(early(0), SECOND).await.unwrap();
     world.fake.elect();
     assert_eq!(world.due(), [], "the other recipient may be in flight");
     // The former leader forwards a partial outcome, so its attempt still continues.
-    let later = outcome(message, 1, Verdict::Deferred { next_due: UnixMs(2_000_000) }, false);
-    world.replica.record(Outcome { partial: true, ..later.clone() }, SECOND).await.unwrap();
+    let later = outcome(message, 1, AddressStatus::Deferred { next_due: UnixMs(2_000_000) }, false);
+    world.replica.record(AttemptOutcome { partial: true, ..later.clone() }, SECOND).await.unwrap();
     assert_eq!(world.due(), []);
     world.replica.record(later, SECOND).await.unwrap();
     assert_eq!(world.due(), [message]);
@@ -163,7 +163,7 @@ async fn simultaneous_attempts_share_one_mark_entry() {
     // A mark remains until an outcome removes it.
     assert!(begin(&all[0]).await);
     assert_eq!(world.fake.log.lock().unwrap().len() - before, entries);
-    let later = Verdict::Deferred { next_due: UnixMs(1_000_000) };
+    let later = AddressStatus::Deferred { next_due: UnixMs(1_000_000) };
     world.replica.record(outcome(all[0], 0, later, false), SECOND).await.unwrap();
     assert!(begin(&all[0]).await);
     assert_eq!(world.fake.log.lock().unwrap().len() - before, entries + 2);

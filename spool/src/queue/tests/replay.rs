@@ -149,7 +149,7 @@ impl Full {
             }
             Step::Abort(n, only) => Some(entry::abort(id(n), only)),
             Step::Import(n, former) => {
-                let former = Former { cluster: "c0ffee".to_owned(), id: id(former) };
+                let former = FormerId { cluster: "c0ffee".to_owned(), id: id(former) };
                 let body = BodyBytes::Inline(Bytes::from_static(b"small"));
                 Some(entry::import(
                     id(n),
@@ -161,9 +161,9 @@ impl Full {
             }
             Step::Outcome { id: n, recipient, verdict: verdict_number, finish, creates } => {
                 let verdict = match verdict_number {
-                    0 => Verdict::Delivered,
-                    1 => Verdict::Failed,
-                    _ => Verdict::Deferred { next_due: due },
+                    0 => AddressStatus::Delivered,
+                    1 => AddressStatus::Failed,
+                    _ => AddressStatus::Deferred { next_due: due },
                 };
                 let mut made = outcome(id(n), recipient, verdict, finish);
                 made.partial = verdict_number == 0 && !finish;
@@ -179,8 +179,8 @@ impl Full {
                 let body = CreatedBody::Chunks { count, bytes: u64::from(count) * 10 };
                 let copy =
                     Created { once: true, ..Created::with_body(id(copy), envelope(1), body) };
-                let done = outcome(id(n), recipient, Verdict::Delivered, false);
-                Some(entry::outcome(&Outcome { creates: vec![copy], partial: true, ..done }))
+                let done = outcome(id(n), recipient, AddressStatus::Delivered, false);
+                Some(entry::outcome(&AttemptOutcome { creates: vec![copy], partial: true, ..done }))
             }
             Step::Hold(n) => Some(entry::hold(id(n))),
             Step::Release(n) => Some(entry::release(id(n), Some(due))),
@@ -210,7 +210,7 @@ impl Full {
             }
             Step::Finish(n) => {
                 for recipient in 0..self.index.get(id(n)).map_or(0, |m| m.recipients.len()) {
-                    let done = outcome(id(n), recipient as u32, Verdict::Delivered, true);
+                    let done = outcome(id(n), recipient as u32, AddressStatus::Delivered, true);
                     self.push(Some(entry::outcome(&done)));
                 }
                 return;
@@ -258,7 +258,7 @@ impl Full {
 /// A message that was tried once.
 pub(super) fn tried() -> QueuedMessage {
     let envelope = envelope(1);
-    let attempt = Attempt {
+    let attempt = RecipientEntry {
         recipient: envelope.recipients[0].clone(),
         state: RecipientState::Deferred,
         attempts: 1,

@@ -176,7 +176,7 @@ async fn traffic(node: &Node, id: PartitionId, bytes: u64) {
                 let mut writer = spool.begin(PATIENCE).await.unwrap();
                 writer.write(&body).await.unwrap();
                 let message = writer.accept(envelope(1), PATIENCE).await.unwrap();
-                let done = outcome(message, 0, Verdict::Delivered, true);
+                let done = outcome(message, 0, AddressStatus::Delivered, true);
                 partition.record(done, PATIENCE).await.unwrap();
             }
         });
@@ -210,13 +210,13 @@ async fn old_messages_do_not_pin_the_log_and_stay_unchanged() {
     // One deferred message, one on hold with chunks, and a bounce whose original message is gone.
     let deferred = at.accept(b"tried once").await;
     let next_due = UnixMs(SystemClock.now().0 + 900_000);
-    let tried = outcome(deferred, 1, Verdict::Deferred { next_due }, false);
+    let tried = outcome(deferred, 1, AddressStatus::Deferred { next_due }, false);
     partition.record(tried, PATIENCE).await.unwrap();
     let large = content(CHUNK_BYTES_MAX * 2 + 77);
     let held = at.accept(&large).await;
     partition.hold(held, PATIENCE).await.unwrap();
     let bounced = at.accept(b"bounces").await;
-    let mut failed = outcome(bounced, 0, Verdict::Failed, true);
+    let mut failed = outcome(bounced, 0, AddressStatus::Failed, true);
     failed.finished.push(1);
     let bounce = at.spool.new_id().unwrap();
     failed.creates.push(Created::new(
@@ -279,7 +279,7 @@ async fn idle_partitions_do_not_pin_the_log() {
     // entries.
     let kept = nodes[1].accept(b"lives on").await;
     let gone = nodes[2].accept(b"soon gone").await;
-    let mut done = outcome(gone, 0, Verdict::Delivered, true);
+    let mut done = outcome(gone, 0, AddressStatus::Delivered, true);
     done.finished.push(1);
     nodes[2].partition(3).record(done, PATIENCE).await.unwrap();
     let before = queue(&nodes[1].partition(2)).await;

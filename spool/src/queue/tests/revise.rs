@@ -26,9 +26,9 @@ fn accept(world: &World, n: u64, recipients: usize) -> MessageId {
 async fn message_leaves_after_its_last_recipient() {
     let world = world();
     let id = accept(&world, 1, 2);
-    let later = Verdict::Deferred { next_due: UnixMs(5_000_000) };
+    let later = AddressStatus::Deferred { next_due: UnixMs(5_000_000) };
     world.fake.append(entry::outcome(&outcome(id, 0, later, false)));
-    world.fake.append(entry::outcome(&outcome(id, 1, Verdict::Delivered, true)));
+    world.fake.append(entry::outcome(&outcome(id, 1, AddressStatus::Delivered, true)));
     let message = world.get(id).unwrap();
     let [deferred, done] = &message.recipients[..] else { panic!("two recipients") };
     assert_eq!((deferred.state, deferred.attempts), (RecipientState::Deferred, 1));
@@ -38,13 +38,13 @@ async fn message_leaves_after_its_last_recipient() {
     );
     assert_eq!((done.state, done.attempts), (RecipientState::Delivered, 1));
     assert_eq!(world.replica.machine.lock().index.next_due(), Some(UnixMs(5_000_000)));
-    let again = world.fake.append(entry::outcome(&outcome(id, 1, Verdict::Delivered, true)));
+    let again = world.fake.append(entry::outcome(&outcome(id, 1, AddressStatus::Delivered, true)));
     assert!(refused(&again), "recorded already");
-    let nobody = world.fake.append(entry::outcome(&outcome(id, 2, Verdict::Delivered, true)));
+    let nobody = world.fake.append(entry::outcome(&outcome(id, 2, AddressStatus::Delivered, true)));
     assert!(refused(&nobody), "no such recipient");
-    world.fake.append(entry::outcome(&outcome(id, 0, Verdict::Failed, true)));
+    world.fake.append(entry::outcome(&outcome(id, 0, AddressStatus::Failed, true)));
     assert_eq!(world.summary(), Summary::default());
-    let gone = world.fake.append(entry::outcome(&outcome(id, 0, Verdict::Failed, true)));
+    let gone = world.fake.append(entry::outcome(&outcome(id, 0, AddressStatus::Failed, true)));
     assert!(refused(&gone), "unknown message");
 }
 
@@ -52,7 +52,7 @@ async fn message_leaves_after_its_last_recipient() {
 async fn aliased_recipient_is_finished_address_by_address() {
     let world = world();
     let id = accept(&world, 1, 1);
-    let result = |address: &str, verdict| Delivered {
+    let result = |address: &str, verdict| AddressOutcome {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         recipient: 0,
@@ -63,13 +63,13 @@ async fn aliased_recipient_is_finished_address_by_address() {
         began: None,
         has_siblings: false,
     };
-    let attempt = Outcome {
+    let attempt = AttemptOutcome {
         results: vec![
-            result("a@x", Verdict::Delivered),
-            result("b@x", Verdict::Deferred { next_due: UnixMs(9_000_000) }),
-            result("c@x", Verdict::Deferred { next_due: UnixMs(8_000_000) }),
+            result("a@x", AddressStatus::Delivered),
+            result("b@x", AddressStatus::Deferred { next_due: UnixMs(9_000_000) }),
+            result("c@x", AddressStatus::Deferred { next_due: UnixMs(8_000_000) }),
         ],
-        ..outcome(id, 0, Verdict::Delivered, false)
+        ..outcome(id, 0, AddressStatus::Delivered, false)
     };
     world.fake.append(entry::outcome(&attempt));
     let message = world.get(id).unwrap();
@@ -84,13 +84,16 @@ async fn bounce_is_queued_with_the_failure_and_only_once() {
     let world = world();
     let (failed, bounce) = (accept(&world, 1, 2), id(2));
     let created = Created::new(bounce, envelope(1), Bytes::from_static(b"sorry"));
-    let made = Outcome { creates: vec![created], ..outcome(failed, 0, Verdict::Failed, true) };
+    let made = AttemptOutcome {
+        creates: vec![created],
+        ..outcome(failed, 0, AddressStatus::Failed, true)
+    };
     world.fake.append(entry::outcome(&made));
     assert_eq!(world.body(bounce).await, b"Received: here\r\nsorry");
-    world.fake.append(entry::outcome(&outcome(bounce, 0, Verdict::Delivered, true)));
+    world.fake.append(entry::outcome(&outcome(bounce, 0, AddressStatus::Delivered, true)));
     assert!(world.get(bounce).is_none());
     // The proposer got no answer and records the outcome again, now with another recipient.
-    let both = Outcome { finished: vec![0, 1], ..made };
+    let both = AttemptOutcome { finished: vec![0, 1], ..made };
     world.fake.append(entry::outcome(&both));
     assert!(world.get(bounce).is_none(), "its ghost");
     assert!(world.get(failed).is_none());
@@ -100,7 +103,7 @@ async fn bounce_is_queued_with_the_failure_and_only_once() {
 async fn abort_of_a_tried_message_is_refused() {
     let world = world();
     let (tried, fresh) = (accept(&world, 1, 1), accept(&world, 2, 1));
-    let later = Verdict::Deferred { next_due: UnixMs(5_000_000) };
+    let later = AddressStatus::Deferred { next_due: UnixMs(5_000_000) };
     world.fake.append(entry::outcome(&outcome(tried, 0, later, false)));
     assert!(refused(&world.fake.append(entry::abort(tried, false))));
     assert!(refused(&world.fake.append(entry::abort(fresh, true))), "no upload");
@@ -170,7 +173,7 @@ async fn operators_hold_release_redirect_and_expand() {
     let whole = Expand { message: id, into: members, due: UnixMs(1_600_000), ..Expand::default() };
     world.fake.append(entry::expand(&whole));
     let message = world.get(id).unwrap();
-    let open: Vec<_> = message.recipients.iter().map(Attempt::is_open).collect();
+    let open: Vec<_> = message.recipients.iter().map(RecipientEntry::is_open).collect();
     assert_eq!(open, [false, true, true, true]);
     assert!(refused(&world.fake.append(entry::expand(&whole))), "once");
     assert!(refused(&world.fake.append(entry::edit(id, 9, "x", UnixMs(0)))));
@@ -208,12 +211,12 @@ async fn long_outcome_is_recorded_in_parts() {
     let world = world();
     world.fake.elect();
     let id = accept(&world, 1, 4001);
-    let result = |recipient| Delivered {
+    let result = |recipient| AddressOutcome {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         recipient,
         address: "x".repeat(300),
-        verdict: Verdict::Failed,
+        verdict: AddressStatus::Failed,
         text: "y".repeat(1024),
         host: "h".repeat(255),
         began: None,
@@ -221,7 +224,7 @@ async fn long_outcome_is_recorded_in_parts() {
     };
     let bounces =
         (2..42).map(|n| Created::new(super::id(n), envelope(1), Bytes::from(vec![b'z'; 60_000])));
-    let long = Outcome {
+    let long = AttemptOutcome {
         message: id,
         results: (0..4000).map(result).collect(),
         finished: (0..4000).collect(),
@@ -268,7 +271,7 @@ async fn expansion_is_recorded_once_and_its_recipients_are_tried_separately() {
     assert!(refused(&world.fake.append(entry::expand(&expand))), "once");
     assert!(refused(&world.fake.append(entry::expand(&Expand { first: 4, ..expand.clone() }))));
     let message = world.get(id).unwrap();
-    let open: Vec<_> = message.recipients.iter().map(Attempt::is_open).collect();
+    let open: Vec<_> = message.recipients.iter().map(RecipientEntry::is_open).collect();
     assert_eq!(open, [true; 4], "where it came from may lead elsewhere, too");
     assert_eq!(message.expansion_of(3), Some(&expand.from));
     assert_eq!(message.expansion_of(0), None);
@@ -281,12 +284,12 @@ async fn expansion_is_recorded_once_and_its_recipients_are_tried_separately() {
     assert!(are_open(&[(3, "b@x"), (1, "r1@example.org"), (3, "other")]));
     assert!(!are_open(&[(1, "r1@example.org"), (0, &key)]));
     assert!(!are_open(&[(4, "nobody")]));
-    let mut some = outcome(id, 2, Verdict::Delivered, true);
+    let mut some = outcome(id, 2, AddressStatus::Delivered, true);
     some.results[0].address = "a@x".to_owned();
     some.finished.push(0);
     world.fake.append(entry::outcome(&some));
     let message = world.get(id).unwrap();
-    let open: Vec<_> = message.recipients.iter().map(Attempt::is_open).collect();
+    let open: Vec<_> = message.recipients.iter().map(RecipientEntry::is_open).collect();
     assert_eq!(open, [false, true, false, true]);
     assert!(!are_open(&[(2, "a@x")]) && are_open(&[(3, "b@x")]));
     assert!(message.recipients[0].done.contains(&key), "another may lead there yet");
@@ -336,7 +339,7 @@ fn largest_expansion_fits_into_a_carry() {
     let address = "m".repeat(30);
     let count = bytes / (address.len() + crate::limits::RECIPIENT_OVERHEAD);
     assert!(count >= 50_000, "{count}");
-    let attempt = |state| Attempt {
+    let attempt = |state| RecipientEntry {
         recipient: Recipient { address: address.clone(), ..Recipient::default() },
         state,
         attempts: 200,
@@ -377,7 +380,7 @@ async fn backlog_is_what_is_due_and_was_not_tried() {
     };
     assert_eq!(world.replica.backlog(), 6);
     assert_eq!(after(entry::hold(held)), 5);
-    let overdue = Verdict::Deferred { next_due: UnixMs(1_500_000) };
+    let overdue = AddressStatus::Deferred { next_due: UnixMs(1_500_000) };
     assert_eq!(after(entry::outcome(&outcome(deferred, 0, overdue, false))), 4);
     assert_eq!(after(entry::abort(dropped, false)), 3);
     assert_eq!(after(entry::release(early, Some(UnixMs(3_000_000)))), 2);
@@ -395,5 +398,5 @@ async fn backlog_is_what_is_due_and_was_not_tried() {
     for (now, backlog) in [(3_000_000, 3), (999_999, 0), (2_000_000, 2)] {
         assert_eq!(world.replica.machine.lock().index.backlog(UnixMs(now)), backlog, "at {now}");
     }
-    assert_eq!(after(entry::outcome(&outcome(postponed, 0, Verdict::Delivered, true))), 2);
+    assert_eq!(after(entry::outcome(&outcome(postponed, 0, AddressStatus::Delivered, true))), 2);
 }

@@ -51,11 +51,11 @@ async fn stopped(dir: &Path) -> Stopped {
     let gone = node.accept(1, b"gone").await;
     node.accept(1, &content(CHUNK_BYTES_MAX * 2 + 9)).await;
     let failed = node.accept(1, b"failed").await;
-    let delivered = outcome(tried, 1, Verdict::Delivered, true);
+    let delivered = outcome(tried, 1, AddressStatus::Delivered, true);
     node.partition.record(delivered, PATIENCE).await.unwrap();
-    let delivered = outcome(gone, 0, Verdict::Delivered, true);
+    let delivered = outcome(gone, 0, AddressStatus::Delivered, true);
     node.partition.record(delivered, PATIENCE).await.unwrap();
-    let mut bounced = outcome(failed, 0, Verdict::Failed, true);
+    let mut bounced = outcome(failed, 0, AddressStatus::Failed, true);
     let bounce = Created::new(
         node.spool.new_id().unwrap(),
         envelope(1),
@@ -236,7 +236,7 @@ async fn imported_messages_keep_their_state_and_are_not_imported_again() {
     for message in &queue {
         let open = (0..).zip(&message.recipients).filter(|(_, attempt)| attempt.is_open());
         for (number, _) in open {
-            let delivered = outcome(message.id, number, Verdict::Delivered, true);
+            let delivered = outcome(message.id, number, AddressStatus::Delivered, true);
             node.partition.record(delivered, PATIENCE).await.unwrap();
         }
     }

@@ -28,7 +28,11 @@ async fn replica_without_a_leader_lists_all_messages_in_its_log() {
     nodes[1].spool.save().await;
     // The local checkpoint may lack these changes.
     leader.partition.hold(held, PATIENCE).await.unwrap();
-    leader.partition.record(outcome(gone, 0, Verdict::Delivered, true), PATIENCE).await.unwrap();
+    leader
+        .partition
+        .record(outcome(gone, 0, AddressStatus::Delivered, true), PATIENCE)
+        .await
+        .unwrap();
     let large = content(CHUNK_BYTES_MAX + 9);
     let large_id = leader.accept(1, &large).await;
     let queue = leader.queue();

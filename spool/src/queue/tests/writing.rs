@@ -269,7 +269,7 @@ async fn rewritten_message_is_identical_and_readers_follow_it() {
     let bytes = content(CHUNK_BYTES_MAX * 2 + 5);
     writer.write(&bytes).await.unwrap();
     let id = writer.accept(envelope(1), SECOND).await.unwrap();
-    let later = Verdict::Deferred { next_due: UnixMs(2_500_000) };
+    let later = AddressStatus::Deferred { next_due: UnixMs(2_500_000) };
     world.replica.record(outcome(id, 0, later, false), SECOND).await.unwrap();
     let before = world.get(id).unwrap();
     let mut reader = BodyReader::new(std::sync::Arc::clone(&world.replica), &before);

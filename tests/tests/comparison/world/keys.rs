@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ppsw_tests::client::Own;
+use ppsw_tests::client::ClientIdentity;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
     PKCS_RSA_SHA256, PublicKeyData,
@@ -53,7 +53,7 @@ impl Keys {
         }
     }
 
-    pub(crate) fn own(&self) -> Own {
+    pub(crate) fn own(&self) -> ClientIdentity {
         (self.certificate.der().clone(), PrivateKeyDer::Pkcs8(self.key.serialize_der().into()))
     }
 

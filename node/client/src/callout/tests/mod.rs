@@ -8,8 +8,8 @@ use std::{
 };
 
 use ppsw_base::UnixMs;
-use ppsw_control::Recall;
-use ppsw_kit::scripted::{At, Script, Server};
+use ppsw_control::DestinationAction;
+use ppsw_kit::scripted::{CloseAt, Script, Server};
 use ppsw_policy::{
     CalloutOptions,
     route::{ClientOptions, Destination, Host, Protocol, Tls},
@@ -22,7 +22,7 @@ use super::{
     permits::CALLBACKS_PER_HOST_MAX,
     *,
 };
-use crate::connect::{Dialler, Stream, TcpConnector};
+use crate::connect::{Dialer, Stream, TcpConnector};
 
 const START: u64 = 1_795_464_000_000;
 
@@ -77,7 +77,8 @@ impl Bench {
         reverse_path: &str,
         options: &CalloutOptions,
     ) -> Answer {
-        let question = Question { address, destination, reverse_path, calls_back: true, options };
+        let question =
+            CalloutRequest { address, destination, reverse_path, calls_back: true, options };
         self.caller.ask(question).await
     }
 }
@@ -192,7 +193,7 @@ async fn refusal_of_our_connection_is_no_answer_and_is_not_kept() {
         let server = Server::start(script).await;
         let bench = Bench::new();
         assert!(is_later(&bench.ask(&at(&[&server]), "anna@y").await, " 5.7."));
-        assert_eq!(bench.caller.list_or_clear_hints("y", Recall::Show), []);
+        assert_eq!(bench.caller.list_or_clear_hints("y", DestinationAction::Show), []);
     }
 }
 
@@ -203,9 +204,11 @@ async fn operator_clears_the_answers_about_a_domain() {
     for address in ["gone@y", "gone@z"] {
         bench.ask(&at(&[&server]), address).await;
     }
-    assert!(bench.caller.list_or_clear_hints("Y", Recall::Forget)[0].reason.contains("who?"));
-    let left =
-        ["y", "z", "gone@z"].map(|name| bench.caller.list_or_clear_hints(name, Recall::Show).len());
+    assert!(
+        bench.caller.list_or_clear_hints("Y", DestinationAction::Forget)[0].reason.contains("who?")
+    );
+    let left = ["y", "z", "gone@z"]
+        .map(|name| bench.caller.list_or_clear_hints(name, DestinationAction::Show).len());
     assert_eq!(left, [0, 1, 1]);
 }
 
@@ -235,7 +238,7 @@ async fn domain_that_accepts_everybody_is_recognised() {
 async fn host_that_gives_no_answer_leaves_the_address_open() {
     let bench = Bench::new();
     let busy = Server::start(Script { greeting: "554 not you", ..Script::default() }).await;
-    let closes = Server::start(Script { close: Some(At::Rcpt), ..Script::default() }).await;
+    let closes = Server::start(Script { close: Some(CloseAt::Rcpt), ..Script::default() }).await;
     let slow = Server::start(Script {
         greets: Some(Arc::new(tokio::sync::Notify::new())),
         ..Script::default()
@@ -269,7 +272,7 @@ async fn callbacks_to_one_host_are_limited() {
     assert_eq!(bench.ask(&to, "a1@y.example").await, Answer::Yes, "known");
     // Call-forwards are not limited: the host would get this mail anyway.
     let options = options();
-    let question = Question {
+    let question = CalloutRequest {
         address: "r@y.example",
         destination: &to,
         reverse_path: "s@x.example",
@@ -340,7 +343,7 @@ async fn utf8_address_is_asked_about_where_possible() {
         let destination = &to;
         let reverse_path = "";
         let options = &options;
-        let question = Question { address, destination, reverse_path, calls_back, options };
+        let question = CalloutRequest { address, destination, reverse_path, calls_back, options };
         bench.caller.ask(question).await
     };
     assert_eq!(ask(&[&without], "josé@y.example", true).await, Answer::Yes);
@@ -368,7 +371,7 @@ async fn connection_that_takes_no_more_questions_is_replaced_at_once() {
 struct SilentSix;
 
 #[async_trait]
-impl Dialler for SilentSix {
+impl Dialer for SilentSix {
     async fn connect(
         &self,
         from: Option<IpAddr>,

@@ -3,7 +3,7 @@
 use std::{io, net::IpAddr};
 
 use async_trait::async_trait;
-use ppsw_dial::{Dialler, Stream};
+use ppsw_dial::{Dialer, Stream};
 use tokio::time::sleep;
 
 use super::*;
@@ -12,7 +12,7 @@ use super::*;
 struct Network(Vec<Option<SocketAddr>>);
 
 #[async_trait]
-impl Dialler for Network {
+impl Dialer for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,

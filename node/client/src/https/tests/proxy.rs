@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional, duple
 
 use super::*;
 use crate::{
-    connect::{Dialler, Stream},
+    connect::{Dialer, Stream},
     https::Proxy,
 };
 
@@ -27,7 +27,7 @@ struct Network {
 }
 
 #[async_trait]
-impl Dialler for Network {
+impl Dialer for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ppsw_base::{MessageId, MutexExt as _};
-use ppsw_control::Recall;
+use ppsw_control::DestinationAction;
 use ppsw_proto::control as pb;
 
 use super::{
@@ -89,7 +89,11 @@ impl DestinationQueues {
     }
 
     /// Returns the slowdowns that concern a name, or all if it is empty. Forgetting them reaches the other nodes.
-    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: DestinationAction,
+    ) -> Vec<pb::Remembered> {
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
             for (queue_name, queue) in &mut allocator.queues {
@@ -114,12 +118,12 @@ impl DestinationQueues {
                             recall,
                             now,
                         ));
-                        if recall == Recall::Forget && !name.is_empty() {
+                        if recall == DestinationAction::Forget && !name.is_empty() {
                             allocator.early_retries.extend(throttle.take_early_retries(now));
                         }
                     }
                 }
-                if is_concerned && recall == Recall::Forget {
+                if is_concerned && recall == DestinationAction::Forget {
                     queue.throttles.forget_deferrals();
                 }
             }
@@ -132,7 +136,7 @@ impl DestinationQueues {
 fn list_or_clear_slowdown(
     subject: String,
     limiter: &mut RateLimiter,
-    recall: Recall,
+    recall: DestinationAction,
     now: Instant,
 ) -> Option<pb::Remembered> {
     let slowdown = limiter.slowdown(now)?;
@@ -143,7 +147,7 @@ fn list_or_clear_slowdown(
         seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
         node: 0,
     };
-    if recall == Recall::Forget {
+    if recall == DestinationAction::Forget {
         limiter.lift_slowdown(now);
     }
     Some(remembered)

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_base::MutexExt as _;
 use ppsw_client::session::ConnectionKey;
-use ppsw_control::{Recall, limits::SECOND_CONNECT_TIMEOUT};
+use ppsw_control::{DestinationAction, limits::SECOND_CONNECT_TIMEOUT};
 use ppsw_healing::{
     detours::{Carried, Check, Ends},
     paths::Obstacle,
@@ -36,8 +36,12 @@ impl Transmitter {
     }
 
     /// Returns the detours that concern a name, or all if it is empty.
-    pub(crate) fn list_or_clear_detours(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        let keeps = recall == Recall::Show;
+    pub(crate) fn list_or_clear_detours(
+        &self,
+        name: &str,
+        recall: DestinationAction,
+    ) -> Vec<pb::Remembered> {
+        let keeps = recall == DestinationAction::Show;
         let found = self.detours.locked().list_or_clear_hints(
             |ends, last| name_matches_detour(name, ends, last),
             keeps,

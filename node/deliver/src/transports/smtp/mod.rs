@@ -625,7 +625,7 @@ impl Transmitter {
         &self,
         transmission: &Transmission<'_>,
         session: Session,
-        outcome: transaction::Outcome,
+        outcome: transaction::TransactionOutcome,
     ) -> HostReplies {
         let sends_dsn = session.extensions.dsn;
         let encryption = session.encryption.clone();
@@ -654,7 +654,7 @@ impl Transmitter {
         transmission: &Transmission<'_>,
         session: &mut Session,
         recipients: &[Rcpt],
-    ) -> transaction::Outcome {
+    ) -> transaction::TransactionOutcome {
         let mut body = (transmission.body)();
         let client = &transmission.destination.client;
         transaction::send(

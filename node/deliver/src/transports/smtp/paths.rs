@@ -17,7 +17,7 @@ use ppsw_client::{
 use ppsw_control::Lenders;
 use ppsw_healing::{
     detours::Carried,
-    paths::{Choice, Obstacle, Outcome, Path, Search},
+    paths::{Choice, Obstacle, Path, PathOutcome, Search},
 };
 use ppsw_mail::{AddrSpec, smtp::ServerReply};
 use ppsw_policy::retry::Cause;
@@ -229,11 +229,13 @@ impl Transmitter {
         domain: &str,
         path: Path,
         result: &DeliveryAnswer,
-        outcome: Outcome,
+        outcome: PathOutcome,
     ) {
         let Path::Through(peer) = path else { return };
         let Some(host) = &result.host else { return };
-        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || result.is_throttled() {
+        if matches!(outcome, PathOutcome::Declined { obstacle: Some(_), .. })
+            || result.is_throttled()
+        {
             self.detours.locked().rest(peer, host.address, domain, outcome, self.clock.instant());
         }
     }
@@ -333,26 +335,26 @@ fn is_blocked_over_ipv6(result: &DeliveryAnswer) -> Option<bool> {
 
 /// Whether no other path may be tried, because a server has the message or may have it.
 fn is_final(result: &DeliveryAnswer) -> bool {
-    matches!(outcome(result, Path::Direct), Outcome::Accepted | Outcome::Uncertain)
+    matches!(outcome(result, Path::Direct), PathOutcome::Accepted | PathOutcome::Uncertain)
 }
 
-fn outcome(result: &DeliveryAnswer, path: Path) -> Outcome {
+fn outcome(result: &DeliveryAnswer, path: Path) -> PathOutcome {
     let is_through_peer = path != Path::Direct;
     match &result.answer {
-        RecipientResult::Delivered(_) => Outcome::Accepted,
-        answer if is_through_peer && is_without_route(answer) => Outcome::Unavailable,
+        RecipientResult::Delivered(_) => PathOutcome::Accepted,
+        answer if is_through_peer && is_without_route(answer) => PathOutcome::Unavailable,
         RecipientResult::Failed(_) => {
-            Outcome::Declined { is_permanent: true, obstacle: obstacle(result) }
+            PathOutcome::Declined { is_permanent: true, obstacle: obstacle(result) }
         }
         RecipientResult::Deferred { why, elsewhere: true, .. } => {
             // A refusal of the whole session defers mail, but gives no hope for this peer.
             let is_refused = why.reply.as_ref().is_some_and(|reply| reply.code >= 500);
-            Outcome::Declined {
+            PathOutcome::Declined {
                 is_permanent: is_through_peer && is_refused,
                 obstacle: obstacle(result),
             }
         }
-        _ => Outcome::Uncertain,
+        _ => PathOutcome::Uncertain,
     }
 }
 

@@ -21,7 +21,7 @@ pub enum Purpose {
 
 /// The reason why a message keeps its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum AdditionError {
     #[error("the message is signed or encrypted")]
     Protected,
     #[error("the message is an invitation")]

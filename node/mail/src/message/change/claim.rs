@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use memchr::memmem;
 
-use super::{addition::Obstacle, editor::overlap, recode::Decoder};
+use super::{addition::AdditionError, editor::overlap, recode::Decoder};
 use crate::message::mime::Part;
 
 /// A part that prevents changes to the body, provided that its content matches its type.
 pub(super) struct Claim {
-    obstacle: Obstacle,
+    obstacle: AdditionError,
     parent: Option<usize>,
     content: Range<usize>,
     decoder: Decoder,
@@ -25,16 +25,16 @@ impl Claim {
     pub(super) fn of_invitation(part: &Part) -> Self {
         Self::new(
             part,
-            Obstacle::Invitation,
+            AdditionError::Invitation,
             &["BEGIN:VEVENT", "BEGIN:VTODO", "begin:vevent", "begin:vtodo"],
         )
     }
 
     pub(super) fn of_signature(part: &Part) -> Self {
-        Self::new(part, Obstacle::Protected, &[])
+        Self::new(part, AdditionError::Protected, &[])
     }
 
-    fn new(part: &Part, obstacle: Obstacle, marks: &'static [&'static str]) -> Self {
+    fn new(part: &Part, obstacle: AdditionError, marks: &'static [&'static str]) -> Self {
         let body = &part.body;
         Self {
             obstacle,
@@ -47,7 +47,7 @@ impl Claim {
     }
 
     pub(super) fn is_calendar_in(&self, container: Option<usize>) -> bool {
-        self.obstacle == Obstacle::Invitation && self.parent == container
+        self.obstacle == AdditionError::Invitation && self.parent == container
     }
 
     /// Takes a chunk of the message's body, which begins at `offset`.
@@ -63,7 +63,7 @@ impl Claim {
     }
 
     /// Returns the obstacle if the claim is true.
-    pub(super) fn finish(mut self) -> Option<Obstacle> {
+    pub(super) fn finish(mut self) -> Option<AdditionError> {
         self.read(&[], true);
         let is_true = self.has_content && (self.marks.wanted.is_empty() || self.marks.is_found);
         if is_true { Some(self.obstacle) } else { None }

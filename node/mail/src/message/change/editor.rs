@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 use encoding_rs::Encoding as Charset;
 
 use super::{
-    addition::Obstacle,
+    addition::AdditionError,
     recode::{Decoder, Encoder},
 };
 use crate::message::transfer::Encoding;
@@ -20,7 +20,7 @@ pub struct Changed {
     pub header: Vec<u8>,
     pub body: BodyEdit,
     /// Why one of the alternatives lacks the addition.
-    pub omitted: Option<Obstacle>,
+    pub omitted: Option<AdditionError>,
 }
 
 /// The changes to one body. They are valid only for the body that was surveyed.

@@ -19,7 +19,7 @@ mod survey;
 mod tests;
 mod text_part;
 
-pub use addition::{Addition, Obstacle, Purpose};
+pub use addition::{Addition, AdditionError, Purpose};
 pub use editor::{BodyEdit, BodyEditor, Changed};
 pub use fields::{NewAuthor, ORIGINAL_FROM, replace_author, tag_subject};
 pub use survey::Survey;

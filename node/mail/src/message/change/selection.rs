@@ -1,7 +1,7 @@
 //! Finds the body as a mail program does: every alternative, the root of a related part, and the
 //! leading text of a mixed part. All other parts neither receive an addition nor prevent one.
 
-use super::{addition::Obstacle, claim::Claim};
+use super::{addition::AdditionError, claim::Claim};
 use crate::message::mime::{Part, Parts};
 
 /// Real messages have two or three alternatives. Each one gets its own copy of the addition.
@@ -15,10 +15,10 @@ pub(super) struct Selection<'a> {
     /// The parts that protect the body, if their content is what their types say.
     pub(super) claims: Vec<Claim>,
     /// Why a part of the body cannot be changed.
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) obstacle: Option<AdditionError>,
     /// The obstacle that applies if no text is found. It is set for a skipped part that programs
     /// show in the absence of a body, because a new part before it would hide it.
-    stand_in: Option<Obstacle>,
+    stand_in: Option<AdditionError>,
 }
 
 /// A part in the MIME tree.
@@ -34,7 +34,7 @@ impl<'a> Selection<'a> {
     ///
     /// # Errors
     /// The types alone show that programs need the body exactly as it is.
-    pub(super) fn of(parts: &'a Parts) -> Result<Self, Obstacle> {
+    pub(super) fn of(parts: &'a Parts) -> Result<Self, AdditionError> {
         let mut selection = Self::default();
         if let Some(root) = children(parts, None).pop() {
             check_whole_message(root.part)?;
@@ -42,7 +42,7 @@ impl<'a> Selection<'a> {
         }
         if selection.texts.len() > TEXTS_MAX {
             selection.texts.clear();
-            selection.obstacle = Some(Obstacle::Text("more than 8 alternatives"));
+            selection.obstacle = Some(AdditionError::Text("more than 8 alternatives"));
         }
         if selection.texts.is_empty() {
             selection.obstacle = selection.obstacle.or(selection.stand_in);
@@ -54,32 +54,37 @@ impl<'a> Selection<'a> {
         !self.texts.is_empty() || self.obstacle.is_some()
     }
 
-    fn add_unless_file(&mut self, parts: &'a Parts, node: Node<'a>) -> Result<(), Obstacle> {
+    fn add_unless_file(&mut self, parts: &'a Parts, node: Node<'a>) -> Result<(), AdditionError> {
         let part = node.part;
         let is_whole_multipart = part.body.parent.is_none() && node.index.is_some();
         if is_whole_multipart || !is_file(part) {
             return self.add(parts, node);
         }
         if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
-            self.stand_in.get_or_insert(Obstacle::Text("a file name or an unknown disposition"));
+            self.stand_in
+                .get_or_insert(AdditionError::Text("a file name or an unknown disposition"));
         }
         Ok(())
     }
 
     /// Adds what a program shows of a part that is in the place of the body.
-    fn add(&mut self, parts: &'a Parts, Node { part, index }: Node<'a>) -> Result<(), Obstacle> {
+    fn add(
+        &mut self,
+        parts: &'a Parts,
+        Node { part, index }: Node<'a>,
+    ) -> Result<(), AdditionError> {
         let is_multipart = part.content_type.starts_with("multipart/");
         if let Some(fault) = part.body.fault
             && (is_multipart || is_text(part))
         {
-            self.obstacle.get_or_insert(Obstacle::Structure(fault));
+            self.obstacle.get_or_insert(AdditionError::Structure(fault));
             return Ok(());
         }
         match &*part.content_type {
             _ if is_text(part) => self.texts.push(part),
             _ if is_multipart => return self.add_multipart(parts, part, children(parts, index)),
             "text/calendar" => self.claims.push(Claim::of_invitation(part)),
-            kind if is_sealed(kind) => self.stand_in = Some(Obstacle::Protected),
+            kind if is_sealed(kind) => self.stand_in = Some(AdditionError::Protected),
             _ => {}
         }
         Ok(())
@@ -90,9 +95,9 @@ impl<'a> Selection<'a> {
         parts: &'a Parts,
         multipart: &Part,
         inner: Vec<Node<'a>>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), AdditionError> {
         if inner.is_empty() {
-            self.obstacle.get_or_insert(Obstacle::Structure("a multipart without parts"));
+            self.obstacle.get_or_insert(AdditionError::Structure("a multipart without parts"));
         }
         match (&*multipart.content_type, inner.as_slice()) {
             ("multipart/alternative", _) => return self.add_alternatives(parts, inner),
@@ -102,10 +107,10 @@ impl<'a> Selection<'a> {
             ("multipart/encrypted", [first, second])
                 if is_sealed(&first.part.content_type) && !is_text(second.part) =>
             {
-                return Err(Obstacle::Protected);
+                return Err(AdditionError::Protected);
             }
             ("multipart/report", [_, status, ..]) if is_status(status.part) => {
-                return Err(Obstacle::Report);
+                return Err(AdditionError::Report);
             }
             // The root may have a name, like the pictures that it refers to.
             ("multipart/related", [root, ..])
@@ -120,7 +125,11 @@ impl<'a> Selection<'a> {
 
     /// Adds every alternative, whatever its name, except for the attachments that careless programs
     /// put among them.
-    fn add_alternatives(&mut self, parts: &'a Parts, inner: Vec<Node<'a>>) -> Result<(), Obstacle> {
+    fn add_alternatives(
+        &mut self,
+        parts: &'a Parts,
+        inner: Vec<Node<'a>>,
+    ) -> Result<(), AdditionError> {
         for node in inner {
             let part = node.part;
             let is_calendar = part.content_type == "text/calendar";
@@ -138,7 +147,11 @@ impl<'a> Selection<'a> {
 
     /// Adds only the first text among `inner`. Apple Mail splits a text around its attachments, and
     /// other programs show only the first piece.
-    fn add_leading_text(&mut self, parts: &'a Parts, inner: &[Node<'a>]) -> Result<(), Obstacle> {
+    fn add_leading_text(
+        &mut self,
+        parts: &'a Parts,
+        inner: &[Node<'a>],
+    ) -> Result<(), AdditionError> {
         let mut found = Self::default();
         let mut rest = inner.iter();
         while !found.has_body()
@@ -172,15 +185,15 @@ impl<'a> Selection<'a> {
 }
 
 /// Refuses a message that is nothing but a signed or encrypted object, or a fragment.
-fn check_whole_message(root: &Part) -> Result<(), Obstacle> {
+fn check_whole_message(root: &Part) -> Result<(), AdditionError> {
     match &*root.content_type {
-        kind if is_sealed(kind) => Err(Obstacle::Protected),
+        kind if is_sealed(kind) => Err(AdditionError::Protected),
         // RFC 8551 §3.10
         "application/octet-stream" if root.names.iter().any(|name| name.ends_with(".p7m")) => {
-            Err(Obstacle::Protected)
+            Err(AdditionError::Protected)
         }
-        "text/calendar" if is_file(root) => Err(Obstacle::Invitation),
-        "message/partial" => Err(Obstacle::Fragment),
+        "text/calendar" if is_file(root) => Err(AdditionError::Invitation),
+        "message/partial" => Err(AdditionError::Fragment),
         _ => Ok(()),
     }
 }

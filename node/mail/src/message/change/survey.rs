@@ -1,7 +1,7 @@
 //! Reads a body once before it is changed, so that no obstacle turns up when half of it is sent.
 
 use super::{
-    addition::{Addition, Obstacle, Purpose},
+    addition::{Addition, AdditionError, Purpose},
     claim::Claim,
     editor::{BodyEdit, Changed},
     own_part,
@@ -16,7 +16,7 @@ pub struct Survey<'a> {
     texts: Vec<TextPart>,
     claims: Vec<Claim>,
     /// Why a form of the body is not among the texts.
-    obstacle: Option<Obstacle>,
+    obstacle: Option<AdditionError>,
     offset: usize,
     is_ascii: bool,
 }
@@ -26,7 +26,7 @@ impl<'a> Survey<'a> {
     ///
     /// # Errors
     /// The types of the parts show that the body must stay as it is.
-    pub fn new(parts: &Parts, addition: Addition<'a>) -> Result<Self, Obstacle> {
+    pub fn new(parts: &Parts, addition: Addition<'a>) -> Result<Self, AdditionError> {
         let Selection { texts: shown, claims, mut obstacle, .. } = Selection::of(parts)?;
         let mut texts = Vec::new();
         for part in shown {
@@ -55,7 +55,7 @@ impl<'a> Survey<'a> {
     ///
     /// # Errors
     /// Why the body stays as it is.
-    pub fn finish(self, header: &[u8], boundary: &str) -> Result<Changed, Obstacle> {
+    pub fn finish(self, header: &[u8], boundary: &str) -> Result<Changed, AdditionError> {
         let Self { addition, texts, claims, obstacle: mut omitted, is_ascii, .. } = self;
         if let Some(protection) = claims.into_iter().find_map(Claim::finish) {
             return Err(protection);
@@ -79,12 +79,12 @@ impl<'a> Survey<'a> {
 
         match omitted {
             // A part after the text hides nothing, unlike one before it.
-            Some(Obstacle::Text(_) | Obstacle::Structure(_))
+            Some(AdditionError::Text(_) | AdditionError::Structure(_))
                 if addition.purpose == Purpose::Footer =>
             {
                 Ok(own_part::add(header, is_ascii, &addition, boundary))
             }
-            _ => Err(omitted.unwrap_or(Obstacle::Present)),
+            _ => Err(omitted.unwrap_or(AdditionError::Present)),
         }
     }
 }

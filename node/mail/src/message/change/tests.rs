@@ -7,7 +7,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use mail_parser::{MessageParser, MimeHeaders as _};
 
-use super::{Addition, BodyEditor, Obstacle, Purpose, Survey, html};
+use super::{Addition, AdditionError, BodyEditor, Purpose, Survey, html};
 use crate::message::{MimeScan, first_text, header_and_body};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Banner, Purpose::Disclaimer, Purpose::Footer];
@@ -15,7 +15,11 @@ const SIGNATURE: &str = "Content-Type: application/pgp-signature\r\n\r\nx";
 const INVITATION: &str = "Content-Type: text/calendar; method=REQUEST\r\n\r\nBEGIN:VEVENT";
 const TEXT: &str = "Grüße von R&D, siehe example.edu für mehr";
 
-fn in_chunks(message: &[u8], addition: Addition<'_>, size: usize) -> Result<Vec<u8>, Obstacle> {
+fn in_chunks(
+    message: &[u8],
+    addition: Addition<'_>,
+    size: usize,
+) -> Result<Vec<u8>, AdditionError> {
     let (header, body) = header_and_body(message);
     let mut scan = MimeScan::new(header);
     body.chunks(size).for_each(|chunk| scan.add(chunk));
@@ -31,7 +35,7 @@ fn in_chunks(message: &[u8], addition: Addition<'_>, size: usize) -> Result<Vec<
 }
 
 /// Also checks that the sizes of the chunks make no difference.
-fn changed(message: &[u8], purpose: Purpose, plain: &str) -> Result<Vec<u8>, Obstacle> {
+fn changed(message: &[u8], purpose: Purpose, plain: &str) -> Result<Vec<u8>, AdditionError> {
     let addition = Addition { purpose, plain, html: None };
     let whole = in_chunks(message, addition, usize::MAX);
     for size in [1, 61] {
@@ -85,7 +89,7 @@ fn python_finds_the_addition_in_the_visible_body_and_all_attachments_unchanged()
             let copy = changed(&message, purpose, text).unwrap();
             assert!(copy.ends_with(b"\r\n"));
             assert!(copy.is_ascii() || !message.is_ascii(), "the copy needs 8BITMIME");
-            assert_eq!(changed(&copy, Purpose::Disclaimer, text), Err(Obstacle::Present));
+            assert_eq!(changed(&copy, Purpose::Disclaimer, text), Err(AdditionError::Present));
             assert_eq!(opaque_parts(&copy), opaque_parts(&message));
             pairs += &format!("{purpose:?} {line} {}\n", BASE64_STANDARD.encode(copy));
         }
@@ -105,23 +109,23 @@ fn simple_message_keeps_its_form() {
 #[test]
 fn programs_get_the_bodies_that_they_read() {
     for (message, obstacle) in [
-        (multipart("signed", &["\r\nx", SIGNATURE]), Obstacle::Protected),
+        (multipart("signed", &["\r\nx", SIGNATURE]), AdditionError::Protected),
         (
             b"Content-Type: Application/PKCS7-Mime; name=a\r\n\r\nx\r\n".to_vec(),
-            Obstacle::Protected,
+            AdditionError::Protected,
         ),
         (
             b"Content-Type: application/octet-stream; name=a.p7m\r\n\r\n".to_vec(),
-            Obstacle::Protected,
+            AdditionError::Protected,
         ),
         (
             b"\r\n-----BEGIN PGP MESSAGE-----\r\n-----END PGP MESSAGE-----\r\n".to_vec(),
-            Obstacle::Protected,
+            AdditionError::Protected,
         ),
-        (multipart("alternative", &["\r\nx", INVITATION]), Obstacle::Invitation),
+        (multipart("alternative", &["\r\nx", INVITATION]), AdditionError::Invitation),
         (
             multipart("report", &["\r\nx", "Content-Type: message/delivery-status\r\n\r\n"]),
-            Obstacle::Report,
+            AdditionError::Report,
         ),
     ] {
         for purpose in PURPOSES {
@@ -144,7 +148,7 @@ fn unreadable_text_keeps_its_bytes() {
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: x-uuencode\r\n\r\nx\r\n",
     ] {
         for purpose in [Purpose::Banner, Purpose::Disclaimer] {
-            assert!(matches!(changed(message, purpose, TEXT), Err(Obstacle::Text(_))));
+            assert!(matches!(changed(message, purpose, TEXT), Err(AdditionError::Text(_))));
         }
         let copy = changed(message, Purpose::Footer, TEXT).unwrap();
         assert!(contains(&copy, message));
@@ -210,7 +214,10 @@ fn signed_block_is_never_recoded() {
     let copy = changed(&message, Purpose::Disclaimer, "Gruß").unwrap();
     assert_eq!(copy, [&message[..], b"\r\nGru\xdf\r\n"].concat());
     for foreign in ["Привет", "5 €"] {
-        assert!(matches!(changed(&message, Purpose::Disclaimer, foreign), Err(Obstacle::Text(_))));
+        assert!(matches!(
+            changed(&message, Purpose::Disclaimer, foreign),
+            Err(AdditionError::Text(_))
+        ));
     }
 }
 
@@ -236,7 +243,7 @@ fn disclaimer_is_recognised_with_wrapped_links_but_not_in_similar_words() {
         ("https://example.edu/legal", "> https://example.edu/legal", true),
     ] {
         let copy = changed(format!("\r\n{body}\r\n").as_bytes(), Purpose::Disclaimer, disclaimer);
-        assert_eq!(copy == Err(Obstacle::Present), is_present, "{body}");
+        assert_eq!(copy == Err(AdditionError::Present), is_present, "{body}");
     }
 }
 
@@ -285,7 +292,10 @@ fn quoted_disclaimer_is_not_repeated_but_an_imitated_banner_is() {
         ),
     ] {
         let message = format!("Content-Type: text/{kind}; charset=utf-8\r\n\r\n{body}\r\n");
-        assert_eq!(changed(message.as_bytes(), Purpose::Disclaimer, TEXT), Err(Obstacle::Present));
+        assert_eq!(
+            changed(message.as_bytes(), Purpose::Disclaimer, TEXT),
+            Err(AdditionError::Present)
+        );
         let copy = changed(message.as_bytes(), Purpose::Banner, TEXT).unwrap();
         assert!(shown(&copy).trim_start().starts_with("Grüße"));
     }

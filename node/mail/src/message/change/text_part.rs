@@ -5,7 +5,7 @@ use std::ops::Range;
 use encoding_rs::{Encoding as Charset, WINDOWS_1252};
 
 use super::{
-    addition::{Addition, Obstacle, Purpose},
+    addition::{Addition, AdditionError, Purpose},
     charset::Declared,
     claim::Marks,
     editor::{TextEdit, overlap},
@@ -37,7 +37,7 @@ const PGP_ENDS: &[&str] = &["-----END PGP SIGNATURE-----", "-----END PGP MESSAGE
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-const FAULTY_HEADER: Obstacle = Obstacle::Text("a faulty header");
+const FAULTY_HEADER: AdditionError = AdditionError::Text("a faulty header");
 
 /// A plain or HTML text of the body, with what the survey has learnt about it so far.
 pub(super) struct TextPart {
@@ -69,10 +69,10 @@ impl TextPart {
         part: &Part,
         addition: &Addition<'_>,
         boundaries: Vec<Vec<u8>>,
-    ) -> Result<Self, Obstacle> {
+    ) -> Result<Self, AdditionError> {
         let body = &part.body;
         if body.encoding == Encoding::Unknown {
-            return Err(Obstacle::Text("an unknown transfer encoding"));
+            return Err(AdditionError::Text("an unknown transfer encoding"));
         }
         if body.end.is_some_and(|end| end < body.start)
             || body.start - body.header_start > HEADER_BYTES_MAX
@@ -89,7 +89,7 @@ impl TextPart {
         let mut old_charset = None;
         if declared.encode(&needed).is_none() {
             old_charset =
-                Some(declared.reading().ok_or(Obstacle::Text("an unknown character set"))?);
+                Some(declared.reading().ok_or(AdditionError::Text("an unknown character set"))?);
         }
 
         let mut search = None;
@@ -148,7 +148,7 @@ impl TextPart {
         mut self,
         addition: &Addition<'_>,
         message_header: &mut Vec<u8>,
-    ) -> Result<Option<TextEdit>, Obstacle> {
+    ) -> Result<Option<TextEdit>, AdditionError> {
         self.read(&[], true);
         self.check_content()?;
         if self.search.take().is_some_and(Search::finish) {
@@ -189,28 +189,28 @@ impl TextPart {
     }
 
     /// Refuses a text that is inline PGP, or that could not be decoded.
-    fn check_content(&self) -> Result<(), Obstacle> {
+    fn check_content(&self) -> Result<(), AdditionError> {
         // Mail programs warn of any text outside of inline PGP.
         let start = self.beginning.trim_ascii_start();
         if self.pgp.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
-            return Err(Obstacle::Protected);
+            return Err(AdditionError::Protected);
         }
 
         // A NUL among the first bytes reveals UTF-16 or UTF-32, whatever the label says.
         let is_wide = self.declared == Declared::Ascii
             && self.beginning.iter().take(4).any(|byte| *byte == 0);
         if self.decoder.has_failed || is_wide {
-            return Err(Obstacle::Text("bytes that do not fit its encoding or character set"));
+            return Err(AdditionError::Text("bytes that do not fit its encoding or character set"));
         }
         Ok(())
     }
 
-    fn check_recoding(&self, purpose: Purpose) -> Result<(), Obstacle> {
+    fn check_recoding(&self, purpose: Purpose) -> Result<(), AdditionError> {
         if self.pgp.is_found {
-            return Err(Obstacle::Text("a PGP block, and would have to be recoded"));
+            return Err(AdditionError::Text("a PGP block, and would have to be recoded"));
         }
         if purpose == Purpose::Footer && self.length > RECODED_POST_BYTES_MAX {
-            return Err(Obstacle::Text("too many bytes to be recoded"));
+            return Err(AdditionError::Text("too many bytes to be recoded"));
         }
         Ok(())
     }

@@ -245,7 +245,7 @@ fn suspend(
 
 #[cfg(test)]
 mod tests {
-    use ppsw_control::Recall;
+    use ppsw_control::DestinationAction;
     use ppsw_proto::control as pb;
 
     use super::*;
@@ -259,7 +259,7 @@ mod tests {
             let (subject, reason) = (subject.to_owned(), reason.to_owned());
             reply.remembered.push(pb::Remembered { node, subject, reason, ..<_>::default() });
         }
-        let known = Destinations::new(reply, Recall::Show);
+        let known = Destinations::new(reply, DestinationAction::Show);
         let rows = findings(&known);
         let rows = rows.iter().map(|it| (&*it.first.reason, it.nodes.len(), it.subjects.len()));
         assert_eq!(Vec::from_iter(rows), [("452", 2, 2), ("421", 1, 1)]);
