@@ -20,8 +20,8 @@ pub(crate) fn number() -> u64 {
 
 fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // The system always has random bytes once it runs.
+    // To go on after a failure would hand out secrets that consist of zeros.
     let filled = SystemRandom::new().fill(&mut bytes);
-    debug_assert!(filled.is_ok(), "the system has random bytes");
+    assert!(filled.is_ok(), "the system has random bytes");
     bytes
 }

@@ -38,7 +38,7 @@ enum ManagerError {
     #[error("mail to {address} would fail: {why}")]
     Undeliverable { address: String, why: String },
     /// A user name has no address, because the site has no user domains.
-    #[error("")]
+    #[error("this site has no domain for user names; enter a full address")]
     NoAddress,
 }
 

@@ -193,7 +193,6 @@ async fn switch(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageEr
         record.forwarding.clone_from(&new);
         record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
         record.unconfirmed_forwarding = None;
-        record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
         Ok(())
     })
     .await?;
