@@ -3,6 +3,7 @@
 mod content;
 mod effects;
 mod guards;
+mod keywords;
 mod labels;
 mod local;
 mod maintenance;

@@ -167,6 +167,11 @@ impl<'a> Parameters<'a> {
         drop(expand(value, &|name| self.peek(name)));
     }
 
+    /// Returns the value in lower case, for a parameter whose keywords Postfix takes in any case.
+    pub(crate) fn keyword(self, name: &str) -> String {
+        self.text(name).to_ascii_lowercase()
+    }
+
     pub(crate) fn words(self, name: &str) -> Vec<String> {
         words(&self.text(name)).into_iter().map(str::to_owned).collect()
     }

@@ -107,7 +107,8 @@ impl<'a> Site<'a> {
         let mut names = Vec::new();
         for milter in parameters.words(list) {
             let words = words(unbraced(&milter));
-            let unavailable = match milter_setting(parameters, &words, "default_action").as_str() {
+            let action = milter_setting(parameters, &words, "default_action");
+            let unavailable = match action.to_ascii_lowercase().as_str() {
                 "accept" => "accept",
                 "quarantine" => "hold",
                 _ => "defer",

@@ -47,14 +47,14 @@ impl Site<'_> {
         let origin = parameters.origin("postscreen_access_list");
         let mut rules = Vec::new();
         for item in parameters.words("postscreen_access_list") {
-            match item.as_str() {
+            match item.to_ascii_lowercase().as_str() {
                 "permit_mynetworks" => {
                     let hosts = self.mynetworks(parameters);
                     rules.extend(hosts.as_deref().map(accept_hosts));
                 }
                 "permit" => return Some(self.postscreen_acl(parameters, rules)),
                 "dunno" => break,
-                spec => match self.access_table(spec, role, "postscreen_access_list", &origin) {
+                _ => match self.access_table(&item, role, "postscreen_access_list", &origin) {
                     Ok(table) => rules.push(format!("check{}", property("client-access", &table))),
                     Err(stand_in) => rules.push(stand_in.rule),
                 },
@@ -107,7 +107,7 @@ impl Site<'_> {
 
 /// Whether the action in a parameter of postscreen refuses the client.
 fn enforces(parameters: Parameters<'_>, name: &str) -> bool {
-    matches!(parameters.text(name).as_str(), "enforce" | "drop")
+    matches!(parameters.keyword(name).as_str(), "enforce" | "drop")
 }
 
 const fn blocked(hides_list: bool) -> &'static str {

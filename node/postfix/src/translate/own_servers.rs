@@ -112,7 +112,7 @@ impl<'a> Site<'a> {
         let skipping =
             self.smtp_servers().into_iter().filter(|other| skips_aliases(*other)).count();
         let loses_aliases = skips_aliases(server) && skipping > 1;
-        let needs_tls = server.text("smtpd_tls_security_level") == "encrypt"
+        let needs_tls = server.keyword("smtpd_tls_security_level") == "encrypt"
             || server.is_yes("smtpd_tls_wrappermode");
 
         !(checks_content || has_milters || loses_aliases || needs_tls)

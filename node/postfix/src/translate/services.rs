@@ -338,7 +338,7 @@ impl<'a> Site<'a> {
         let parameters = server.parameters;
         self.labels.port = server.port;
         let mut stages = Stages::default();
-        let is_mandatory = parameters.text("smtpd_tls_security_level") == "encrypt"
+        let is_mandatory = parameters.keyword("smtpd_tls_security_level") == "encrypt"
             || parameters.is_yes("smtpd_tls_wrappermode")
             || parameters.is_yes("smtpd_enforce_tls");
         self.review_versions(parameters, "smtpd", is_mandatory);

@@ -72,7 +72,7 @@ impl Site<'_> {
     }
 
     fn add_tls_rules(&mut self, parameters: Parameters<'_>, stages: &mut Stages) {
-        let level = parameters.text("smtpd_tls_security_level");
+        let level = parameters.keyword("smtpd_tls_security_level");
         if level == "encrypt" || level.is_empty() && parameters.is_yes("smtpd_enforce_tls") {
             let rule =
                 refusal(530, "7.0", " encrypted=#false", "Must issue a STARTTLS command first");
@@ -133,7 +133,7 @@ impl Site<'_> {
             hidden += " AUTH";
             reasons.push("smtpd_sasl_auth_enable");
         }
-        if parameters.text("smtpd_tls_security_level") == "none" {
+        if parameters.keyword("smtpd_tls_security_level") == "none" {
             hidden += " STARTTLS";
             reasons.push("smtpd_tls_security_level");
         }

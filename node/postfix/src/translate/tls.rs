@@ -390,6 +390,6 @@ fn security_level(parameters: Parameters<'_>, protocol: &str) -> String {
         "encrypt"
     };
 
-    let level = parameters.text(&format!("{protocol}_tls_security_level"));
-    if level.is_empty() { obsolete.to_owned() } else { level.to_ascii_lowercase() }
+    let level = parameters.keyword(&format!("{protocol}_tls_security_level"));
+    if level.is_empty() { obsolete.to_owned() } else { level }
 }

@@ -26,7 +26,7 @@ fn has_logins_on_plain_port(server: &Parameters<'_>) -> bool {
 fn takes_plaintext(server: Parameters<'_>) -> bool {
     !server.is_yes("smtpd_tls_auth_only")
         && !server.is_yes("smtpd_enforce_tls")
-        && server.text("smtpd_tls_security_level") != "encrypt"
+        && server.keyword("smtpd_tls_security_level") != "encrypt"
         && !server.has_word("smtpd_sasl_security_options", "noplaintext")
 }
 

@@ -221,7 +221,7 @@ fn connection_options(parameters: Parameters<'_>, protocol: &str) -> String {
     options += &property("helo-name", &parameters.text(helo_parameter));
 
     let families = parameters.text("inet_protocols");
-    let preference = parameters.text(&format!("{protocol}_address_preference"));
+    let preference = parameters.keyword(&format!("{protocol}_address_preference"));
     if matches!(families.as_str(), "ipv4" | "ipv6") {
         options += &property("ip-family", &families);
     } else if matches!(preference.as_str(), "ipv4" | "ipv6") {
