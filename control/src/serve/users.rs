@@ -57,20 +57,20 @@ pub(crate) async fn lock(
     Ok(pb::LockUserReply { lock: Some(lock), stranger })
 }
 
-/// Ends the locks under all names of a user, and returns the first of them.
+/// Ends the locks under all names and spellings of a user, and returns the first of them.
 pub(crate) async fn unlock(
     context: &Arc<Context>,
     by: &str,
     user: String,
 ) -> Result<pb::UserLock, Status> {
-    let mut first = None;
-    for user in synonyms(context, &user) {
-        let Some(lock) = context.state().locks.of(&user, context.now()).cloned() else { continue };
-        tracing::info!(user, by, "user unlocked");
-        context.command_and_wait(Change::UnlockUser(pb::UnlockUser { user })).await?;
-        first.get_or_insert(lock);
+    let locks = context.state().locks.matching(&synonyms(context, &user), context.now());
+    for lock in &locks {
+        tracing::info!(user = canonical_user(&lock.user), by, "user unlocked");
+        // The state machine finds a lock only by the spelling under which it is stored.
+        let command = pb::UnlockUser { user: lock.user.clone() };
+        context.command_and_wait(Change::UnlockUser(command)).await?;
     }
-    first.ok_or_else(|| {
+    locks.into_iter().next().ok_or_else(|| {
         Status::not_found(format!("{user} is not locked: `ppswctl user list` shows who is"))
     })
 }

@@ -73,6 +73,20 @@ impl Locks {
         self.of(user, now).or_else(|| synonyms().iter().find_map(|name| self.of(name, now)))
     }
 
+    /// Returns each lock that applies to one of these names, in the order in which [`Self::of`]
+    /// finds them. A name can have several, because each Unicode spelling is stored separately.
+    pub(crate) fn matching(&self, names: &[String], now: UnixMs) -> Vec<pb::UserLock> {
+        let mut remaining = self.clone();
+        let mut matching = Vec::new();
+        for name in names {
+            while let Some(lock) = remaining.of(name, now).cloned() {
+                Arc::make_mut(&mut remaining.0).remove(&canonical_user(&lock.user));
+                matching.push(lock);
+            }
+        }
+        matching
+    }
+
     /// Returns the locks that have not ended.
     pub fn all(&self, now: UnixMs) -> impl Iterator<Item = &pb::UserLock> {
         self.0.values().filter(move |lock| is_in_force(lock, now))
@@ -182,6 +196,25 @@ mod tests {
         let locked = |user: &str| locks.of(user, UnixMs(1)).is_some();
         assert!(locked("C\u{ff41}rl") && locked("Jörg"));
         assert!(!locked("cárl") && !locked("jorg"));
+    }
+
+    #[test]
+    fn ending_the_matching_locks_frees_all_spellings() {
+        let mut state = State::default();
+        for user in ["jo\u{308}rg", "Jörg", "carl", "jorg"] {
+            assert_eq!(lock(&mut state, user, 1, 0), Reply::Done);
+        }
+
+        let names = ["jörg", "JÖRG", "c\u{ff41}rl"].map(str::to_owned);
+        let matching = state.locks.matching(&names, UnixMs(2));
+        let users: Vec<String> = matching.into_iter().map(|lock| lock.user).collect();
+        assert_eq!(users, ["Jörg", "jo\u{308}rg", "carl"]);
+
+        for user in users {
+            let unlock = Change::UnlockUser(pb::UnlockUser { user });
+            assert_eq!(state.apply(&encode_command(unlock)), Reply::Done);
+        }
+        assert_eq!(state.locks.users(UnixMs(2)), ["jorg".to_owned()].into());
     }
 
     #[test]
