@@ -1,4 +1,11 @@
 //! Access control: every request is checked against the certificate of its connection.
+//!
+//! TLS proves only that the cluster's CA has signed a certificate. The layer [`check`] adds the
+//! rest: the caller's role must allow the method, and the control state must not have revoked the
+//! certificate. An operator's streaming response is cut off if that happens while it lasts.
+//!
+//! Two refusals carry a mark in their metadata, because the calling node acts on them: that it was
+//! removed, and that the called node cannot start yet.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -71,7 +78,7 @@ pub(crate) async fn check(
             let is_exempt = caller.role == Role::Node || SELF_ENDING.contains(&method);
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
-            if is_exempt { response } else { while_valid(guard, caller, response) }
+            if is_exempt { response } else { end_on_revocation(guard, caller, response) }
         }
         Ok(None) => next.run(request).await,
         Err(status) => {
@@ -83,7 +90,7 @@ pub(crate) async fn check(
 }
 
 /// Ends a response when the caller's credential is revoked. `trace` and `events` last for hours.
-fn while_valid(guard: Arc<Guard>, caller: Peer, response: Response) -> Response {
+fn end_on_revocation(guard: Arc<Guard>, caller: Peer, response: Response) -> Response {
     let mut states = guard.state.clone();
     let watcher = Arc::clone(&guard);
     let peer = caller.clone();
@@ -93,6 +100,7 @@ fn while_valid(guard: Arc<Guard>, caller: Peer, response: Response) -> Response 
             std::future::pending::<()>().await;
         }
     };
+    // gRPC sends the status after the body, so the trailers can say why it was cut off.
     let trailers = async move {
         let state = guard.state.borrow().clone();
         let status = guard.still_valid(&caller, &state).err()?;
@@ -192,7 +200,7 @@ fn roles_for(method: &str) -> &'static [Role] {
 }
 
 /// Lets only administrators send mail to another address. Whoever can do that can read it.
-pub(crate) fn may_want(role: Role, wanted: &QueueAction) -> Result<(), Status> {
+pub(crate) fn authorise_action(role: Role, wanted: &QueueAction) -> Result<(), Status> {
     if role != Role::Admin && wanted.verb.new_address().is_some() {
         return Err(wrong_role(&[Role::Admin], role));
     }
@@ -380,7 +388,7 @@ mod tests {
         let frames = futures::stream::once(async { Ok::<_, std::io::Error>("one") })
             .chain(futures::stream::pending());
         let response = Response::new(Body::from_stream(frames));
-        let response = while_valid(Arc::new(guard), peer(Role::Viewer, None), response);
+        let response = end_on_revocation(Arc::new(guard), peer(Role::Viewer, None), response);
         let mut body = response.into_body();
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "one");
         let mut state = cluster(1);

@@ -1,5 +1,12 @@
 //! The data that all parts of a node's control plane share, and the reports that nodes give each
 //! other. Nothing is started here.
+//!
+//! There are three ways to read the state of the cluster:
+//!
+//! * [`Context::state`] is the usual one. It is empty until the control group has answered.
+//! * [`Context::last_state`] falls back on what the node knew when it stopped. It suits work that
+//!   must go on without a majority.
+//! * [`Context::newest_state`] lets the leader see a command as soon as it is applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,8 +101,11 @@ pub(crate) struct Context {
     pub(crate) server_tls: watch::Sender<Arc<ServerConfig>>,
     pub(crate) options: PlaneOptions,
     pub(crate) clock: Arc<dyn Clock>,
+    /// The result of the last comparison with the clocks of the other members.
     pub(crate) clock_check: Mutex<clock::ClockCheck>,
+    /// The faults of this node and its peers.
     pub(crate) condition: Mutex<condition::Condition>,
+    /// The last count of the waiting mail.
     pub(crate) census: Mutex<Arc<crate::Census>>,
     /// The recipients that operators have been asked to confirm.
     pub(crate) remembered: Mutex<Selections>,
@@ -105,6 +115,7 @@ pub(crate) struct Context {
     pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) groups: Groups,
     pub(crate) spool: Spool,
+    /// This node's replica of the control group, whose entries `machine` applies.
     pub(crate) control: Group,
     pub(crate) machine: Arc<ControlMachine>,
     /// The newest state that this node knows. The replica is behind it while it replays its log.
@@ -281,7 +292,7 @@ impl Context {
         if space.headroom() == 0 { Some(explain_low_disk(&space)) } else { None }
     }
 
-    /// Publishes an event to everyone who watches.
+    /// Publishes an event to everyone who watches. One without a node is attributed to this one.
     pub(crate) fn emit(&self, event: pb::Event) {
         let node = if event.node == 0 { self.node } else { event.node };
         let host_name = if node == self.node {
@@ -369,6 +380,7 @@ impl Context {
         });
         let answer = call.await;
 
+        // A refusal may say why that node cannot start, or that this one has been removed.
         let refusal = answer.as_ref().err();
         match refusal.and_then(access::obstacle) {
             Some(why) => self.obstacles.locked().insert(node, why),
@@ -431,7 +443,8 @@ impl Context {
 
     /// Returns the certificates that only this node has.
     pub(crate) fn certificates(&self) -> Vec<pb::CertificateInfo> {
-        let own = info("node", &format!("node-{}", self.node), &self.identity().certificate);
+        let own =
+            certificate_info("node", &format!("node-{}", self.node), &self.identity().certificate);
         let for_smtp = if self.is_witness() { Vec::new() } else { self.hooks.certificates() };
         std::iter::once(own).chain(for_smtp).collect()
     }
@@ -441,9 +454,11 @@ impl Context {
     pub(crate) fn shared_certificates(&self) -> Vec<pb::CertificateInfo> {
         let state = self.state();
         let identity = self.identity();
-        let ca = info("ca", &pki::ca_name(&identity.ca).unwrap_or_default(), &identity.ca);
+        let ca =
+            certificate_info("ca", &pki::ca_name(&identity.ca).unwrap_or_default(), &identity.ca);
         let domains = state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty());
-        let domains = domains.map(|domain| info("domain", &domain.domain, &domain.ca_pem));
+        let domains =
+            domains.map(|domain| certificate_info("domain", &domain.domain, &domain.ca_pem));
         let for_smtp = state.describe_certificates(self.now().0);
         let own = std::iter::once(ca).chain(state.expiring_credentials());
         own.chain(domains).chain(for_smtp).collect()
@@ -456,7 +471,7 @@ impl Context {
 }
 
 /// Describes the first certificate of a PEM text.
-fn info(kind: &str, name: &str, pem: &str) -> pb::CertificateInfo {
+fn certificate_info(kind: &str, name: &str, pem: &str) -> pb::CertificateInfo {
     let expires = pki::expires(pem);
     pb::CertificateInfo {
         kind: kind.to_owned(),

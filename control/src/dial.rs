@@ -45,8 +45,10 @@ pub(crate) struct PeerDialer {
     answered: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
+/// What is needed to connect to the members, and the channels that were opened with it.
 struct PeerAddresses {
     tls: ClientTlsConfig,
+    /// The addresses that the control group has recorded.
     addresses: BTreeMap<NodeId, String>,
     /// Where nodes were found that are no longer at their recorded address.
     found: BTreeMap<NodeId, String>,
@@ -159,7 +161,7 @@ impl PeerDialer {
     /// connection with Raft.
     #[must_use]
     pub(crate) fn lookups(&self, node: NodeId) -> Option<NodeClient<Channel>> {
-        self.shared(node, None).map(NodeClient::new)
+        self.shared_channel(node, None).map(NodeClient::new)
     }
 
     /// Returns a client for large transfers, with a connection of its own.
@@ -193,7 +195,7 @@ impl PeerDialer {
     }
 
     /// Returns the channel that all callers share, and opens it at the first use.
-    fn shared(&self, node: NodeId, which: Option<PeerChannel>) -> Option<Channel> {
+    fn shared_channel(&self, node: NodeId, which: Option<PeerChannel>) -> Option<Channel> {
         let mut book = self.book.locked();
         if let Some(channel) = book.channels.get(&(node, which)) {
             return Some(channel.clone());
@@ -215,6 +217,7 @@ impl PeerDialer {
         }
     }
 
+    /// Creates a channel that connects lazily, and accepts only the certificate of `node`.
     fn open(
         &self,
         node: NodeId,
@@ -224,7 +227,7 @@ impl PeerDialer {
         packets: Packets,
     ) -> Result<Channel, tonic::transport::Error> {
         let name = pki::server_name(node, &self.cluster);
-        let endpoint = http2(address, keep_alive)?.tls_config(tls.domain_name(name))?;
+        let endpoint = http2_endpoint(address, keep_alive)?.tls_config(tls.domain_name(name))?;
         let address = address.to_owned();
         let connector = service_fn(move |_| sockets::connect(address.clone(), packets));
         Ok(endpoint.connect_with_connector_lazy(connector))
@@ -241,7 +244,7 @@ impl Dial for PeerDialer {
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
-        self.shared(node, Some(which))
+        self.shared_channel(node, Some(which))
     }
 }
 
@@ -250,11 +253,14 @@ impl Dial for PeerDialer {
 /// # Errors
 /// If the address is not `HOST:PORT`.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
-    let endpoint = http2(address, limits::KEEP_ALIVE_CALLS)?;
+    let endpoint = http2_endpoint(address, limits::KEEP_ALIVE_CALLS)?;
     Ok(endpoint.connect_timeout(limits::CONNECT_TIMEOUT).tcp_nodelay(true))
 }
 
-fn http2(address: &str, keep_alive: KeepAlive) -> Result<Endpoint, tonic::transport::Error> {
+fn http2_endpoint(
+    address: &str,
+    keep_alive: KeepAlive,
+) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("https://{address}"))?
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)

@@ -1,4 +1,9 @@
 //! The interfaces between the control plane and the node that it runs in.
+//!
+//! This crate knows nothing about SMTP, the policy or deliveries. The node implements the traits
+//! here, one for each area, and passes them in as [`NodeHooks`]. Most default methods behave like a
+//! node that lacks the feature. A method whose comment ends in "Blocks" may compute for long, and
+//! must not run on a thread of the asynchronous runtime.
 
 use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc};
 
@@ -209,6 +214,7 @@ pub trait QueueHooks: Send + Sync + 'static {
         let _ = message;
         None
     }
+    /// Returns what the scheduler is doing with a message.
     fn scheduler_state(&self, _partition: PartitionId, _message: MessageId) -> pb::SchedulerState {
         pb::SchedulerState::Unspecified
     }

@@ -1,5 +1,9 @@
 //! Forwards the outcome of a delivery attempt to the node that leads its partition.
 //!
+//! This is needed when the leadership moves during an attempt. [`forward`] tries the leader that it
+//! knows, or else each voter, and follows their hints until one has run [`record`] successfully. On
+//! the wire, the leader 0 means that none is known. The rest of the file converts the outcome.
+//!
 //! Outcomes are encoded differently here than in the log, because release 0.1.0 only understands
 //! this encoding between nodes.
 

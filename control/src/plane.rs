@@ -1,4 +1,7 @@
 //! The public handle of a node's control plane. It starts and stops all parts, and none imports it.
+//!
+//! [`Plane::start`] opens the identity, the log, the control group and the partitions, in this
+//! order, and then spawns the server and the background tasks. Most other methods only delegate.
 
 mod help_desk;
 mod substitutes;

@@ -1,5 +1,9 @@
 //! Adds the waiting messages of logs that no node uses to the queue of a cluster. This serves
 //! `ppswd salvage --into`, and nodes that have kept a copy of a diverged replica.
+//!
+//! The messages go in batches. For each batch, the cluster says which of them it has already, and
+//! names a partition for the others. Each of those is then streamed as a head with its queue
+//! record, followed by its body. The cluster remembers imports, so a run can be repeated.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -193,6 +197,7 @@ impl History {
         message
     }
 
+    /// Imports one message. A blocking task reads it from the log while it is being sent.
     async fn send(
         &self,
         to: &dyn Destination,
@@ -207,6 +212,7 @@ impl History {
         if let Ok(Ok(Err(damage))) = tokio::time::timeout(PAUSE, read).await {
             return Ok(ImportResult::Damaged(damage));
         }
+        // The reply has the message's new id, or none if it was imported before.
         Ok(if answer?.id.is_empty() { ImportResult::Known } else { ImportResult::Added })
     }
 

@@ -1,4 +1,9 @@
 //! Submits commands to the control group. A node that does not lead it sends them to the leader.
+//!
+//! The command goes to the leader that this node knows, or else to one member after the other. A
+//! node that does not lead answers with a hint at the leader, which is tried next. This goes on
+//! until there is a result or the time is up. An answer can get lost, so the state machine may see
+//! a command twice, and a command that has timed out may still be applied.
 
 use std::time::Duration;
 
@@ -87,7 +92,7 @@ impl Context {
     pub(crate) async fn command_and_wait(&self, change: Change) -> Result<Bytes, CommandError> {
         let Applied { value, revision } = self.submit(change).await?;
         let mut state = self.state.subscribe();
-        let heard = async {
+        let caught_up = async {
             while state.borrow_and_update().revision < revision {
                 // A node without a vote has to ask others for the state.
                 self.refresh.notify_one();
@@ -95,7 +100,7 @@ impl Context {
             }
         };
         // The command is applied, even if this node does not know it yet.
-        let _ = timeout(limits::STATE_TIMEOUT, heard).await;
+        let _ = timeout(limits::STATE_TIMEOUT, caught_up).await;
         Ok(value)
     }
 
@@ -223,6 +228,7 @@ fn read_reply(asked: NodeId, reply: pb::ProposeReply) -> Proposal {
         Some(Wire::Done(value)) => Proposal::Done(Ok(Applied { value, revision })),
         Some(Wire::Refused(why)) => Proposal::Done(Err(CommandError::Refused(why))),
         Some(Wire::NotLeader(other)) => Proposal::Again {
+            // 0 means that the node knows no leader.
             leader: if other == 0 || other == asked { None } else { Some(other) },
             why: format!("node {asked} does not lead the control group"),
         },

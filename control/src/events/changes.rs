@@ -5,24 +5,24 @@ use ppsw_proto::control::{self as pb, activation::Kind as ActivationKind};
 use super::EventKind;
 use crate::state::State;
 
-/// Returns the events between two states.
+/// Returns the events between two states. Their times are needed because rules can expire.
 pub(super) fn between(
     before: &State,
     after: &State,
     before_ms: u64,
     now_ms: u64,
 ) -> Vec<pb::Event> {
-    let mut events = members(before, after);
-    events.extend(drains(before, after));
-    events.extend(rules(before, after, before_ms, now_ms));
-    events.extend(versions(before, after));
+    let mut events = member_events(before, after);
+    events.extend(drain_events(before, after));
+    events.extend(rule_events(before, after, before_ms, now_ms));
+    events.extend(version_events(before, after));
     for event in &mut events {
         event.everywhere = true;
     }
     events
 }
 
-fn members(before: &State, after: &State) -> Vec<pb::Event> {
+fn member_events(before: &State, after: &State) -> Vec<pb::Event> {
     let mut events = Vec::new();
     for member in after.members.values().filter(|m| !before.members.contains_key(&m.id)) {
         let name = member.name.clone();
@@ -58,7 +58,7 @@ fn removal_event(kind: EventKind, removal: &pb::Removal) -> pb::Event {
     pb::Event { by: removal.by.clone(), reason: removal.reason.clone(), ..kind.of(removal.node) }
 }
 
-fn drains(before: &State, after: &State) -> Vec<pb::Event> {
+fn drain_events(before: &State, after: &State) -> Vec<pb::Event> {
     let mut events = Vec::new();
     for drain in after.drains.values() {
         if !before.drains.contains_key(&drain.node) {
@@ -73,7 +73,7 @@ fn drains(before: &State, after: &State) -> Vec<pb::Event> {
     events
 }
 
-fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::Event> {
+fn rule_events(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::Event> {
     let mut events = Vec::new();
     for rule in after.standing.values().filter(|rule| now_ms < rule.until_ms) {
         let was_in_force =
@@ -87,7 +87,7 @@ fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::
             by: rule.by.clone(),
             reason: rule.reason.clone(),
             until_ms: Some(rule.until_ms),
-            ..about(rule)
+            ..describe_rule(rule)
         });
     }
 
@@ -97,7 +97,7 @@ fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::
             let text = if expired { "its time is over" } else { "by an operator" };
             let (_, cleared) = kinds(rule);
             let event = cleared.name().to_owned();
-            events.push(pb::Event { event, text: text.to_owned(), ..about(rule) });
+            events.push(pb::Event { event, text: text.to_owned(), ..describe_rule(rule) });
         }
     }
     events
@@ -115,7 +115,7 @@ fn kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
 }
 
 /// Describes a rule without its addresses, which only `ppswctl queue rules` shows.
-fn about(rule: &pb::StandingRule) -> pb::Event {
+fn describe_rule(rule: &pb::StandingRule) -> pb::Event {
     let verb = match rule.order.as_ref().map(pb::OperateRequest::verb) {
         Some(pb::QueueVerb::Hold) => "hold",
         Some(pb::QueueVerb::Bounce) => "bounce",
@@ -136,7 +136,7 @@ fn about(rule: &pb::StandingRule) -> pb::Event {
     }
 }
 
-fn versions(before: &State, after: &State) -> Vec<pb::Event> {
+fn version_events(before: &State, after: &State) -> Vec<pb::Event> {
     let generation = before.versions.generation;
     let new = after.versions.history.iter().filter(|done| done.generation > generation);
     new.map(activation_event).collect()
@@ -155,6 +155,7 @@ fn activation_event(done: &pb::Activation) -> pb::Event {
         reason: credit.reason,
         version: Some(done.version),
         generation: Some(done.generation),
+        // The node is 0, because the event concerns the whole cluster.
         ..EventKind::VersionActivated.of(0)
     }
 }

@@ -1,4 +1,8 @@
 //! Finds events by comparing snapshots of this node and of the cluster's state.
+//!
+//! A background task takes a [`Snapshot`] at each change of the state, and several times a second.
+//! Each difference from the previous one becomes an event. So the code that causes a change need
+//! not report it, but a change that is undone between two snapshots goes unnoticed.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -107,6 +111,7 @@ struct Observer {
 }
 
 impl Observer {
+    /// Returns the events since the previous snapshot. The first one always reports the readiness.
     fn compare(&mut self, now: Snapshot) -> Vec<pb::Event> {
         let before = self.before.take();
         let first = before.is_none();
@@ -117,11 +122,11 @@ impl Observer {
         }
         for (id, term) in &now.led {
             if before.led.get(id) != Some(term) {
-                events.push(elected(now.node, *id, *term));
+                events.push(leader_event(now.node, *id, *term));
             }
         }
         if now.phase != before.phase
-            && let Some(phase) = phase(now.phase)
+            && let Some(phase) = phase_name(now.phase)
         {
             events
                 .push(pb::Event { phase: phase.to_owned(), ..EventKind::DrainPhase.of(now.node) });
@@ -131,14 +136,14 @@ impl Observer {
             let kind = if reasons.is_empty() { EventKind::Ready } else { EventKind::NotReady };
             events.push(pb::Event { reasons, ..kind.of(now.node) });
         }
-        events.extend(disk(&before, &now));
-        events.extend(version(&before, &now));
+        events.extend(disk_event(&before, &now));
+        events.extend(version_events(&before, &now));
         self.before = Some(now);
         events
     }
 }
 
-fn elected(node: u64, group: PartitionId, term: u64) -> pb::Event {
+fn leader_event(node: u64, group: PartitionId, term: u64) -> pb::Event {
     let term = Some(term);
     match group {
         CONTROL_GROUP => pb::Event { term, ..EventKind::ControlLeader.of(node) },
@@ -146,7 +151,7 @@ fn elected(node: u64, group: PartitionId, term: u64) -> pb::Event {
     }
 }
 
-fn phase(phase: Phase) -> Option<&'static str> {
+fn phase_name(phase: Phase) -> Option<&'static str> {
     match phase {
         Phase::None => None,
         Phase::Sessions => Some("sessions"),
@@ -155,7 +160,7 @@ fn phase(phase: Phase) -> Option<&'static str> {
     }
 }
 
-fn disk(before: &Snapshot, now: &Snapshot) -> Option<pb::Event> {
+fn disk_event(before: &Snapshot, now: &Snapshot) -> Option<pb::Event> {
     match &now.disk {
         Some(why) if before.disk.is_none() => {
             Some(pb::Event { text: why.clone(), ..EventKind::DiskLow.of(now.node) })
@@ -165,7 +170,7 @@ fn disk(before: &Snapshot, now: &Snapshot) -> Option<pb::Event> {
     }
 }
 
-fn version(before: &Snapshot, now: &Snapshot) -> Vec<pb::Event> {
+fn version_events(before: &Snapshot, now: &Snapshot) -> Vec<pb::Event> {
     let mut events = Vec::new();
     let (version, generation) = now.runs;
     if now.runs != before.runs && generation > 0 {

@@ -1,4 +1,9 @@
 //! The problems of nodes and of their groups.
+//!
+//! [`problems`] covers availability. It is critical if no node accepts mail, or if a partition has
+//! lost its majority, so that its queue stands still. Single nodes that are down, drained or not
+//! ready cause warnings. [`faults`] adds warnings about nodes that still work. A *relay* is a node
+//! that answers and is not a witness.
 
 use std::collections::BTreeSet;
 
@@ -68,27 +73,8 @@ const OLDER: Advice = Advice {
 pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let survival = Survival::of(facts.status);
     let mut problems = Vec::from_iter(outage(facts));
-    let is_last_chance = problems.is_empty() && survival.nodes == 0;
-    for (member, node) in facts.members() {
-        if node.report.is_some() || node.removal.is_some() || !member.started {
-            continue;
-        }
-        if !node.obstacle.is_empty() {
-            problems.push(DAMAGED.warning(node.obstacle.clone()));
-            continue;
-        }
-        let name = facts.name(member.id);
-        let heard = facts.last_heard.get(&member.id).map(|at| at.0);
-        let mut text = match heard.or_else(|| node.away.map(|away| away.since_ms)) {
-            Some(since_ms) => format!("{name} has been down since {}", facts.time(since_ms)),
-            None => format!("{name} is down"),
-        };
-        // During an election, nothing is known about the next failure.
-        if is_last_chance && facts.status.partitions.iter().all(|group| group.leader != 0) {
-            text += ". One more failure would stop it";
-        }
-        problems.push(DOWN.warning(text));
-    }
+    let has_no_spare = problems.is_empty() && survival.nodes == 0;
+    problems.extend(silent_nodes(facts, has_no_spare));
 
     problems.extend(facts.members().filter_map(|(member, node)| absence(facts, member, node)));
     for group in &facts.status.partitions {
@@ -102,6 +88,34 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     }
     let control = facts.status.control.as_ref().and_then(|group| no_leader(group, facts.status));
     problems.extend(control.map(|why| LEADERLESS.warning(why)));
+    problems
+}
+
+/// Finds the members that should answer but do not. `has_no_spare` says that mail is still
+/// accepted, but that the cluster cannot lose another node.
+fn silent_nodes(facts: &Facts<'_>, has_no_spare: bool) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (member, node) in facts.members() {
+        if node.report.is_some() || node.removal.is_some() || !member.started {
+            continue;
+        }
+        if !node.obstacle.is_empty() {
+            problems.push(DAMAGED.warning(node.obstacle.clone()));
+            continue;
+        }
+
+        let name = facts.name(member.id);
+        let last_answer_ms = facts.last_heard.get(&member.id).map(|at| at.0);
+        let mut text = match last_answer_ms.or_else(|| node.away.map(|away| away.since_ms)) {
+            Some(since_ms) => format!("{name} has been down since {}", facts.time(since_ms)),
+            None => format!("{name} is down"),
+        };
+        // During an election, nothing is known about the next failure.
+        if has_no_spare && facts.status.partitions.iter().all(|group| group.leader != 0) {
+            text += ". One more failure would stop it";
+        }
+        problems.push(DOWN.warning(text));
+    }
     problems
 }
 
@@ -151,6 +165,7 @@ fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
     Some(DEFECT.critical(text))
 }
 
+/// Whether a group has no leader, and too few of its voters answer to elect one.
 fn lacks_majority(facts: &Facts<'_>, group: &pb::GroupStatus) -> bool {
     let answering = facts.members().filter(|(_, node)| node.report.is_some());
     let up: BTreeSet<NodeId> = answering.map(|(member, _)| member.id).collect();

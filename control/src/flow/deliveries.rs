@@ -1,4 +1,13 @@
 //! The problems of mail that waits, bounces or is discarded.
+//!
+//! Some mail fails at all times, so a next hop is reported only in these cases, the worst first:
+//!
+//! 1. It is *down*: its failures are spread widely enough to prove an outage. This is critical.
+//! 2. It *takes nothing*: all of its recent mail has failed, but that is no proof.
+//! 3. It *takes only some*: mail passes, but that of several senders and recipients is stuck.
+//!
+//! Further warnings concern the queue as a whole: mail that has not been tried or is overdue, and
+//! an unusual share of bounced or discarded mail.
 
 use std::time::Duration;
 
@@ -51,6 +60,7 @@ const OVERDUE: Advice = Advice {
 const COUNTING: Advice =
     Advice { next_step: "Ask again in a few seconds.", runbook: "PpswMailNeedsAttention" };
 
+/// Returns the problems of the single next hops, followed by those of the whole queue.
 pub(super) fn problems(facts: &Facts<'_>, steps: &Steps<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (&(kind, name), step) in steps {
@@ -97,6 +107,7 @@ impl<'a> Hop<'a> {
         Self { facts, kind, name, step, waiting, bounced, failed }
     }
 
+    /// Returns the worst problem of this hop. The advice depends on whether mail waits or bounces.
     fn problem(&self) -> Option<Problem> {
         let name = self.name;
         let since = self.facts.time(self.failed.first.0);
@@ -127,7 +138,7 @@ impl<'a> Hop<'a> {
         if !is_stuck || waiting.is_empty() {
             return None;
         }
-        let waited = have_waited(self.facts, waiting, name);
+        let waited = describe_wait(self.facts, waiting, name);
         Some(self.advice_for_waiting().warning(format!("{waited}: {}", waiting.detail)))
     }
 
@@ -181,6 +192,7 @@ impl<'a> Hop<'a> {
         (is_spread || is_proven) && matters && self.facts.have_lasted(waiting, STUCK)
     }
 
+    /// Whether failures are numerous, compared with all deliveries of the site in the same time.
     fn is_large(&self, failures: &Failures) -> bool {
         let delivered = delivered_since(failures.first, self.facts.hours);
         failures.count.saturating_mul(DELIVERIES_PER_FAILURE_MAX) >= delivered
@@ -192,7 +204,7 @@ fn unless_softened(facts: &Facts<'_>, advice: Advice) -> Advice {
     if facts.standing.iter().any(|rule| rule.soft_bounce) { SOFTENED } else { advice }
 }
 
-fn have_waited(facts: &Facts<'_>, waiting: &Failures, what: &str) -> String {
+fn describe_wait(facts: &Facts<'_>, waiting: &Failures, what: &str) -> String {
     let messages = counted(waiting.count, "message");
     let verb = if waiting.count == 1 { "has" } else { "have" };
     format!("{messages} {verb} waited for {what} since {}", facts.time(waiting.first.0))
@@ -203,11 +215,12 @@ fn untried(facts: &Facts<'_>, waiting: &Failures) -> Option<Problem> {
     if !waiting.has_several(Kind::Sender) {
         return None;
     }
-    let waited = have_waited(facts, waiting, "their first attempt to end");
+    let waited = describe_wait(facts, waiting, "their first attempt to end");
     let text = format!("{waited}, including mail for {}", waiting.detail);
     Some(OVERDUE.warning(text))
 }
 
+/// Finds mail that has long been due, but has not had its turn.
 fn overdue(facts: &Facts<'_>) -> Option<Problem> {
     let overdue_ms = facts.relays().filter_map(|it| Some(it.flow.as_ref()?.overdue_ms)).max()?;
     if Duration::from_millis(overdue_ms) < OLD {

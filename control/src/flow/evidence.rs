@@ -1,5 +1,10 @@
 //! Turns waiting and bounced mail into evidence about its next hops. [`super::spread`] explains
 //! the *witnesses* of which this evidence consists.
+//!
+//! An *obstacle* is what the deliverer has recorded about a failure: the hop, the status, and
+//! whether the hop or only a mailbox is to blame. Bounces are converted as they happen
+//! ([`of_bounce`]). Waiting mail is converted from the queue's totals at each census
+//! ([`add_waiting`]).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,8 +31,11 @@ pub type ByStep = BTreeMap<(FlowStep, String), Failures>;
 
 /// Messages of one sender.
 struct Mail<'a> {
+    /// The envelope sender, which is empty for a bounce.
     sender: &'a str,
+    /// The login, which is empty if there was none.
     user: &'a str,
+    /// Whether the sender belongs to this site.
     is_own: bool,
     first: MessageId,
     count: u64,
@@ -159,6 +167,7 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
         found.insert((FlowStep::FirstAttempt, String::new()), failures);
     }
 
+    // Each message counts once for a step, however many of its recipients wait there.
     for (step, mut failures) in found {
         failures.count = total.messages;
         failures.first = total.first_received;

@@ -1,4 +1,11 @@
 //! Records when each step of mail has last succeeded on this node, and how it has failed since.
+//!
+//! A step is a kind of thing that mail depends on, and its *names* tell its instances apart, such
+//! as the single filters or next hops. Each name has one [`Record`]. Failures add up in it until a
+//! success clears them.
+//!
+//! [`FlowRecords::report`] selects the records that matter most for the cluster's verdict. It
+//! includes successes, because a success here shows that another node's failures are no outage.
 
 use std::{
     cmp::Reverse,
@@ -30,6 +37,7 @@ const WORKING_REPORTED_MAX: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub struct FlowRecords(Arc<Mutex<BTreeMap<FlowStep, BTreeMap<String, Record>>>>);
 
+/// The last success of one name, and what has happened since.
 #[derive(Debug, Default)]
 struct Record {
     succeeded: Option<UnixMs>,
@@ -84,12 +92,14 @@ impl Record {
 }
 
 impl FlowRecords {
+    /// Records a success, which clears the failures of this name.
     pub fn succeeded(&self, step: FlowStep, name: &str, now: UnixMs) {
         self.update(step, name, |record| {
             *record = Record { succeeded: Some(now), failures: Failures::default() };
         });
     }
 
+    /// Records failures, unless there has been a success after them.
     pub fn failed(&self, step: FlowStep, name: &str, failures: &Failures) {
         self.update(step, name, |record| {
             // A failure in the millisecond of the last success has still come after it.
@@ -150,6 +160,7 @@ impl FlowRecords {
         found
     }
 
+    /// Changes a record. If it is new, older ones may have to make room for it.
     fn update(&self, step: FlowStep, name: &str, change: impl FnOnce(&mut Record)) {
         let mut steps = self.0.locked();
         let records = steps.entry(step).or_default();
@@ -168,6 +179,8 @@ impl FlowRecords {
     pub fn report(&self, waiting: &ByStep, now: UnixMs) -> Vec<pb::StepReport> {
         let steps = self.0.locked();
         let mut failing = BTreeMap::<FlowStep, Vec<_>>::new();
+
+        // The waiting mail and the recorded failures compete for the same places in the report.
         let mut all = Vec::new();
         for ((step, name), failures) in waiting {
             let record = steps.get(step).and_then(|records| records.get(name));

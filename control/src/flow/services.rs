@@ -1,4 +1,11 @@
 //! The problems of the services that the nodes need in order to accept mail.
+//!
+//! There are two sorts of steps here. Filters, the resolver and table sources are *causes*: they
+//! say what is broken. Failed logins, deferrals and refusals are *effects*, which clients see.
+//!
+//! Each step is judged by the method of [`Finding`] that is named after it. A problem is critical
+//! only if it stops mail or logins on every node that has tried. Otherwise it is a warning, whose
+//! text continues the sentence "Mail is flowing, but".
 
 use ppsw_base::NodeId;
 use ppsw_proto::control::FlowStep;
@@ -60,8 +67,10 @@ pub(super) fn problems(facts: &Facts<'_>, steps: &Steps<'_>) -> Vec<Problem> {
 /// One step, with everything that is needed to judge it.
 struct Finding<'a> {
     facts: &'a Facts<'a>,
+    /// All steps, from which the effect of this one on mail is read.
     steps: &'a Steps<'a>,
     kind: FlowStep,
+    /// The name of the service. For deferrals and refusals, it says where the mail comes from.
     name: &'a str,
     step: &'a Step,
     /// The failures since the last success on any node.
@@ -69,6 +78,7 @@ struct Finding<'a> {
 }
 
 impl Finding<'_> {
+    /// Whether failures are widely spread, have lasted for some time, and still go on.
     fn is_outage(&self, failures: &Failures) -> bool {
         let is_current = self.facts.are_current(failures) || self.kind == FlowStep::TableSource;
         failures.are_outage(self.kind) && self.facts.have_lasted(failures, LASTING) && is_current
@@ -85,17 +95,19 @@ impl Finding<'_> {
         self.step.by_node.values().map(|failures| failures.first).max().unwrap_or_default()
     }
 
-    fn since(&self) -> String {
+    fn began_text(&self) -> String {
         self.facts.time(self.began().0)
     }
 
-    fn place(&self) -> String {
+    /// Names the nodes on which the step fails, for a sentence with a negation.
+    fn failing_nodes_text(&self) -> String {
         if self.is_on_every_node() {
             return "any node".to_owned();
         }
         self.facts.names(&Vec::from_iter(self.step.by_node.keys().copied()))
     }
 
+    /// Whether the step fails on all nodes that are ready for mail.
     fn is_on_every_node(&self) -> bool {
         let mut serving =
             self.facts.relays().filter(|it| it.not_ready.is_empty() && it.flow.is_some());
@@ -118,14 +130,18 @@ impl Finding<'_> {
             return None;
         }
         sources.retain(|name| !name.is_empty());
-        Some(format!("No {} is accepted since {}", mail_from(&sources.join(" or ")), self.since()))
+        Some(format!(
+            "No {} is accepted since {}",
+            mail_from(&sources.join(" or ")),
+            self.began_text()
+        ))
     }
 
     fn required_filter(&self) -> Problem {
         let name = self.name;
-        let since = self.since();
+        let since = self.began_text();
         if !self.is_on_every_node() {
-            let place = self.place();
+            let place = self.failing_nodes_text();
             return FILTER.warning(format!("{name} has not answered on {place} since {since}"));
         }
         let effect = self.refused_mail();
@@ -137,8 +153,8 @@ impl Finding<'_> {
 
     fn optional_filter(&self) -> Problem {
         let name = self.name;
-        let since = self.since();
-        let place = self.place();
+        let since = self.began_text();
+        let place = self.failing_nodes_text();
         FILTER.warning(format!(
             "it passes unchecked: {name} has not answered on {place} since {since}"
         ))
@@ -152,7 +168,7 @@ impl Finding<'_> {
         if let Some(effect) = self.refused_mail() {
             return Some(RESOLVER.critical(format!("{effect}: DNS lookups fail on every node")));
         }
-        let since = self.since();
+        let since = self.began_text();
         if self.mail_still_passes() {
             return Some(
                 RESOLVER
@@ -183,15 +199,16 @@ impl Finding<'_> {
     }
 
     fn table_source(&self) -> Problem {
-        let since = self.since();
+        let since = self.began_text();
         TABLE_SOURCE
             .warning(format!("updates of the table {} have been failing since {since}", self.name))
     }
 
+    /// Judges a server that checks passwords. An outage without recent logins is only a warning.
     fn login(&self) -> Option<Problem> {
         let name = self.name;
-        let since = self.since();
-        let place = self.place();
+        let since = self.began_text();
+        let place = self.failing_nodes_text();
         if self.is_outage(&self.failures) {
             return Some(LOGIN.critical(format!(
                 "Users have been unable to log in since {since}: {name} does not answer on {place}"
@@ -216,6 +233,7 @@ impl Finding<'_> {
             return Some(REFUSING.critical(text));
         }
 
+        // No node accepts the mail, but the evidence is too weak or too old for an outage.
         let is_spread =
             self.failures.has_several(Kind::Sender) || self.failures.are_outage(self.kind);
         if is_spread && self.facts.have_lasted(&self.failures, LASTING) {
@@ -224,10 +242,11 @@ impl Finding<'_> {
             return Some(REFUSING.warning(text));
         }
 
+        // What remains is an outage of single nodes.
         let nodes = self.broken_nodes();
         let reply = &self.step.by_node.get(nodes.first()?)?.detail;
         let place = self.facts.names(&nodes);
-        let since = self.since();
+        let since = self.began_text();
         Some(REFUSING.warning(format!(
             "all {mail} has been deferred on {place} since {since}, with {reply}"
         )))

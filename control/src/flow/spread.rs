@@ -47,6 +47,7 @@ pub struct Failures {
 }
 
 impl Failures {
+    /// Describes a single failure.
     #[must_use]
     pub fn one(at: UnixMs, detail: String, witnesses: &[Witness]) -> Self {
         let witnesses = witnesses.iter().map(|witness| (*witness, at)).collect();
@@ -58,6 +59,7 @@ impl Failures {
         self.count == 0
     }
 
+    /// Merges other failures into these. The later ones determine the `detail`.
     pub fn add(&mut self, other: &Self) {
         if other.is_empty() {
             return;
@@ -73,6 +75,7 @@ impl Failures {
         }
     }
 
+    /// Adds a witness or updates its time, and keeps only the latest [`MANY`] of its kind.
     fn add_witness(&mut self, witness: Witness, at: UnixMs) {
         if let Some((_, known)) = self.witnesses.iter_mut().find(|(known, _)| *known == witness) {
             *known = at.max(*known);
@@ -128,6 +131,7 @@ impl Failures {
         self.spread(Kind::Proof) > 0 || has_victims || has_own_mail
     }
 
+    /// Encodes the failures for another node. Times become ages, so that clocks need not agree.
     #[must_use]
     pub fn to_report(&self, step: FlowStep, now: UnixMs) -> pb::FailureStreak {
         let mut witnesses = Vec::new();
@@ -145,6 +149,7 @@ impl Failures {
         }
     }
 
+    /// Decodes the result of [`Self::to_report`].
     #[must_use]
     pub fn from_report(report: &pb::FailureStreak, now: UnixMs) -> Self {
         let mut failures = Self {

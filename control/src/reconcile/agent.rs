@@ -1,5 +1,15 @@
 //! The main loop of a node. On every change and every second, it compares the wanted state with the
 //! real one, and takes the next safe step. Each step can be repeated, or interrupted at any point.
+//!
+//! A round ([`Agent::step`]) does the following:
+//!
+//! 1. It gets the newest state of the cluster, and publishes it to the rest of the node.
+//! 2. If this node leads the control group, it decides which nodes should vote in which groups.
+//! 3. It starts or ends this node's drain, and announces changed addresses.
+//! 4. It opens the replicas that belong on this node, removes those that no longer do, and adjusts
+//!    the voters of the partitions that this node leads.
+//!
+//! Changes of a group can take long, so they run as tasks. A group is skipped while it has one.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -54,16 +64,19 @@ pub(crate) struct Agent {
     drain: Option<JoinHandle<()>>,
     /// Whether the node was last told to drain.
     reported_drained: bool,
+    /// The addresses and other facts that the node keeps on disk for its next start.
     book: AddressBook,
     /// When the address book was last stored.
     book_stored: Option<Instant>,
     /// A request for the state of another node, although this node has its own.
     state_request: Option<JoinHandle<Option<State>>>,
+    /// When the last `state_request` was started.
     last_request: Instant,
     /// The replica has applied everything that the log had when a leader was first seen.
     replayed: bool,
     /// The last index of the log at that moment.
     replay_target: Option<u64>,
+    /// Counts the rounds, so that each one can begin with another peer or candidate.
     round: usize,
 }
 
@@ -112,6 +125,7 @@ impl Agent {
         }
     }
 
+    /// Runs one round.
     async fn step(&mut self) {
         self.round = self.round.wrapping_add(1);
         self.changing.retain(|_, task| !task.is_finished());
@@ -121,6 +135,7 @@ impl Agent {
         let state = self.context.state();
         self.reconcile_control(&state);
         if !state.known() {
+            // The remaining steps need to know what is wanted.
             return;
         }
         if self.book.started != self.context.has_replicas(&state) {
@@ -130,7 +145,7 @@ impl Agent {
         self.announce(&state);
         self.open_partitions(&state).await;
         self.reconcile_partitions(&state);
-        self.trim().await;
+        self.truncate_control_log().await;
     }
 
     /// Starts to replace the replicas that have diverged. This works without the cluster's state.
@@ -159,7 +174,7 @@ impl Agent {
         let fresh = if self.replayed && self.context.has_control_vote() {
             let own = self.context.machine.watch().borrow().clone();
             // A voter is not told when it loses its vote. Its replica then just stops changing.
-            let other = self.state_of_other().await.filter(|other| other.revision > own.revision);
+            let other = self.poll_peer_state().await.filter(|other| other.revision > own.revision);
             Some(other.map_or(own, Arc::new))
         } else {
             fetch_state(&self.context, self.round).await.map(Arc::new)
@@ -196,7 +211,7 @@ impl Agent {
     }
 
     /// Requests another node's state from time to time, unless this node leads the control group.
-    async fn state_of_other(&mut self) -> Option<State> {
+    async fn poll_peer_state(&mut self) -> Option<State> {
         if self.state_request.as_ref().is_some_and(JoinHandle::is_finished) {
             return self.state_request.take()?.await.ok()?;
         }
@@ -293,7 +308,7 @@ impl Agent {
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let signs = self.context.identity().ca_key.is_some();
         let running = self.announcing.as_ref().is_some_and(|task| !task.is_finished());
-        let addressed = member.started
+        let has_addresses = member.started
             && member.signs == signs
             && member.control == control
             && member.http == http;
@@ -301,17 +316,17 @@ impl Agent {
         let was_name_sent =
             self.name_announced.is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
         // All replicas have to store the same state, and older programs know no names.
-        let named = member.host_name == options.name
+        let has_name = member.host_name == options.name
             || state.require_level(NAMES_LEVEL).is_err()
             || was_name_sent;
         let supports_sites = state.require_level(SITE_LEVEL).is_ok();
         let location = if supports_sites { Some(options.location.clone()) } else { None };
-        let located = location
+        let has_location = location
             .as_ref()
             .is_none_or(|own| own.site == member.site && own.witness == member.witness);
         // A new witness waits until it can say what it is, or else it would get a partition.
-        let waits = self.context.is_witness() && location.is_none() && !member.started;
-        if running || waits || (addressed && named && located) {
+        let awaits_sites = self.context.is_witness() && location.is_none() && !member.started;
+        if running || awaits_sites || (has_addresses && has_name && has_location) {
             return;
         }
 
@@ -350,6 +365,7 @@ impl Agent {
         awaited.map(|it| it.group).filter(|id| self.context.groups.get(*id).is_none()).collect()
     }
 
+    /// Starts the replicas that are placed on this node, and sets which of them accept mail.
     async fn open_partitions(&mut self, state: &State) {
         let node = self.context.node;
         let unstarted = self.unstarted();
@@ -393,10 +409,11 @@ impl Agent {
             return;
         }
         let wanted = state.layout().control_voters();
-        let differs = !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
+        let has_wrong_voters =
+            !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
         let misplaced = placement::misplaced(state);
         let needs_founding = !state.known() && self.replayed;
-        let needs_changes = state.known() && (differs || !misplaced.is_empty());
+        let needs_changes = state.known() && (has_wrong_voters || !misplaced.is_empty());
         if !needs_founding && !needs_changes {
             return;
         }
@@ -414,13 +431,14 @@ impl Agent {
                     tracing::warn!(partition, %error, "cannot change the placement of a partition");
                 }
             }
-            if differs {
+            if has_wrong_voters {
                 reconcile_control_voters(&context, &wanted, round).await;
             }
         });
         self.changing.insert(CONTROL_GROUP, task);
     }
 
+    /// Starts a task for each replica that has to be removed, or whose partition this node leads.
     fn reconcile_partitions(&mut self, state: &Arc<State>) {
         let node = self.context.node;
         let drained = state.drained(node) || self.context.wrong_clock().is_some();
@@ -457,7 +475,7 @@ impl Agent {
     }
 
     /// Truncates the log of the control group.
-    async fn trim(&self) {
+    async fn truncate_control_log(&self) {
         let status = self.context.control.status();
         let purged = status.purged_index.unwrap_or(0);
         let behind = status.applied_index.unwrap_or(0).saturating_sub(purged);

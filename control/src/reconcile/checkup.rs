@@ -49,6 +49,8 @@ impl Progress {
     }
 }
 
+/// Tests this node's services, disk and links, and then asks the peers for their results. The peers
+/// are told which scanners have failed here, so that they test those too.
 async fn round(context: &Context, progress: &mut Progress) {
     let peers = context.peers();
     let watched: Vec<String> = context.condition.locked().scanners.keys().cloned().collect();

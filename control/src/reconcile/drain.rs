@@ -1,5 +1,13 @@
 //! Drains a node so that it can be stopped: its SMTP sessions end, and it hands over its groups.
 //!
+//! A drain has three phases:
+//!
+//! 1. `Sessions`: the node stops taking new sessions, and waits for open transactions.
+//! 2. `Partitions`: it pauses deliveries, and transfers the leadership of each group.
+//! 3. `Safe`: it leads nothing, and no delivery attempt is running.
+//!
+//! The node remains a voter, so it may be elected again. It then returns to the second phase.
+//!
 //! The control group stores which nodes are drained. Only the node itself knows its progress, and
 //! works that out again after a restart.
 
@@ -62,29 +70,30 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
 
 /// Hands over every group that this node leads, now or later, until the task is aborted.
 pub(crate) async fn lead_nothing(context: Arc<Context>) {
-    let mut safe = false;
+    let mut is_reported_safe = false;
     loop {
         let partitions = context.led();
         let control = context.control.leads();
         if partitions.is_empty() && !control && has_attempts(&context) {
-            safe = false;
-            context.drain_progress.send_replace(handovers(&context));
+            // Everything is handed over, but a stop would still cut off deliveries.
+            is_reported_safe = false;
+            context.drain_progress.send_replace(pending_handovers(&context));
             sleep(WATCH).await;
             continue;
         }
         if partitions.is_empty() && !control {
-            if !safe {
+            if !is_reported_safe {
                 tracing::info!("drain: complete, this node leads nothing");
                 context.drain_progress.send_replace(progress(Phase::Safe));
             }
-            safe = true;
+            is_reported_safe = true;
             sleep(WATCH).await;
             continue;
         }
-        safe = false;
+        is_reported_safe = false;
         if context.is_witness() {
             // A witness has its own task for handovers, whether it is drained or not.
-            context.drain_progress.send_replace(handovers(&context));
+            context.drain_progress.send_replace(pending_handovers(&context));
             sleep(WATCH).await;
         } else if let Err(errors) = hand_over_all(&context, &partitions, control).await {
             let texts: Vec<String> = errors.iter().map(HandoverError::to_string).collect();
@@ -149,7 +158,7 @@ pub(crate) async fn hand_over(
     let resume = Resume(partition);
     partition.quiesce();
     let id = partition.id();
-    if !wait(ATTEMPTS_TIMEOUT, || context.hooks.attempts_before_handover(id) == 0).await {
+    if !poll_until(ATTEMPTS_TIMEOUT, || context.hooks.attempts_before_handover(id) == 0).await {
         let attempts = context.hooks.attempts_before_handover(id);
         metrics::counter!("ppsw_handover_attempts_in_flight_total").increment(attempts as u64);
         tracing::warn!(
@@ -177,8 +186,9 @@ impl Drop for Resume<'_> {
 
 /// Waits a limited time for SMTP transactions to end, and publishes how many are left.
 async fn end_transactions(context: &Context) {
-    let ended = wait(TRANSACTIONS_TIMEOUT, || {
+    let ended = poll_until(TRANSACTIONS_TIMEOUT, || {
         // Cutting off a peer's delivery after its final dot would cause a duplicate.
+        // Each such connection holds a clone of `carried`, besides the one in the context.
         let carried = Arc::strong_count(&context.carried) - 1;
         let open_transactions = (context.hooks.open_transactions() + carried) as u64;
         context.drain_progress.send_if_modified(|now| {
@@ -203,11 +213,12 @@ async fn hand_over_all(
     partitions: &[Partition],
     control: bool,
 ) -> Result<(), Vec<HandoverError>> {
-    let show = async {
+    // This never ends by itself. It is dropped when the work is done.
+    let publish_progress = async {
         loop {
             context.drain_progress.send_modify(|now| {
                 let trouble = std::mem::take(&mut now.trouble);
-                *now = pb::DrainProgress { trouble, ..handovers(context) };
+                *now = pb::DrainProgress { trouble, ..pending_handovers(context) };
             });
             sleep(WATCH).await;
         }
@@ -222,7 +233,7 @@ async fn hand_over_all(
     };
     tokio::select! {
         done = work => done,
-        () = show => Ok(()),
+        () = publish_progress => Ok(()),
     }
 }
 
@@ -283,7 +294,7 @@ fn progress(phase: Phase) -> pb::DrainProgress {
 }
 
 /// Describes the groups that this node still has to hand over.
-fn handovers(context: &Context) -> pb::DrainProgress {
+fn pending_handovers(context: &Context) -> pb::DrainProgress {
     let mut partitions = Vec::new();
     for partition in context.led() {
         partitions.push(pb::Handover {
@@ -299,7 +310,7 @@ fn handovers(context: &Context) -> pb::DrainProgress {
 }
 
 /// Waits for a condition. Returns false if it did not become true in time.
-async fn wait(max_wait: Duration, mut done: impl FnMut() -> bool) -> bool {
+async fn poll_until(max_wait: Duration, mut done: impl FnMut() -> bool) -> bool {
     let poll = async {
         while !done() {
             sleep(POLL).await;

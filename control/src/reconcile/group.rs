@@ -1,5 +1,10 @@
 //! Steps that bring one Raft group closer to its wanted state: changes of its voters, the handover
 //! to its home node, and the removal of its replica from this node.
+//!
+//! The agent calls these functions again and again, and each call takes at most one step. A leader
+//! first corrects the voters, one at a time, and only then considers a handover. Raft changes
+//! voters in two phases, between which both the old and the new set count. That is the *joint*
+//! configuration. A *learner* gets entries, but has no vote yet.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -150,6 +155,7 @@ pub(crate) async fn reconcile(
         return;
     }
 
+    // A wanted leader yields only to the home node. An unwanted one yields to any wanted voter.
     let to = if wanted.contains(&context.node) {
         home_that_can_lead(&context, &partition, &state).await
     } else {
@@ -218,6 +224,7 @@ pub(crate) async fn retire_replica(
     sleep(RETIRE_RETRY).await;
 }
 
+/// Deletes a replica, after saving a copy if it has entries that its partition has lost.
 pub(crate) async fn remove_replica(context: &Context, partition: PartitionId, why: &str) {
     if !rescue::keep_if_lost(context, partition).await {
         return;

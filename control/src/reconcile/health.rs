@@ -1,6 +1,10 @@
 //! Background task in which the leader of the control group notices silent members, completes
 //! removals, and retires empty partitions without a home.
 //!
+//! Once a second, the leader asks every member for a report. A member that misses a few is reported
+//! as *unreachable*, which is only an event. One that stays silent for much longer is marked as
+//! *away*, so that other nodes take its votes until it has answered several times in a row.
+//!
 //! All decisions are commands to the control group. A new leader finds the same facts again.
 
 use std::{
@@ -25,10 +29,10 @@ use crate::{
 
 /// A silent node is replaced sooner if it lacks more bytes of a log than this, because it will then
 /// need a fresh copy anyway. This is twice the size at which a log is rewritten.
-const PINNED_BYTES_MAX: u64 = 2 << 30;
+const LAG_BYTES_MAX: u64 = 2 << 30;
 
 /// The earliest time for such a replacement. A restart must not count as a loss.
-const PINNED_REPLACE_AFTER: Duration = Duration::from_secs(30);
+const LAGGING_REPLACE_AFTER: Duration = Duration::from_secs(30);
 
 /// Answers in a row after which a node that was away gets its votes back.
 const ANSWERS_TO_RETURN: u32 = 3;
@@ -47,6 +51,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let mut monitor = HealthMonitor::default();
     let stop = context.stop.clone();
     let mut leaderless_rounds = 0_u64;
+    // NaN means that this node gives no verdict.
     metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
     metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
     loop {
@@ -150,6 +155,7 @@ struct HealthMonitor {
     probed: Option<Instant>,
 }
 
+/// How one member has answered recently.
 #[derive(Clone, Copy, Debug)]
 struct MemberHealth {
     /// Time of the last answer, or of the first request.
@@ -226,9 +232,9 @@ fn set_away(node: NodeId, away: bool, at: UnixMs) -> Change {
 /// Returns how long a node may be silent. This is shorter if it has missed much.
 fn replace_after(node: NodeId, state: &State, reports: &Reports) -> Duration {
     let lags = reports.values().flat_map(|report| &report.groups).flat_map(|group| &group.lags);
-    let pinned = lags.filter(|lag| lag.node == node).map(|lag| lag.bytes).max().unwrap_or(0);
-    if pinned > PINNED_BYTES_MAX {
-        state.replace_after().min(PINNED_REPLACE_AFTER)
+    let lag_bytes = lags.filter(|lag| lag.node == node).map(|lag| lag.bytes).max().unwrap_or(0);
+    if lag_bytes > LAG_BYTES_MAX {
+        state.replace_after().min(LAGGING_REPLACE_AFTER)
     } else {
         state.replace_after()
     }
@@ -300,13 +306,13 @@ mod tests {
     fn node_that_pins_much_log_is_replaced_sooner() {
         let state = cluster(3);
         let start = SystemClock.instant();
-        let much = Some((3, PINNED_BYTES_MAX + 1));
+        let much = Some((3, LAG_BYTES_MAX + 1));
         let mut monitor = HealthMonitor::default();
         let mut look =
             |after, lag| monitor.update(start + after, WALL, &state, &reports(&[1, 2], lag));
         assert!(look(Duration::ZERO, much).is_empty());
-        assert!(look(PINNED_REPLACE_AFTER, Some((3, PINNED_BYTES_MAX))).is_empty());
-        assert_eq!(away(&look(PINNED_REPLACE_AFTER, much)), [(3, true)]);
+        assert!(look(LAGGING_REPLACE_AFTER, Some((3, LAG_BYTES_MAX))).is_empty());
+        assert_eq!(away(&look(LAGGING_REPLACE_AFTER, much)), [(3, true)]);
         let mut next = HealthMonitor::default();
         let later = start + 10 * limits::REPLACE_AFTER;
         assert!(next.update(later, WALL, &state, &reports(&[1, 2], None)).is_empty());

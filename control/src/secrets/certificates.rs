@@ -1,4 +1,8 @@
 //! Checks TLS certificates for mail clients, stores them for all nodes, and decrypts their keys.
+//!
+//! Operators and the task that renews certificates may change the same entry at once. So [`update`]
+//! sends the serial number of the entry that it has read, and starts again if that is outdated.
+//! Decrypting needs the CA's key, and a node without it asks another node.
 
 use std::sync::Arc;
 
@@ -214,7 +218,7 @@ impl CertificateStore {
             let asked = issue::ask(context, |mut client| {
                 async move { client.open_certificates(pb::OpenSecretsRequest {}).await }.boxed()
             });
-            asked.await.map_err(failed)?
+            asked.await.map_err(peer_error)?
         };
         Ok(opened.certificates)
     }
@@ -235,11 +239,11 @@ impl CertificateStore {
             }
             Err(Status::aborted("the certificate has been changed in the meantime"))
         });
-        changed.await.map(drop).map_err(failed)
+        changed.await.map(drop).map_err(peer_error)
     }
 }
 
-fn failed(status: Status) -> PlaneError {
+fn peer_error(status: Status) -> PlaneError {
     PlaneError::Peer(status.message().to_owned())
 }
 

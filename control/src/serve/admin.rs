@@ -133,7 +133,7 @@ impl Admin for Service {
     ) -> Result<Response<pb::StandingRule>, Status> {
         let by = caller(&request);
         if let Some(order) = &request.get_ref().order {
-            access::may_want(peer(&request)?.role, &QueueAction::new(order)?)?;
+            access::authorise_action(peer(&request)?.role, &QueueAction::new(order)?)?;
         }
         standing::add(&self.0, by, request.into_inner()).await.map(Response::new)
     }
@@ -724,7 +724,7 @@ impl Service {
         let request = pb::OperateRequest { by, ..request };
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
-        access::may_want(role, &QueueAction::new(&request)?)?;
+        access::authorise_action(role, &QueueAction::new(&request)?)?;
         let nodes = self.nodes_for(request.filter.as_ref())?;
         Ok(operate::everywhere(&self.0, nodes, request))
     }

@@ -2,6 +2,11 @@
 //!
 //! The queue keeps totals for each *class* of similar messages. Most filters need only those. The
 //! others take one pass over all messages.
+//!
+//! The node that the console asks sends the request to the leaders of all partitions. Each runs a
+//! [`Search`], and answers with its largest groups and its first messages by id. The asking node
+//! merges the answers. A request can also make the leaders remember the recipients that they have
+//! found, so that a later action applies to no others.
 
 use std::{collections::BTreeSet, pin::pin};
 
@@ -29,6 +34,7 @@ const COUNTED_MAX: usize = 20_000;
 const REPORTED_MAX: usize = 1_000;
 const SHOWN_MAX: usize = 50;
 
+/// The most messages on one page of the list.
 const LISTED_MAX: usize = 100;
 
 /// Recipients that are listed of a message. A post to a list has tens of thousands.
@@ -61,7 +67,7 @@ pub(super) async fn everywhere(
         filter::check_filter_supported(conditions, &state.settings)
             .map_err(Status::failed_precondition)?;
     }
-    start(&request)?;
+    parse_cursor(&request)?;
 
     let asking = context.ask_leaders(&request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
     let (replies, missing) = asking.await;
@@ -78,7 +84,7 @@ pub(super) async fn everywhere(
             });
         }
     }
-    all.groups = largest(&groups, SHOWN_MAX, |_, why| why.clone());
+    all.groups = largest_groups(&groups, SHOWN_MAX, |_, why| why.clone());
     keep_first(&mut all.items, &request);
     Ok(all)
 }
@@ -90,8 +96,8 @@ impl Question for pb::BrowseRequest {
         let mut search = Search {
             filter: context.filter(self.filter.clone())?,
             grouping: self.grouping(),
-            after: start(&self)?,
-            limit: limit(&self),
+            after: parse_cursor(&self)?,
+            limit: page_size(&self),
             reply: pb::BrowseReply::default(),
             groups: Groups::new(COUNTED_MAX),
             listed: BTreeSet::new(),
@@ -129,9 +135,12 @@ impl Question for pb::BrowseRequest {
 struct Search {
     filter: Filter,
     grouping: Grouping,
+    /// The last message of the previous page, if there is one.
     after: Option<MessageId>,
+    /// The number of messages to list.
     limit: usize,
     reply: pb::BrowseReply,
+    /// The groups so far, each with the location of its oldest message.
     groups: Groups<(MessageId, PartitionId)>,
     /// The first `limit` messages after `after`.
     listed: BTreeSet<(MessageId, PartitionId)>,
@@ -140,7 +149,9 @@ struct Search {
 }
 
 impl Search {
+    /// Counts a partition by the totals of its classes, which is much faster than by its messages.
     async fn add_classes(&mut self, partition: &Partition) {
+        // With the greatest possible time, the totals include even the newest messages.
         partition.count(UnixMs(u64::MAX)).await;
         let mut totals = pin!(scan(partition.classes()));
         while let Some(total) = totals.next().await {
@@ -152,10 +163,12 @@ impl Search {
         }
     }
 
+    /// Whether messages of this class may be filtered or grouped differently by their senders.
     fn depends_on_sender(&self, class: &Class) -> bool {
         self.filter.names_sender() || (self.grouping == Grouping::Sender && class.user.is_empty())
     }
 
+    /// Counts the messages of a class one by one.
     async fn add_members(&mut self, partition: &Partition, total: &ClassTotal) {
         let ids = partition.members(total, None, usize::MAX);
         let mut messages = pin!(scan(ids.into_iter().filter_map(|id| partition.get(id))));
@@ -164,13 +177,14 @@ impl Search {
         }
     }
 
+    /// Counts all messages of a class at once.
     fn add_class(&mut self, partition: &Partition, total: &ClassTotal) {
         let class = &*total.class;
         let mut keys = Vec::new();
         let mut recipients = 0;
         for (alike, cause, count) in self.filter.recipients_in(class) {
             recipients += count;
-            keys.extend(key(self.grouping, &class.sender, &class.user, &alike.domain, cause));
+            keys.extend(group_key(self.grouping, &class.sender, &class.user, &alike.domain, cause));
         }
         if recipients == 0 {
             return;
@@ -180,11 +194,12 @@ impl Search {
         self.add_groups(keys, total.messages, total.first_received, (total.first, partition.id()));
         if self.has_room_for(total.first) {
             for id in partition.members(total, self.after, self.limit) {
-                self.list(id, partition.id());
+                self.add_to_page(id, partition.id());
             }
         }
     }
 
+    /// Counts all messages of a partition one by one.
     async fn add_messages(&mut self, partition: &Partition) {
         let mut messages = pin!(scan(partition.messages()));
         while let Some(message) = messages.next().await {
@@ -207,16 +222,17 @@ impl Search {
         }
         self.add_groups(keys, 1, message.envelope.received, (message.id, partition));
         if self.after < Some(message.id) && self.has_room_for(message.id) {
-            self.list(message.id, partition);
+            self.add_to_page(message.id, partition);
         }
     }
 
+    /// Returns the group of the recipient with this number.
     fn key_of(&self, message: &QueuedMessage, number: u32) -> Option<Key> {
         let envelope = &message.envelope;
         let recipient = message.recipients.get(number as usize)?;
         let domain = AddrSpec::new(&recipient.recipient.address).domain();
         let cause = self.filter.cause(message, recipient);
-        key(self.grouping, &envelope.sender, &envelope.origin.authenticated, domain, cause)
+        group_key(self.grouping, &envelope.sender, &envelope.origin.authenticated, domain, cause)
     }
 
     /// Counts messages once in each group to which one of their recipients belongs.
@@ -234,11 +250,12 @@ impl Search {
         }
     }
 
+    /// Whether the page is not full yet, or `id` would displace its last message.
     fn has_room_for(&self, id: MessageId) -> bool {
         self.listed.len() < self.limit || self.listed.last().is_some_and(|(last, _)| id < *last)
     }
 
-    fn list(&mut self, id: MessageId, partition: PartitionId) {
+    fn add_to_page(&mut self, id: MessageId, partition: PartitionId) {
         self.listed.insert((id, partition));
         if self.listed.len() > self.limit {
             self.listed.pop_last();
@@ -247,7 +264,7 @@ impl Search {
 
     /// Reads the few messages that are shown. Those that have left meanwhile are missing.
     fn finish(mut self, context: &Context) -> pb::BrowseReply {
-        self.reply.groups = largest(&self.groups, REPORTED_MAX, |key, (id, partition)| {
+        self.reply.groups = largest_groups(&self.groups, REPORTED_MAX, |key, (id, partition)| {
             let message = context.spool.get(*partition).and_then(|it| it.get(*id));
             message.and_then(|message| self.explain(&message, key)).unwrap_or_default()
         });
@@ -256,7 +273,7 @@ impl Search {
                 continue;
             };
             let Some(recipients) = self.filter.open_recipients(&message) else { continue };
-            self.reply.items.push(listed(context, partition, &message, &recipients));
+            self.reply.items.push(describe_message(context, partition, &message, &recipients));
         }
         self.reply
     }
@@ -273,22 +290,23 @@ impl Search {
 }
 
 /// Returns the id after which the list begins.
-fn start(request: &pb::BrowseRequest) -> Result<Option<MessageId>, Status> {
+fn parse_cursor(request: &pb::BrowseRequest) -> Result<Option<MessageId>, Status> {
     let id = request.after.as_deref().map(str::parse).transpose();
     id.map_err(|_| Status::invalid_argument("expected a message id after which the list begins"))
 }
 
-fn limit(request: &pb::BrowseRequest) -> usize {
+fn page_size(request: &pb::BrowseRequest) -> usize {
     LISTED_MAX.min(request.limit as usize)
 }
 
+/// Cuts the messages of all nodes down to one page.
 fn keep_first(items: &mut Vec<pb::QueueItem>, request: &pb::BrowseRequest) {
     items.sort_by(|one, other| one.id.cmp(&other.id));
-    items.truncate(limit(request));
+    items.truncate(page_size(request));
 }
 
-/// Describes a message with only the first of these recipients.
-fn listed(
+/// Describes a message with only the first few of these recipients.
+fn describe_message(
     context: &Context,
     partition: PartitionId,
     message: &QueuedMessage,
@@ -305,7 +323,14 @@ fn listed(
     }
 }
 
-fn key(grouping: Grouping, sender: &str, user: &str, domain: &str, cause: Cause) -> Option<Key> {
+/// Returns the group to which a recipient belongs, unless the request wants no groups.
+fn group_key(
+    grouping: Grouping,
+    sender: &str,
+    user: &str,
+    domain: &str,
+    cause: Cause,
+) -> Option<Key> {
     Some(match grouping {
         Grouping::None => return None,
         Grouping::Destination => (Condition::Domain, canonical(domain).into_owned()),
@@ -323,7 +348,8 @@ fn keep_older<T>(oldest: &mut Option<(u64, T)>, received_ms: u64, about: T) {
     }
 }
 
-fn largest<T>(
+/// Returns the `limit` largest groups. `why` explains why the oldest message of a group waits.
+fn largest_groups<T>(
     groups: &Groups<T>,
     limit: usize,
     why: impl Fn(&Key, &T) -> String,

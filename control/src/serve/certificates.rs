@@ -1,4 +1,12 @@
-//! TLS certificates of all nodes, for operators.
+//! Serves `ppswctl certificates`, which manages the TLS certificates that all nodes present.
+//!
+//! An operator either supplies a certificate ([`set`]), or stores the settings with which the
+//! leader gets one by ACME ([`order`]). Each entry is known by its first host name, and its keys
+//! are encrypted before they enter the control state.
+//!
+//! Servers that use DANE refuse a certificate that does not match the host's TLSA records. So a new
+//! certificate waits as `next` until the records accept it, and a host with such records does not
+//! lose its certificate. `--force` skips both precautions.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -63,7 +71,7 @@ pub(super) async fn set(
     });
     let stored = stored.await?;
     tracing::info!(name, by, force, "TLS certificate set");
-    Ok(reply(stored))
+    Ok(reply_without_keys(stored))
 }
 
 /// Lets the leader order and renew a certificate.
@@ -81,9 +89,10 @@ pub(super) async fn order(
     let remedy = "name it too, or remove its TLSA records and wait for their TTL";
     check_dropped_names(context, &name, &settings.names, remedy).await?;
 
-    let account = account(context, &vault, &settings, &binding_key)?;
+    let account = acme_account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
-    let wanted_key = if new_key { generate()?.serialize_pem() } else { separated(&key) };
+    // This is empty if the operator has neither given a key nor asked for a new one.
+    let wanted_key = if new_key { generate_key()?.serialize_pem() } else { separated(&key) };
     let stored = update(context, &name, |present| {
         let mut certificate = present.unwrap_or_default();
         let old = certificate.acme.take().unwrap_or_default();
@@ -115,7 +124,7 @@ pub(super) async fn order(
     });
     let stored = stored.await?;
     tracing::info!(name, by, directory = settings.directory, "TLS certificate requested");
-    Ok(reply(stored))
+    Ok(reply_without_keys(stored))
 }
 
 /// Returns the key of the previous order, or else that of the active certificate, so that TLSA
@@ -131,7 +140,7 @@ fn existing_or_new_key(
         _ => &previous.key,
     };
     if sealed.is_empty() {
-        return Ok(generate()?.serialize_pem());
+        return Ok(generate_key()?.serialize_pem());
     }
     vault.decrypt_text(purpose, sealed).map_err(Status::internal)
 }
@@ -143,7 +152,7 @@ fn uses_same_account(renewal: &pb::AcmeRenewal, settings: &pb::AcmeSettings) -> 
 
 /// Returns the keys of the ACME account. All certificates with the same directory and binding share
 /// one account, because many CAs accept a binding only once.
-fn account(
+fn acme_account(
     context: &Context,
     vault: &Vault,
     settings: &pb::AcmeSettings,
@@ -166,7 +175,7 @@ fn account(
         account.account_key = known.account_key.clone();
         account.account_public_key = known.account_public_key.clone();
     } else {
-        let key = generate()?;
+        let key = generate_key()?;
         account.account_key = seal(vault, purpose, key.serialize_pem().as_bytes())?;
         account.account_public_key = Bytes::copy_from_slice(key.public_key_raw());
     }
@@ -174,7 +183,7 @@ fn account(
 }
 
 pub(super) fn list(context: &Context) -> pb::CertificatesReply {
-    reply(context.last_state().certificates.values().cloned())
+    reply_without_keys(context.last_state().certificates.values().cloned())
 }
 
 pub(super) async fn remove(
@@ -195,7 +204,7 @@ pub(super) async fn remove(
     }
     update(context, &name, |_| Ok(None)).await?;
     tracing::info!(name, by, force, "TLS certificate removed");
-    Ok(reply([removed]))
+    Ok(reply_without_keys([removed]))
 }
 
 /// Refuses to take the certificate `name` away from a host that may have TLSA records. Hosts that
@@ -226,6 +235,7 @@ async fn check_dropped_names(
     Ok(())
 }
 
+/// Returns the vault for the keys, provided that all nodes can store certificates.
 fn vault(context: &Context) -> Result<Vault, Status> {
     context.state().require_level(CERTIFICATE_LEVEL).map_err(Status::failed_precondition)?;
     context.vault().map_err(Status::failed_precondition)
@@ -247,7 +257,7 @@ fn unusable_key(pem: &str) -> Status {
 }
 
 /// Makes a P-256 key.
-fn generate() -> Result<KeyPair, Status> {
+fn generate_key() -> Result<KeyPair, Status> {
     crate::pki::generate_key()
         .map_err(|error| Status::internal(format!("cannot make a key: {error}")))
 }
@@ -277,6 +287,7 @@ fn checked_names(given: &[String]) -> Result<(String, Vec<String>), Status> {
     Ok((normalised(&given[0]), names))
 }
 
+/// Checks and normalises the settings of an order. Also returns the certificate's first name.
 fn checked_settings(settings: pb::AcmeSettings) -> Result<(String, pb::AcmeSettings), Status> {
     let (name, names) = checked_names(&settings.names)?;
     let directory = Url::parse(&settings.directory).map_err(|_| {
@@ -293,7 +304,9 @@ fn checked_settings(settings: pb::AcmeSettings) -> Result<(String, pb::AcmeSetti
 }
 
 /// Lists certificates for an operator, without their keys.
-fn reply(all: impl IntoIterator<Item = pb::ServerCertificate>) -> pb::CertificatesReply {
+fn reply_without_keys(
+    all: impl IntoIterator<Item = pb::ServerCertificate>,
+) -> pb::CertificatesReply {
     let mut certificates = Vec::from_iter(all);
     for certificate in &mut certificates {
         for (_, key) in keys(certificate) {

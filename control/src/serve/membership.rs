@@ -1,5 +1,12 @@
 //! Serves drains and removals, after checking that they are safe. Also rebuilds the partitions that
 //! a removal leaves without a majority (docs/internals/consensus.md, "Members").
+//!
+//! A request is checked against a fresh survey of all nodes, and then recorded by a command of the
+//! control group. The nodes see the new state and do the actual work in the background.
+//!
+//! Only a rebuild happens during the request. A forced removal declares a node lost for good. For
+//! each partition that cannot commit without it, the node with the best remaining replica is told
+//! to continue as the only voter.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,13 +35,14 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(200);
 /// Time for a node to rebuild a partition, which includes a command of the control group.
 const REBUILD_TIMEOUT: Duration = limits::COMMAND_TIMEOUT.saturating_mul(3);
 
+/// Starts a drain, if the cluster can do without the node or the request is forced.
 pub(super) async fn drain(
     context: &Context,
     caller: &Peer,
     request: &pb::DrainRequest,
 ) -> Result<pb::DrainReply, Status> {
     let pb::DrainRequest { node, force } = *request;
-    let by = drainer(caller, node)?;
+    let by = authorise_drain(caller, node)?;
     if force && caller.node.is_some() {
         return Err(Status::permission_denied("--force needs operator or admin credentials"));
     }
@@ -43,19 +51,21 @@ pub(super) async fn drain(
         return Err(unknown(node));
     }
     if !force && !state.drained(node) {
-        let checked = check(context, |_, status| drain_is_safe(node, status)).await;
+        let checked = check_with_retries(context, |_, status| drain_is_safe(node, status)).await;
         checked.map_err(|why| Status::failed_precondition(format!("{why}, or use --force")))?;
     }
 
     tracing::info!(node, by, force, "drain requested");
+    // The state machine allows a second drained node only by force.
     let force = force || joins_drained_site(node, &state);
     let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::StartDrain(drain)).await?;
     Ok(pb::DrainReply {})
 }
 
+/// Ends a drain. A node may only end one that it has started itself.
 pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> Result<(), Status> {
-    let by = drainer(caller, node)?;
+    let by = authorise_drain(caller, node)?;
     if !context.last_state().members.contains_key(&node) {
         return Err(unknown(node));
     }
@@ -95,7 +105,7 @@ async fn end_standing_aside(context: &Context, node: NodeId) {
 
 /// Checks that the caller may drain `node`, and returns the name to record. That of a node
 /// contains a space, so no credential can have it.
-fn drainer(caller: &Peer, node: NodeId) -> Result<String, Status> {
+fn authorise_drain(caller: &Peer, node: NodeId) -> Result<String, Status> {
     match caller.node {
         None => Ok(caller.name.clone()),
         Some(own) if own == node => Ok(format!("node {own}")),
@@ -105,6 +115,7 @@ fn drainer(caller: &Peer, node: NodeId) -> Result<String, Status> {
     }
 }
 
+/// Starts to remove a node. Repeating a forced removal completes the rebuilds that have failed.
 pub(super) async fn remove(
     context: &Context,
     by: String,
@@ -120,7 +131,9 @@ pub(super) async fn remove(
     }
 
     if !state.removals.contains_key(&node) {
-        let checked = check(context, |state, status| removal_is_safe(node, force, state, status));
+        let checked = check_with_retries(context, |state, status| {
+            removal_is_safe(node, force, state, status)
+        });
         checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
         if force && state.has_started(node) && reach::is_running(&context.dialer, node).await {
             return Err(Status::failed_precondition(format!(
@@ -153,7 +166,7 @@ pub(super) async fn remove(
 }
 
 /// Runs a check on a fresh survey of the cluster, and retries briefly if the obstacle may pass.
-async fn check(
+async fn check_with_retries(
     context: &Context,
     verdict: impl Fn(&State, &pb::StatusReply) -> Result<(), UnsafeStop>,
 ) -> Result<(), UnsafeStop> {
@@ -230,6 +243,7 @@ pub(super) async fn rebuild(context: Arc<Context>, id: PartitionId) -> Result<()
     rebuilt.await.map_err(internal)?
 }
 
+/// Records which entries a stopped replica has, and makes it the only voter in its log.
 async fn go_on_alone(context: &Context, id: PartitionId) -> Result<(), Status> {
     let log = context.groups.log();
     let known = context.state().lineage(id).terms().last().map_or(0, |last| last.term);

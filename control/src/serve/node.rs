@@ -1,4 +1,7 @@
-//! The service for other nodes.
+//! The gRPC service that nodes offer each other.
+//!
+//! The access control has already checked that the caller is a member. Most methods return only
+//! this node's share of an answer, and the node that an operator has asked combines the shares.
 
 use std::{sync::Arc, time::Duration};
 
@@ -376,6 +379,7 @@ impl Node for Service {
     }
 }
 
+/// Returns the time that the caller allows, up to that of a command.
 fn deadline(asked_ms: u32) -> Duration {
     Duration::from_millis(u64::from(asked_ms)).min(limits::COMMAND_TIMEOUT)
 }

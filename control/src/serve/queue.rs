@@ -1,5 +1,10 @@
 //! Listings and summaries of the queue. Each node reports the partitions that it leads. For a
 //! partition without a leader, one node reports what its replica has.
+//! Such messages are *unconfirmed*, because no majority shows that the replica is up to date.
+//!
+//! A listing is streamed in pages, so that its size does not matter. A summary is made in two
+//! stages: each node counts its own messages ([`summary_here`]), and the node that the operator has
+//! asked adds up the results ([`merge`]).
 
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
@@ -247,7 +252,7 @@ pub(crate) fn merge(parts: Vec<pb::QueueSummary>) -> pb::QueueSummary {
             recipients.min(part.messages.saturating_sub(part.held))
         });
         *sum.total.deferred.get_or_insert(0) += deferred;
-        sum.total.oldest_ms = oldest(sum.total.oldest_ms, part.oldest_ms);
+        sum.total.oldest_ms = earlier_time(sum.total.oldest_ms, part.oldest_ms);
         sum.total.silent.extend(part.silent);
         for locked in part.locked {
             *sum.locked.entry(locked.user).or_default() += locked.messages;
@@ -265,7 +270,9 @@ pub(crate) fn merge(parts: Vec<pb::QueueSummary>) -> pb::QueueSummary {
 /// A summary of the queue that is being added up.
 struct Summary {
     now: UnixMs,
+    /// The counts for the whole queue. [`Self::finish`] adds the maps below to them.
     total: pb::QueueSummary,
+    /// The counts of each recipient domain, and its most frequent errors.
     domains: BTreeMap<String, (pb::DomainSummary, Errors)>,
     /// Number of messages in each of the `AGE_STEPS`, by their milliseconds.
     ages: BTreeMap<u64, u64>,
@@ -282,11 +289,12 @@ impl Summary {
         Self { now, total, domains: BTreeMap::new(), ages, locks, locked: BTreeMap::new() }
     }
 
+    /// Counts a message, and each of its open recipients under its domain.
     fn add(&mut self, message: &QueuedMessage) {
         let received_ms = message.envelope.received.0;
         self.total.messages += 1;
         self.total.bytes += message.size;
-        self.total.oldest_ms = oldest(self.total.oldest_ms, received_ms);
+        self.total.oldest_ms = earlier_time(self.total.oldest_ms, received_ms);
 
         let lock = self.locks.of(&message.envelope.origin.authenticated, self.now);
         if let Some(lock) = lock {
@@ -300,7 +308,7 @@ impl Summary {
         }
 
         let is_bounce = message.envelope.sender.is_empty();
-        let mut waits = false;
+        let mut is_deferred = false;
         for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
             self.total.recipients += 1;
             let address = &attempt.recipient.address;
@@ -311,7 +319,7 @@ impl Summary {
                 ..Default::default()
             };
             if attempt.state == RecipientState::Deferred {
-                waits = true;
+                is_deferred = true;
                 part.deferred = 1;
                 part.bounces = u64::from(is_bounce);
                 part.next_retry_ms =
@@ -321,10 +329,11 @@ impl Summary {
             }
             self.add_domain(part);
         }
-        self.total.bounces += u64::from(waits && is_bounce);
-        *self.total.deferred.get_or_insert(0) += u64::from(waits && !is_bounce && !held);
+        self.total.bounces += u64::from(is_deferred && is_bounce);
+        *self.total.deferred.get_or_insert(0) += u64::from(is_deferred && !is_bounce && !held);
     }
 
+    /// Adds to the counts of a domain, or to those of `*` if there is no room for another one.
     fn add_domain(&mut self, part: pb::DomainSummary) {
         let full = self.domains.len() >= SUMMARY_DOMAINS_MAX;
         let name = if full && !self.domains.contains_key(&part.domain) {
@@ -336,11 +345,12 @@ impl Summary {
         entry.recipients += part.recipients;
         entry.deferred += part.deferred;
         entry.bounces += part.bounces;
-        entry.oldest_ms = oldest(entry.oldest_ms, part.oldest_ms);
-        entry.next_retry_ms = oldest(entry.next_retry_ms, part.next_retry_ms);
+        entry.oldest_ms = earlier_time(entry.oldest_ms, part.oldest_ms);
+        entry.next_retry_ms = earlier_time(entry.next_retry_ms, part.next_retry_ms);
         errors.add(part.last_error, part.last_error_recipients);
     }
 
+    /// Returns the summary, in which the domains with the most recipients come first.
     fn finish(self) -> pb::QueueSummary {
         let mut domains: Vec<_> = self
             .domains
@@ -370,7 +380,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Returns the earlier of two times, where 0 means none.
-fn oldest(a: u64, b: u64) -> u64 {
+fn earlier_time(a: u64, b: u64) -> u64 {
     if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
 }
 

@@ -1,4 +1,14 @@
 //! Serves the commands that add and cancel standing rules, and `ppswctl queue cat`.
+//!
+//! A standing rule stays in force for a limited time. An operator can add four kinds:
+//!
+//! * an *order* applies a queue verb, such as hold, to future messages that match a filter;
+//! * a *suspension* pauses deliveries to a destination;
+//! * a *shed* refuses a share of the sessions of a personality;
+//! * *soft bounce* turns permanent failures into temporary ones.
+//!
+//! `cat` does not know where a message is. It looks on this node, then on each other member, and
+//! on request also in the replicas of partitions without a leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +57,9 @@ pub(super) async fn add(
     }
 
     let order = match order {
-        Some(order) => Some(checked(pb::OperateRequest { by: by.clone(), ..order }, context)?),
+        Some(order) => {
+            Some(checked_order(pb::OperateRequest { by: by.clone(), ..order }, context)?)
+        }
         None => None,
     };
     let is_suspension = order.is_none() && shed.is_none() && !soft_bounce;
@@ -60,6 +72,7 @@ pub(super) async fn add(
 
     let since_ms = context.now().0;
     let rule = pb::StandingRule {
+        // The state machine assigns the number.
         id: 0,
         order,
         destination,
@@ -70,6 +83,7 @@ pub(super) async fn add(
         reason,
         since_ms,
         until_ms: since_ms.saturating_add(duration_ms),
+        // The nonce lets the state machine recognise a repeated command.
         nonce: rand::random::<[u8; 16]>().to_vec().into(),
         ..pb::StandingRule::default()
     };
@@ -120,11 +134,14 @@ fn check_reason(reason: &str) -> Result<(), Status> {
 }
 
 /// Checks a rule that applies a verb to future messages, and parses its conditions.
-fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRequest, Status> {
+fn checked_order(
+    order: pb::OperateRequest,
+    context: &Context,
+) -> Result<pb::OperateRequest, Status> {
     let filter = filter::read(order.filter.clone())?;
     filter::check_filter_supported(&filter, &context.state().settings)
         .map_err(Status::failed_precondition)?;
-    Filter::known(filter.clone(), context.now())?;
+    Filter::from_normalised(filter.clone(), context.now())?;
     let order = pb::OperateRequest { filter: Some(filter.clone()), ..order };
     let wanted = QueueAction::new(&order)?;
     if matches!(wanted.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
@@ -132,14 +149,14 @@ fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRe
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",
         ));
     }
-    let now_only = !filter.ids.is_empty()
+    let needs_queued_mail = !filter.ids.is_empty()
         || filter.node != 0
         || filter.state.is_some()
         || filter.cause.is_some()
         || filter.received_until_ms.is_some()
         || filter.older_than_ms.is_some()
         || filter.younger_than_ms.is_some();
-    if now_only {
+    if needs_queued_mail {
         return Err(Status::invalid_argument(
             "expected --sender, --recipient, --domain, --user or --client: a standing rule applies to future messages",
         ));
@@ -237,7 +254,7 @@ pub(super) async fn cat_here(
         for partition in context.led() {
             if let Some(message) = partition.get(id) {
                 let unconfirmed = !partition.group().is_led();
-                return Ok(chunks(partition.body(&message), unconfirmed).boxed());
+                return Ok(stream_body(partition.body(&message), unconfirmed).boxed());
             }
         }
     }
@@ -245,7 +262,7 @@ pub(super) async fn cat_here(
         let queue = partition.unconfirmed().await;
         let queue = queue.map_err(|error| Status::internal(error.to_string()))?;
         if let Some(body) = partition.unconfirmed_body(&queue, id) {
-            return Ok(chunks(body, true).boxed());
+            return Ok(stream_body(body, true).boxed());
         }
     }
     Err(Status::not_found(format!("no message {id} in the queue")))
@@ -302,6 +319,7 @@ async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Op
     None
 }
 
+/// Asks another node to run [`cat_here`].
 async fn cat_at(
     context: &Context,
     node: NodeId,
@@ -314,7 +332,8 @@ async fn cat_at(
     Ok(with_timeout(chunks).boxed())
 }
 
-fn chunks(
+/// Streams a message in chunks of at most [`CAT_CHUNK_BYTES`], which all carry `unconfirmed`.
+fn stream_body(
     body: BodyReader,
     unconfirmed: bool,
 ) -> impl Stream<Item = Result<pb::CatChunk, Status>> + Send {

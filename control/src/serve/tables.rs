@@ -1,4 +1,9 @@
-//! Versions of policy and tables, and backups, for operators.
+//! Serves the operator's commands for policy, tables and backups. [`crate::versions`] does the
+//! work, and this module translates its requests, results and errors.
+//!
+//! A push takes three calls. [`offer`] gets the hashes of all files and returns those that this
+//! node lacks, [`upload`] receives their contents, and [`push()`] activates them. Changes and
+//! restores also name their files by hash after an upload. Downloads are streams of chunks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,6 +69,7 @@ pub(super) async fn offer(
     })
 }
 
+/// Stores the blobs that a following request will name.
 pub(super) async fn upload(
     context: &Context,
     chunks: Streaming<pb::BlobChunk>,
@@ -96,7 +102,7 @@ pub(super) async fn push(
     tracing::info!(by = credit.by, reason = credit.reason, force, allow_open_relay, "push");
     let by = credit.by.clone();
     let done = push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
-    reply(context, "push", by, done)
+    activation_reply(context, "push", by, done)
 }
 
 pub(super) async fn roll_back(
@@ -109,9 +115,10 @@ pub(super) async fn roll_back(
     tracing::info!(by = credit.by, reason = credit.reason, version, "rollback");
     let by = credit.by.clone();
     let done = push::roll_back(context, version, credit, asks_first).await;
-    reply(context, "rollback", by, done)
+    activation_reply(context, "rollback", by, done)
 }
 
+/// Replaces single tables. An empty hash resets a table to its pushed content.
 pub(super) async fn change(
     context: &Arc<Context>,
     by: String,
@@ -125,7 +132,7 @@ pub(super) async fn change(
     let mut new = Vec::new();
     for file in files {
         let content = match BlobHash::from_bytes(&file.sha256) {
-            Some(hash) => Some(uploaded(context, hash).await?),
+            Some(hash) => Some(read_uploaded(context, hash).await?),
             None if file.sha256.is_empty() => None,
             None => return Err(Status::invalid_argument("expected a SHA-256")),
         };
@@ -135,10 +142,10 @@ pub(super) async fn change(
     tracing::info!(by, reason, tables = new.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: new, by: by.clone(), author, reason, source, force };
-    reply(context, "change", by, change::change(context, new).await)
+    activation_reply(context, "change", by, change::change(context, new).await)
 }
 
-async fn uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
+async fn read_uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
     let blobs = context.store.blobs.clone();
     let read = spawn_blocking(move || blobs.read(&hash)).await;
     let read = read.map_err(|error| Status::internal(error.to_string()))?;
@@ -146,7 +153,7 @@ async fn uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
 }
 
 /// Turns the result of an activation into a reply, counts it, and reports a refusal as an event.
-fn reply(
+fn activation_reply(
     context: &Context,
     kind: &'static str,
     by: String,
@@ -229,6 +236,7 @@ fn is_compared(path: &str, only: &str) -> bool {
     }
 }
 
+/// Lists up to `limit` differences in one file. A hash is `None` where the file does not exist.
 async fn file_diff(
     context: &Arc<Context>,
     path: &str,
@@ -236,8 +244,8 @@ async fn file_diff(
     after: Option<BlobHash>,
     limit: usize,
 ) -> Result<pb::FileDiff, Status> {
-    let a = content(context, before).await?;
-    let b = content(context, after).await?;
+    let a = read_if_present(context, before).await?;
+    let b = read_if_present(context, after).await?;
     let hooks = Arc::clone(&context.hooks);
     let name = path.to_owned();
     let compared =
@@ -253,7 +261,10 @@ async fn file_diff(
     Ok(pb::FileDiff { path: path.to_owned(), kind: kind.into(), ..diff })
 }
 
-async fn content(context: &Arc<Context>, hash: Option<BlobHash>) -> Result<Option<Bytes>, Status> {
+async fn read_if_present(
+    context: &Arc<Context>,
+    hash: Option<BlobHash>,
+) -> Result<Option<Bytes>, Status> {
     match hash {
         None => Ok(None),
         Some(hash) => Ok(Some(files::read(context, hash).await.map_err(status)?)),
@@ -287,6 +298,7 @@ pub(super) async fn files_of(
     };
     all.retain(|path, _| wanted(path));
 
+    // The edits of the journal apply only to the active files.
     let mut edited = active.edited();
     edited.retain(|path, _| number == 0 && wanted(path));
     let mut contents = Vec::new();
@@ -331,6 +343,7 @@ pub(super) async fn pull(context: &Arc<Context>, version: u64) -> Result<Chunks,
     Ok(parts.flat_map(chunks).boxed())
 }
 
+/// Splits a content into chunks for the wire. An error becomes the only item of the stream.
 fn chunks(content: Result<Bytes, VersionError>) -> Chunks {
     let content = match content {
         Ok(content) => content,
@@ -364,7 +377,7 @@ pub(super) async fn restore(
 ) -> Result<pb::ActivateReply, Status> {
     tracing::info!(by, replace = request.replace, "restore");
     let done = backup::restore(context, by.clone(), request).await;
-    reply(context, "restore", by, done)
+    activation_reply(context, "restore", by, done)
 }
 
 fn no_table(name: &str) -> Status {
@@ -417,6 +430,7 @@ pub(super) fn mailing_lists(context: &Context) -> Result<pb::ListMailingListsRep
 /// Maximum length of the names of tables and the key in a search.
 const SEARCH_BYTES_MAX: usize = 1_024;
 
+/// Looks up a key in the tables that this node runs.
 pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::GetReply, Status> {
     let running = context.hooks.running();
     let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
@@ -432,6 +446,7 @@ pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::Get
     Ok(pb::GetReply { generation: at.generation, version: at.version, ..found })
 }
 
+/// Returns the stored versions, and which one each member runs.
 pub(super) async fn tables_status(context: &Arc<Context>) -> pb::TablesStatusReply {
     let state = context.last_state();
     let reports = context.reports(&state).await;

@@ -1,4 +1,9 @@
 //! Live streams for operators: SMTP dialogue and events, from all nodes.
+//!
+//! The node that the operator has asked opens a stream to each other node, and merges their pages
+//! with its own. A node that fails does not end the merged stream. The operator gets one page whose
+//! `trouble` says why, and [`follow`] keeps reconnecting. Events that were missed meanwhile are
+//! requested again, whereas missed dialogue is lost.
 
 use std::{
     future::{Future, ready},
@@ -64,13 +69,14 @@ pub(super) fn trace_everywhere(
     let others = nodes.into_iter().filter(|node| *node != context.node);
     let others = others.map(|node| trace_of(context, node, request.clone()).map(Some).boxed());
 
-    // The end of this node's trace ends those of the others.
+    // A final `None` marks the end of this node's trace, which ends those of the others too.
     let own = own.map(Some).chain(stream::once(async { None })).boxed();
     let all = stream::select_all(others.chain([own]));
     let all = all.take_while(|page| ready(page.is_some()));
     Ok(all.filter_map(ready).boxed())
 }
 
+/// Streams the dialogue of SMTP sessions on another node.
 fn trace_of(
     context: &Arc<Context>,
     node: NodeId,
@@ -98,9 +104,10 @@ pub(super) async fn events_everywhere(
     request: pb::EventsRequest,
 ) -> Result<BoxStream<'static, pb::EventsPage>, Status> {
     let time = events::duration(request.for_ms)?;
+    // The operator wants only the events about this node, or all of them if it is 0.
     let about = request.node;
     // This node ends the stream, so the others are asked for the longest possible time.
-    let asked = pb::EventsRequest { node: 0, for_ms: ms_max(), ..request };
+    let asked = pb::EventsRequest { node: 0, for_ms: longest_watch_ms(), ..request };
     let mut streams = vec![events_here(context, &asked)?];
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
         streams.push(events_of(context, node, asked));
@@ -147,7 +154,7 @@ fn events_of(
     pages.boxed()
 }
 
-fn ms_max() -> u64 {
+fn longest_watch_ms() -> u64 {
     u64::try_from(limits::EVENTS_TIME_MAX.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -180,15 +187,17 @@ impl Page for pb::EventsPage {
 }
 
 /// The stream of another node.
-struct Following<P, Ask> {
+struct RemoteStream<P, Ask> {
     context: Arc<Context>,
     node: NodeId,
+    /// Sends the request, given a client and the time after which the stream should continue.
     ask: Ask,
     /// The open stream, with a connection of its own. A slow operator must not fill the
     /// flow-control window of the connection that Raft uses.
     pages: Option<(Streaming<P>, NodeClient<Channel>)>,
     /// The operator knows that the node sends nothing.
     is_reported: bool,
+    /// The time of the newest item that has been received.
     newest: Option<u64>,
 }
 
@@ -204,23 +213,23 @@ where
     Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked + Send + 'static,
     Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
-    let begin = Following { context, node, ask, pages: None, is_reported: false, newest: None };
-    stream::unfold(begin, |mut following| async move {
+    let begin = RemoteStream { context, node, ask, pages: None, is_reported: false, newest: None };
+    stream::unfold(begin, |mut remote| async move {
         loop {
-            match following.next().await {
-                Ok(page) => return Some((page, following)),
-                Err(_) if following.is_reported => sleep(RETRY).await,
+            match remote.next().await {
+                Ok(page) => return Some((page, remote)),
+                Err(_) if remote.is_reported => sleep(RETRY).await,
                 Err(why) => {
-                    following.is_reported = true;
-                    let page = P::trouble(following.node, why.to_string());
-                    return Some((page, following));
+                    remote.is_reported = true;
+                    let page = P::trouble(remote.node, why.to_string());
+                    return Some((page, remote));
                 }
             }
         }
     })
 }
 
-impl<P, Ask, Asked> Following<P, Ask>
+impl<P, Ask, Asked> RemoteStream<P, Ask>
 where
     P: Page,
     Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked,
@@ -231,8 +240,8 @@ where
         let (mut pages, client) = match self.pages.take() {
             Some(open) => open,
             None => {
-                let (asked, client) = self.begin()?;
-                (answer(asked).await?, client)
+                let (asked, client) = self.send_request()?;
+                (await_stream(asked).await?, client)
             }
         };
         match pages.message().await {
@@ -248,7 +257,7 @@ where
     }
 
     /// Sends the request.
-    fn begin(&self) -> Result<(Asked, NodeClient<Channel>), WatchError> {
+    fn send_request(&self) -> Result<(Asked, NodeClient<Channel>), WatchError> {
         let client = self.context.dialer.transfer(self.node);
         let client = client.ok_or(WatchError::UnknownAddress)?;
         let newest = match self.newest {
@@ -259,7 +268,8 @@ where
     }
 }
 
-async fn answer<P>(
+/// Waits a limited time for a node to accept the request for a stream.
+async fn await_stream<P>(
     asked: impl Future<Output = Result<Response<Streaming<P>>, Status>>,
 ) -> Result<Streaming<P>, WatchError> {
     match timeout(limits::REPORT_TIMEOUT, asked).await {

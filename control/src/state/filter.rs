@@ -1,4 +1,11 @@
 //! Filters with which operators and standing rules select queued messages and their recipients.
+//!
+//! A filter is parsed in two stages. [`read`] checks what an operator has typed, and normalises it
+//! for other nodes and for storage. [`Filter::from_normalised`] then compiles that form.
+//!
+//! All conditions must hold. Some are about the message, such as its sender or its age. Others are
+//! about a recipient, and a message matches if one recipient fulfils them. Listings use
+//! [`Filter::matches`], whereas actions use [`Filter::open_recipients`] to spare the others.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -52,6 +59,7 @@ pub(crate) struct Filter {
     now: UnixMs,
 }
 
+/// The value of `--state`, which names a state of either a message or a recipient.
 #[derive(Debug)]
 enum StateCondition {
     Message(MessageState),
@@ -81,14 +89,14 @@ impl Filter {
     /// # Errors
     /// If a condition is empty, malformed, or cannot match anything.
     pub(crate) fn new(filter: Option<pb::QueueFilter>, now: UnixMs) -> Result<Self, Status> {
-        Self::known(read(filter)?, now)
+        Self::from_normalised(read(filter)?, now)
     }
 
     /// Takes conditions that were parsed before as they are, so stored rules keep their meaning.
     ///
     /// # Errors
     /// If this version does not know the state or the format of the ids.
-    pub(crate) fn known(filter: pb::QueueFilter, now: UnixMs) -> Result<Self, Status> {
+    pub(crate) fn from_normalised(filter: pb::QueueFilter, now: UnixMs) -> Result<Self, Status> {
         let state = StateCondition::parse(filter.state.as_deref().unwrap_or_default())?;
         let cause = filter.cause.as_deref().map(str::parse).transpose();
         let cause = cause.map_err(|why| Status::invalid_argument(format!("--cause: {why}")))?;
@@ -168,6 +176,7 @@ impl Filter {
         })
     }
 
+    /// Checks the conditions for the sender and the login. `user` is empty if there was no login.
     fn matches_sender(&self, sender: &str, user: &str) -> bool {
         // `*` means any user, and not mail without one.
         let has_user = self
@@ -182,6 +191,7 @@ impl Filter {
         self.ids.iter().copied().collect()
     }
 
+    /// Whether a message matches. Its finished recipients count too.
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
         let has_id = self.ids.is_empty() || self.ids.contains(&message.id);
@@ -213,6 +223,7 @@ impl Filter {
             || message.recipients.iter().any(|recipient| self.matches_recipient(message, recipient))
     }
 
+    /// Returns the state that operators see, in which the mail of a locked user is held.
     fn state_of(&self, message: &QueuedMessage) -> MessageState {
         match self.locks.of(&message.envelope.origin.authenticated, self.now) {
             Some(_) => MessageState::Held,

@@ -1,4 +1,10 @@
 //! Managed domains whose aliases are fetched from a web server.
+//!
+//! The state has each domain's settings, the result of its last fetch, and what its managers have
+//! been told. The *live* file is the last good one, which stays in use while there is a problem.
+//!
+//! A fetch takes time, during which an operator may change the settings. So its result names the
+//! `setting`, which is the revision at which they were made, and is refused if that is outdated.
 
 use std::sync::Arc;
 
@@ -69,6 +75,7 @@ impl State {
         Ok(())
     }
 
+    /// Stores the result of a fetch and the time of the next one, unless a later fetch was faster.
     pub(super) fn record_fetch(&mut self, record: pb::RecordFetch) -> Result<(), Refusal> {
         let pb::RecordFetch { domain, setting, began_ms, next_due_ms, result } = record;
         let entry = self.domain_with_setting(&domain, setting)?;
@@ -87,6 +94,7 @@ impl State {
             }
             Some(Fetched::NotModified(_)) => {}
             Some(Fetched::Problem(mut problem)) => {
+                // A problem that persists keeps the time at which it began.
                 let before = entry.problem.take();
                 let same = before.filter(|before| before.fingerprint == problem.fingerprint);
                 problem.since_ms = same.map_or(began_ms, |before| before.since_ms);

@@ -1,4 +1,9 @@
 //! Chooses the voters of groups, so that the loss of one site takes as few of them as possible.
+//!
+//! A *site* is a set of nodes that may fail together, such as a data centre. A *witness* votes, but
+//! cannot lead. The choice has two stages: the present nodes are put in an order of preference, and
+//! then they are picked one by one, each time the first with the lowest [`VoterCost`]. Nodes that
+//! are away only get the votes that remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,6 +117,7 @@ impl<'a> Layout<'a> {
     #[must_use]
     pub fn partition_voters(&self, home: NodeId, count: usize) -> Vec<NodeId> {
         let home_site = self.site(home);
+        // The position of the home node within its site. The ring of each site begins there.
         let rank =
             self.sites.get(home_site).map_or(0, |nodes| nodes.partition_point(|node| *node < home));
 
@@ -133,23 +139,24 @@ impl<'a> Layout<'a> {
         let others =
             candidates.into_iter().map(|candidate| candidate.node).filter(|node| *node != home);
         let first = self.present.get(&home).copied();
-        let present = self.spread(first.into_iter().collect(), others.collect(), count);
-        self.fill(present, count)
+        let present = self.spread_over_sites(first.into_iter().collect(), others.collect(), count);
+        self.fill_with_away(present, count)
     }
 
     /// Returns the wanted voters of the control group: the oldest present nodes of each site.
     #[must_use]
     pub fn control_voters(&self) -> Vec<NodeId> {
         let count = self.control_size();
-        let present = self.spread(Vec::new(), self.present.iter().copied().collect(), count);
-        self.fill(present, count)
+        let present =
+            self.spread_over_sites(Vec::new(), self.present.iter().copied().collect(), count);
+        self.fill_with_away(present, count)
     }
 
     /// Returns the number of voters of the control group, which does not depend on who is away. A
     /// smaller group is chosen if that survives the loss of more sites.
     fn control_size(&self) -> usize {
         let all: Vec<NodeId> = self.present.union(&self.away).copied().collect();
-        let voters = self.spread(Vec::new(), all, limits::CONTROL_VOTERS_MAX);
+        let voters = self.spread_over_sites(Vec::new(), all, limits::CONTROL_VOTERS_MAX);
 
         // Among equally good sizes, `max_by_key` returns the last, which is the largest.
         let sizes = CONTROL_VOTERS_MIN..=voters.len();
@@ -172,14 +179,14 @@ impl<'a> Layout<'a> {
 
     /// Gives the votes that no present node can take to nodes that are away. If one of them returns
     /// after another node has failed, the group has a majority again.
-    fn fill(&self, present: Vec<NodeId>, count: usize) -> Vec<NodeId> {
-        self.spread(present, self.away.iter().copied().collect(), count)
+    fn fill_with_away(&self, present: Vec<NodeId>, count: usize) -> Vec<NodeId> {
+        self.spread_over_sites(present, self.away.iter().copied().collect(), count)
     }
 
     /// Adds candidates until there are `count` voters, each from a site that has the fewest so far.
     /// Earlier candidates are preferred, and so are those that can lead. Witnesses get a majority
     /// only if there are no other candidates.
-    fn spread(
+    fn spread_over_sites(
         &self,
         mut voters: Vec<NodeId>,
         mut candidates: Vec<NodeId>,

@@ -1,4 +1,11 @@
 //! Members of the cluster that leave, are silent, or rejoin under a new number.
+//!
+//! A member goes through these stages:
+//!
+//! * It has *started* once it has announced itself. It is then *present*, and gets replicas.
+//! * It is *away* while it has been silent for long. Other nodes take its votes until it returns.
+//! * It is *leaving* from the start of its removal, and also *lost* if the removal was forced.
+//! * It has *left* when no partition is placed on it any more. Its number is never used again.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -133,6 +140,7 @@ impl State {
         Ok(())
     }
 
+    /// Marks a member as leaving. One that has never started leaves at once.
     pub(super) fn start_removal(&mut self, removal: pb::StartRemoval) -> Result<(), Refusal> {
         let node = removal.node;
         let member = self.members.get(&node).ok_or(Refusal::UnknownNode(node))?;
@@ -162,6 +170,7 @@ impl State {
         Ok(())
     }
 
+    /// Lets a leaving member go, provided that no partition is placed on it.
     pub(super) fn finish_removal(&mut self, finish: &pb::FinishRemoval) -> Result<(), Refusal> {
         if !self.removals.contains_key(&finish.node) {
             return Err(Refusal::UnknownNode(finish.node));
@@ -229,6 +238,7 @@ impl State {
         }
     }
 
+    /// Returns the new number. A repeated request is recognised by its key, and gets the same one.
     fn renumber(&mut self, readmit: pb::Readmit) -> Result<NodeId, Refusal> {
         let known = self.members.values().find(|m| m.key_hash == readmit.key_hash).map(|m| m.id);
         let new = match known {
@@ -254,6 +264,7 @@ impl State {
         Ok(new)
     }
 
+    /// Forgets a member, and keeps only the record of its removal.
     fn leave(&mut self, node: NodeId, at_ms: u64) {
         self.members.remove(&node);
         self.drains.remove(&node);

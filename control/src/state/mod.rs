@@ -3,6 +3,11 @@
 //! It holds the members, the placement of partitions, drains, tokens, standing rules, locked users,
 //! keys and versions. The result of a command depends only on the state and the command, so that
 //! all replicas agree.
+//!
+//! [`State::apply`] decodes a command, and passes it to a method here or in the submodule for its
+//! topic. Commands bring their own times and random values. Each one that is not refused raises the
+//! *revision*. The *feature level* says what all members understand, so that no new kind of command
+//! is used while an older program is still running.
 
 pub(crate) mod alone;
 mod backup;
@@ -241,6 +246,7 @@ impl State {
         reply
     }
 
+    /// Dispatches a command. The arms with `return` are those whose reply can carry a value.
     fn change(&mut self, change: Option<Change>) -> Reply {
         let applied = match change {
             Some(Change::Found(found)) => self.found(found),
@@ -436,6 +442,7 @@ impl State {
         Ok(id)
     }
 
+    /// Sets the wanted voters of a partition. They must include a home node that is present.
     fn place(&mut self, place: pb::Place) -> Result<(), Refusal> {
         if let Some(stranger) = place.voters.iter().find(|node| !self.members.contains_key(node)) {
             return Err(Refusal::UnknownNode(*stranger));

@@ -1,4 +1,9 @@
 //! Conclusions from the reports of all nodes: who leads which group, and which replicas a node has.
+//!
+//! The control state says only where replicas are wanted. Where they really are follows from the
+//! reports, in which each node describes its own replicas. These can contradict each other, because
+//! a replica may be behind or cut off. So [`group_status`] picks the most reliable one, and most
+//! other conclusions build on that. In its result, a `leader` of 0 means that there is none.
 
 use std::{
     cmp::Reverse,
@@ -22,7 +27,7 @@ pub(crate) type Probes = BTreeMap<NodeId, pb::ProbeReply>;
 pub(crate) type Reports = BTreeMap<NodeId, pb::NodeReport>;
 
 /// Whether a replica leads its group, and a majority answers it.
-fn leads(node: NodeId, group: &pb::GroupReport) -> bool {
+fn leads_with_majority(node: NodeId, group: &pb::GroupReport) -> bool {
     let has_quorum =
         group.quorum_age_ms.is_some_and(|age| Duration::from_millis(age) < LEADER_SILENT_MAX);
     // A single voter is a majority by itself.
@@ -87,7 +92,7 @@ pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::Gro
     let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
     let orphaned = id != CONTROL_GROUP && state.is_orphan(id);
     let best = replicas(id, reports).max_by_key(|(node, group)| {
-        (leads(*node, group), group.leads, group.term, group.applied_index)
+        (leads_with_majority(*node, group), group.leads, group.term, group.applied_index)
     });
     let Some((node, group)) = best else {
         return pb::GroupStatus { id, wanted, orphaned, ..pb::GroupStatus::default() };
@@ -96,7 +101,7 @@ pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::Gro
         id,
         // A follower may still believe in an old leader, so only the leader's own report counts.
         // Even that is in doubt unless a majority answers the leader.
-        leader: if leads(node, group) { node } else { 0 },
+        leader: if leads_with_majority(node, group) { node } else { 0 },
         voters: group.voters.clone(),
         learners: group.learners.clone(),
         wanted,
@@ -190,6 +195,7 @@ pub(crate) fn removable_partitions(state: &State, reports: &Reports) -> Vec<Part
     orphans.filter(|id| stays_empty(*id, state, reports)).collect()
 }
 
+/// Whether a partition has no mail, and cannot get any.
 fn stays_empty(id: PartitionId, state: &State, reports: &Reports) -> bool {
     let leaders = replicas(id, reports).filter(|(_, group)| group.leads);
     let Some((_, leader)) = leaders.max_by_key(|(_, group)| group.term) else {

@@ -161,7 +161,9 @@ impl Rule {
             RuleKind::Order {
                 wanted: QueueAction::new(&order).ok()?,
                 // Standing rules have no conditions for the age, so the time does not matter.
-                filter: Filter::known(order.filter.unwrap_or_default(), UnixMs(0)).ok()?.into(),
+                filter: Filter::from_normalised(order.filter.unwrap_or_default(), UnixMs(0))
+                    .ok()?
+                    .into(),
             }
         } else if rule.destination.is_empty() {
             return None;

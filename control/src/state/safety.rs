@@ -1,4 +1,9 @@
 //! Decides whether a node may be drained, removed or renumbered, and which partitions to rebuild.
+//!
+//! The rules differ by what happens to the node. After a drain, its groups must work with their
+//! other voters. After an ordinary removal, they must work with the voters that they will get. A
+//! forced removal is for a node that is gone already, so it needs only a majority of the control
+//! group. All functions judge a survey that the caller has made, and do no I/O.
 
 use std::collections::BTreeSet;
 
@@ -211,6 +216,7 @@ fn groups(status: &pb::StatusReply) -> impl Iterator<Item = &pb::GroupStatus> {
     status.control.iter().chain(&status.partitions)
 }
 
+/// Returns the members that have sent a report.
 fn answering(status: &pb::StatusReply) -> BTreeSet<NodeId> {
     let nodes = status.nodes.iter().filter(|node| node.report.is_some());
     nodes.filter_map(|node| Some(node.member.as_ref()?.id)).collect()

@@ -1,5 +1,12 @@
 //! What the control group stores about policy and tables: the active version, the files that were
 //! changed since, and the history. It stores only the hashes of files.
+//!
+//! A *version* is a set of files that was pushed together. The *generation* counts all pushes,
+//! rollbacks and changes of single tables, so it grows even when an older version returns.
+//!
+//! Each command names the generation for which it was prepared, and is refused if that has passed.
+//! It also has a random id. If the history has this id, the command is a repetition, and gets its
+//! first result again.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -104,6 +111,7 @@ impl Versions {
         }
     }
 
+    /// Applies a push or a rollback.
     fn activate(&mut self, activate: pb::Activate) -> Result<pb::Activated, Refusal> {
         if let Some(done) = self.find_done(&activate.id) {
             return Ok(done);
@@ -204,6 +212,7 @@ impl Versions {
         Ok(self.record(activation))
     }
 
+    /// Switches to a new listing, which names all changed tables.
     pub(super) fn relist(&mut self, relist: &pb::Relist) {
         self.listing = BlobHash::from_bytes(&relist.after);
         self.changes.clear();
@@ -232,6 +241,7 @@ impl Versions {
         Err(Refusal::StaleGeneration { expected, active: self.generation, description })
     }
 
+    /// Begins the next generation, and adds its activation to the history.
     fn record(&mut self, activation: pb::Activation) -> pb::Activated {
         self.generation += 1;
         let done = pb::Activated { generation: self.generation, version: self.active };
@@ -258,6 +268,7 @@ impl Versions {
 }
 
 impl State {
+    /// Applies a push or a rollback together with its grace period.
     pub(super) fn activate(&mut self, mut activate: pb::Activate) -> Reply {
         let grace = activate.grace.take();
         let generation = self.versions.generation;
@@ -269,6 +280,7 @@ impl State {
         reply
     }
 
+    /// Replaces whole tables, and drops their edits from the journal.
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {
         let paths: Vec<String> = change.paths.iter().map(|one| one.path.clone()).collect();
         let is_new = self.versions.find_done(&change.id).is_none();

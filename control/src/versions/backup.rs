@@ -1,4 +1,11 @@
 //! Backs up everything but the queue from one consistent state, and restores it with one command.
+//!
+//! A backup begins with the secrets, locks and credentials. The files of the active version follow,
+//! and then the tables that were changed since. The secrets are decrypted, because the cluster that
+//! restores them has another key.
+//!
+//! A restore encrypts the secrets again, and prepares the files like a push. Its command then
+//! replaces the secrets, the locks and all files at once.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -58,20 +65,22 @@ pub(crate) async fn backup(
         let active = Arc::new(ActiveFiles::of(&context, state).await?);
         let mut changed = active.listing.0.clone();
         for (path, credit) in active.edited() {
+            // The content is read later. A restore computes the hash, size and entries anew.
             changed.insert(path.to_owned(), active.describe(path, b"", 0, credit));
         }
         let pushed = active.manifest.paths().map(|path| (path.to_owned(), None));
         let changed = changed.into_iter().map(|(path, table)| (path, Some(table)));
         wanted.extend(pushed.chain(changed).map(|file| (Arc::clone(&active), file)));
     }
-    let files = stream::iter(wanted)
-        .then(move |(active, (path, changed))| file(Arc::clone(&context), active, path, changed));
+    let files = stream::iter(wanted).then(move |(active, (path, changed))| {
+        file_part(Arc::clone(&context), active, path, changed)
+    });
     Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
 }
 
 /// Returns the part of a backup for one file. With `changed`, this is the table's current content,
 /// and otherwise the pushed one.
-async fn file(
+async fn file_part(
     context: Arc<Context>,
     active: Arc<ActiveFiles>,
     path: String,

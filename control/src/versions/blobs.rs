@@ -1,5 +1,9 @@
 //! Stores the contents of policy and table files in `data/blobs`. The name of such a *blob* is the
 //! SHA-256 of its content. Blobs never change, and incomplete ones are not visible.
+//!
+//! A new blob is written to a temporary file, which is renamed once its hash is verified. The time
+//! of modification records when a blob was last needed. That protects the blobs of an unfinished
+//! push from removal, although no version refers to them yet.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -166,8 +170,10 @@ impl Blobs {
 pub(crate) struct IncomingBlob {
     file: Incoming,
     hasher: Sha256,
+    /// The number of bytes that are still expected.
     left: u64,
     hash: BlobHash,
+    /// The path that the complete blob will get.
     to: PathBuf,
 }
 
@@ -211,7 +217,9 @@ impl IncomingBlob {
 /// Reads blobs in chunks for the wire.
 pub(crate) struct Chunks {
     blobs: Blobs,
+    /// The blobs that have not been begun.
     waiting: VecDeque<BlobHash>,
+    /// The blob that is being read.
     open: Option<fs::File>,
 }
 

@@ -1,4 +1,8 @@
 //! Replaces or resets whole tables without a new version.
+//!
+//! The *listing* names the tables that override those of the pushed version. Replacing a table adds
+//! it to the listing, and a *reset* (a content of `None`) takes it out. The new contents are stored
+//! as blobs, compiled here and on the members, and then activated by one command.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,6 +68,7 @@ pub(super) async fn change_at_once(
 
     // All tries have the same id, so that the change is applied only once.
     let id = command_id();
+    // The hashes at the first try, by which later tries notice changes of the same files.
     let mut seen = None;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
@@ -89,7 +94,7 @@ async fn try_change(
     id: &Bytes,
 ) -> Result<Option<ActivationOutcome>, VersionError> {
     let state = &files.state;
-    let contents = effective(files, new);
+    let contents = effective_changes(files, new);
     if contents.is_empty() {
         return Ok(Some(unchanged(state)));
     }
@@ -98,6 +103,7 @@ async fn try_change(
     for (path, content) in &contents {
         state.check_fetched(path, new.source).map_err(VersionError::refused)?;
         listing.0.remove(*path);
+        // The number of entries is filled in after the compilation.
         if let Some(content) = content {
             let table = pb::ChangedPath {
                 source: new.source.into(),
@@ -166,7 +172,7 @@ fn path_changes(
 
 /// Returns the files that really change. If a reset deletes a domain or list, all of its other
 /// tables are reset too.
-fn effective<'a>(
+fn effective_changes<'a>(
     files: &'a ActiveFiles,
     new: &'a NewContents,
 ) -> BTreeMap<&'a str, Option<&'a Bytes>> {

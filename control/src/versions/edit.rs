@@ -1,5 +1,10 @@
 //! Edits of single lines in the tables of a domain or list. An edit is one entry of the control
 //! group's log, so its cost does not depend on the other tables of the site.
+//!
+//! Edits take no lock while a user prepares them. Instead, each carries the state in which its
+//! tables were read. It is refused if the same entries have changed since. Otherwise, this node
+//! checks the edited tables, appends the edit to the journal, and briefly waits until the members
+//! use it. If another command gets in between, all of this is tried again.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -76,6 +81,8 @@ async fn check_conflicts(
 ) -> Result<(), VersionError> {
     let last = seen.journal.last;
     let journal = &now.state.journal;
+    // If the journal still has all changes since `seen`, single entries can be compared. Otherwise,
+    // any change of the table counts as a conflict.
     let journal_knows =
         seen.versions.generation == now.state.versions.generation && journal.folded <= last;
     for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {

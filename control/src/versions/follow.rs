@@ -1,5 +1,15 @@
 //! Background task that switches a node to the active version, applies the edits of the journal,
 //! and keeps the blobs of all versions that can be rolled back to.
+//!
+//! At the start, the task activates what ran before the stop, so that the node does not depend on
+//! the control group. From then on, it compares each new state with the [`RunningVersion`]:
+//!
+//! * A new *generation* (a push, rollback or change) needs a newly compiled configuration.
+//! * New *edits* in the journal only replace the tables that they concern.
+//! * A new *listing* in the same generation means that edits were folded into files. Those files
+//!   are fetched, and their tables are replaced as well.
+//!
+//! If a switch fails, the node keeps its configuration and tries again.
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Instant};
 
@@ -40,10 +50,10 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
     let mut grace = grace::Follower::default();
     grace.resume(&context);
     resume(&context, before).await;
-    let mut view = context.state.subscribe();
+    let mut states = context.state.subscribe();
     let mut retention = Retention::default();
     loop {
-        let state = view.borrow_and_update().clone();
+        let state = states.borrow_and_update().clone();
         if state.known() && !state.versions.any() {
             // Without a version, the directory of the node's own configuration file counts.
             context.store.settle();
@@ -61,7 +71,7 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
         let max_wait = if up_to_date { FETCH_INTERVAL } else { RETRY };
         tokio::select! {
             // The sender lives in `context`.
-            _ = view.changed() => {}
+            _ = states.changed() => {}
             () = sleep(max_wait) => {}
         }
     }
@@ -167,8 +177,9 @@ async fn switch(
     let versions = &state.versions;
     let journal = &state.journal;
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
-    let continues = before.generation == versions.generation && before.edit <= journal.last;
-    let old = before.file_set.as_ref().filter(|_| continues);
+    let is_incremental = before.generation == versions.generation && before.edit <= journal.last;
+    // The running files, if the running configuration can be updated instead of replaced.
+    let old = before.file_set.as_ref().filter(|_| is_incremental);
     let file_set = match old {
         Some(old) if before.listing == versions.listing => Arc::clone(old),
         _ => Arc::new(files.file_set()),
@@ -195,13 +206,14 @@ async fn switch(
     Ok(RunningVersion {
         generation: versions.generation,
         version: versions.active,
-        since: if continues { before.since } else { context.now() },
+        since: if is_incremental { before.since } else { context.now() },
         listing: versions.listing,
         edit: journal.last,
         file_set: Some(file_set),
     })
 }
 
+/// Returns the configuration that was prepared for these files, or else compiles it now.
 async fn compile(
     context: &Arc<Context>,
     file_set: &FileSet,
@@ -236,6 +248,7 @@ struct Retention {
 }
 
 impl Retention {
+    /// Fetches missing blobs and removes unused ones, whichever is due.
     async fn update(&mut self, context: &Arc<Context>, state: &Arc<State>) {
         let now = context.clock.instant();
         if !state.known() || !state.versions.any() {
@@ -244,7 +257,7 @@ impl Retention {
         let generation = Some(state.versions.generation);
         if self.complete != generation && is_due(self.fetched, FETCH_INTERVAL, now) {
             self.fetched = Some(now);
-            let wanted = referenced(context, state).await.into_iter().flatten().collect();
+            let wanted = referenced_blobs(context, state).await.into_iter().flatten().collect();
             match transfer::fetch(context, wanted, None).await {
                 Ok(_) => self.complete = generation,
                 Err(error) => {
@@ -265,7 +278,10 @@ fn is_due(last: Option<Instant>, interval: Duration, now: Instant) -> bool {
 
 /// Returns the hashes of all blobs that stored versions and changes need, as far as the manifests
 /// of older versions are available. Returns `None` if the active files are not known.
-async fn referenced(context: &Arc<Context>, state: &Arc<State>) -> Option<BTreeSet<BlobHash>> {
+async fn referenced_blobs(
+    context: &Arc<Context>,
+    state: &Arc<State>,
+) -> Option<BTreeSet<BlobHash>> {
     let versions = &state.versions;
     let files = ActiveFiles::of(context, Arc::clone(state)).await.ok()?;
     let mut wanted: BTreeSet<BlobHash> = files.listing.hashes().into_values().collect();
@@ -282,7 +298,7 @@ async fn referenced(context: &Arc<Context>, state: &Arc<State>) -> Option<BTreeS
 }
 
 async fn remove_unused(context: &Arc<Context>, state: &Arc<State>) {
-    let Some(mut keep) = referenced(context, state).await else { return };
+    let Some(mut keep) = referenced_blobs(context, state).await else { return };
     // The running version may be older than all stored ones.
     if let Some(file_set) = context.store.running().file_set {
         if let Ok((manifest, _)) = prepare::manifest(context, file_set.manifest, None).await {

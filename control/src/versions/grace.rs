@@ -3,6 +3,9 @@
 //! It is a standing rule, which the activation itself creates. While it lasts, nodes keep the
 //! previous version as a *baseline*. Mail that would fail under the new version, but not under the
 //! baseline, is deferred, so that an operator has time to roll back a mistake.
+//!
+//! [`after_activation`] decides on the period, from what the new version would do to two samples:
+//! the queued mail and the recently delivered mail. On each node, a [`Follower`] then applies it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -78,6 +81,7 @@ pub(super) fn after_activation(
     })
 }
 
+/// Which consequences of the new version are counted.
 #[derive(Clone, Copy)]
 enum Effect {
     Refused,
@@ -97,6 +101,7 @@ impl<'a> Sample<'a> {
         Self { counts: counts.unwrap_or_default(), addresses }
     }
 
+    /// Counts the affected deliveries. Several of them may go to the same address.
     const fn deliveries(&self, effect: Effect) -> u64 {
         match effect {
             Effect::Refused => self.counts.refused,
@@ -104,14 +109,17 @@ impl<'a> Sample<'a> {
         }
     }
 
+    /// The threshold for queued mail, which is also met by much mail for a single address.
     fn has_many_queued(&self, effect: Effect) -> bool {
-        self.deliveries(effect) >= many_of(self.counts.checked)
+        self.deliveries(effect) >= threshold(self.counts.checked)
     }
 
+    /// The threshold for delivered mail, which needs many deliveries and many different addresses.
     fn has_many_recent(&self, effect: Effect) -> bool {
         self.deliveries(effect) >= MANY && self.has_many_addresses(effect)
     }
 
+    /// Whether many different addresses are affected. This is assumed if they are not known.
     fn has_many_addresses(&self, effect: Effect) -> bool {
         let Some(addresses) = self.addresses else { return true };
         let affected = match effect {
@@ -119,12 +127,12 @@ impl<'a> Sample<'a> {
             Effect::Any => addresses.affected.len() as u64,
         };
         let checked = addresses.checked.len() as u64;
-        affected >= many_of(checked) || (affected > 1 && affected == checked)
+        affected >= threshold(checked) || (affected > 1 && affected == checked)
     }
 }
 
 /// Returns how many affected recipients count as many in a sample of this size.
-fn many_of(checked: u64) -> u64 {
+fn threshold(checked: u64) -> u64 {
     checked.div_ceil(2).clamp(MANY_OF_FEW, MANY)
 }
 
@@ -146,14 +154,14 @@ impl Follower {
         }
     }
 
-    /// Must be called before the node switches to the version of `state`.
+    /// Loads the baseline of a new period. Call it before switching to the version of `state`.
     pub(super) async fn begin(&mut self, context: &Arc<Context>, state: &Arc<State>) {
         let Some(rule) = state.grace(context.now()) else { return };
         let version = rule.grace.unwrap_or_default().baseline;
         if self.baseline.as_ref().is_some_and(|(loaded, _)| *loaded == version) {
             return;
         }
-        self.baseline = match load(context, state, version).await {
+        self.baseline = match load_baseline(context, state, version).await {
             Ok(compiled) => Some((version, compiled)),
             Err(error) => {
                 tracing::warn!(%error, "cannot load the version before the push, so all failures of queued mail are deferred");
@@ -185,7 +193,8 @@ impl Follower {
     }
 }
 
-async fn load(
+/// Returns the configuration of an earlier version, with the present changes and edits on top.
+async fn load_baseline(
     context: &Arc<Context>,
     state: &Arc<State>,
     version: u64,

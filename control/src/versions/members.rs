@@ -1,4 +1,8 @@
 //! Requests to the other members during an activation.
+//!
+//! Before the command, [`prepare`] has them fetch and compile the files, so that a majority can run
+//! them. After it, [`wait_until_running`] polls their reports. A member that misses either step is
+//! *left behind*: the operator is told, and the member catches up by itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -105,6 +109,7 @@ pub(crate) async fn prepare(
     )))
 }
 
+/// Builds the request to prepare. Without a file set, the members only fetch the `blobs`.
 pub(super) fn request(
     context: &Context,
     file_set: Option<&FileSet>,

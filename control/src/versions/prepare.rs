@@ -157,6 +157,7 @@ pub(crate) async fn answer(
     if let Err(error) = transfer::fetch(context, blobs, Some(request.from)).await {
         return Wire::Unable(error.to_string());
     }
+    // A request without a manifest only wants its blobs stored.
     if request.manifest.is_empty() && !request.blobs.is_empty() {
         return Wire::Prepared(pb::Prepared::default());
     }

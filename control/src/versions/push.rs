@@ -1,4 +1,11 @@
 //! Pushes and rollbacks. They conflict with each other, but not with changes of single tables.
+//!
+//! Both take the same steps. This node compiles and checks the files. The members then prepare them
+//! and assess their impact on mail, and one command activates the version. If a single table has
+//! changed meanwhile, the command is refused and the steps are repeated.
+//!
+//! Tables that were changed without a push are called *separate*. They stay as they are, whichever
+//! version becomes active.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,7 +40,9 @@ pub(crate) struct Push {
     pub(crate) files: Vec<pb::FileRef>,
     /// The generation that was active when the push started.
     pub(crate) expected: u64,
+    /// Who pushes, and why.
     pub(crate) credit: pb::Credit,
+    /// Whether to skip the checks for shrunken tables and open relays.
     pub(crate) force: bool,
     pub(crate) allow_open_relay: bool,
 }
@@ -59,6 +68,7 @@ pub(crate) async fn push(
         else {
             continue;
         };
+        // The clean-up is a change, which takes this lock itself.
         drop(one_at_a_time);
         if let Some(before) = &before {
             remove_deleted(context, before, &manifest, &push.credit).await;
@@ -109,7 +119,7 @@ async fn try_push(
     let version = VersionChoice::Push(version);
     let done = assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
 
-    let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
+    let kept = before.map(|files| overriding_tables(files, manifest)).unwrap_or_default();
     let done = done.map(|done| pb::ActivatedEverywhere { kept, entries, open_relays, ..done });
     Ok(done.map(ActivationOutcome::Activated))
 }
@@ -175,7 +185,7 @@ pub(crate) async fn roll_back(
         let cause = Cause::Rollback { pushed_ms: pushed.map_or(0, |it| it.at_ms) };
         let record_people = people::before_files(context, &files, &compiled, &[], &credit, cause);
         let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
-        let kept = differing(&files, &prepare::manifest(context, manifest, None).await?.0);
+        let kept = overriding_tables(&files, &prepare::manifest(context, manifest, None).await?.0);
         let choice = VersionChoice::Rollback(version);
         let done = assessed.activate(context, state, choice, &credit, Change::Activate).await?;
         if let Some(mut done) = done {
@@ -223,7 +233,7 @@ fn check_same_version(state: &State, generation: u64) -> Result<(), VersionError
 }
 
 /// Returns the tables that stay active although a version has another content for them.
-fn differing(files: &ActiveFiles, manifest: &Manifest) -> Vec<String> {
+fn overriding_tables(files: &ActiveFiles, manifest: &Manifest) -> Vec<String> {
     let edited = files.edited();
     files
         .separate()

@@ -1,4 +1,8 @@
 //! The version store of a node: its blobs, compiled configurations, and the running version.
+//!
+//! The store connects the two halves of an activation. Preparing a version leaves its compiled
+//! configuration here as *ready*. When the control group has activated the version, the node picks
+//! that up without compiling again, and records it as *running*.
 
 use std::{
     collections::VecDeque,
@@ -41,6 +45,7 @@ impl<T> Recent<T> {
         self.0.locked().iter().find(|(name, _)| name == hash).map(|(_, value)| Arc::clone(value))
     }
 
+    /// Adds a value, and drops the oldest one if there are too many.
     pub(crate) fn keep(&self, hash: BlobHash, value: T) -> Arc<T> {
         let value = Arc::new(value);
         let mut known = self.0.locked();
@@ -70,7 +75,9 @@ pub(crate) struct VersionStore {
     pub(crate) compiling: tokio::sync::Mutex<()>,
     /// Held during a push, rollback or change on this node.
     pub(crate) coordinating: tokio::sync::Mutex<()>,
+    /// Limits the simultaneous uploads from operators.
     pub(crate) uploads: Arc<Semaphore>,
+    /// Limits the simultaneous downloads by other nodes.
     pub(crate) fetches: Arc<Semaphore>,
 }
 
@@ -183,6 +190,7 @@ impl VersionStore {
         self.settled.send_if_modified(|settled| !std::mem::replace(settled, true));
     }
 
+    /// Waits until [`Self::settle`] has been called.
     pub(crate) async fn settled(&self) {
         // The sender lives in `self`, so this only ends with a value.
         let _ = self.settled.subscribe().wait_for(|settled| *settled).await;

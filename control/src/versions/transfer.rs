@@ -1,4 +1,8 @@
 //! Transfer of blobs between nodes, and from operators to a node.
+//!
+//! Blobs follow each other in one stream of chunks. The first chunk of each has its hash and its
+//! length, from which the receiver knows where it ends and whether it is intact. A sender skips the
+//! blobs that it lacks, so [`fetch`] asks one node after the other until none is missing.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
