@@ -1,4 +1,12 @@
 //! Rewriting rules for addresses, with the flags and the order of evaluation of Exim.
+//!
+//! Each `rewrite` block of the policy is a [`RuleSet`]. The block without a name is the default,
+//! and ACLs and transports can name the others. The rules of a block are tried in order, each on
+//! the result of the one before. Their [`Flags`] select the positions in the envelope and the header
+//! to which they apply, and can repeat a rule or end the block.
+//!
+//! Before its first rule, the default block decodes a recipient that is one of our SRS or BATV
+//! addresses.
 
 mod maps;
 mod probed;
@@ -48,6 +56,9 @@ const REWRITE_REPEATS_MAX: usize = 10;
 /// Longest header whose addresses get a domain. Every second byte could be an address.
 const QUALIFIED_BYTES_MAX: usize = 128 * 1024;
 
+/// The value of [`Rewriting::rule`] for an address that only lost its SRS or BATV encoding.
+const RETURN_PATH_RULE: usize = 0;
+
 /// The position of an address in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressPlace {
@@ -62,7 +73,8 @@ pub struct Rewriting {
     pub place: AddressPlace,
     pub old: String,
     pub new: String,
-    /// Number of the last rule that changed it, starting at 1. 0: it was a tagged return path.
+    /// Number of the last rule that changed it, starting at 1. It is 0 if the only change was to
+    /// decode an SRS or BATV address.
     pub rule: usize,
     /// In a header, also remove the display name and the comments.
     pub whole: bool,
@@ -89,16 +101,22 @@ struct Rule {
     flags: Flags,
 }
 
+/// The addresses that a rule matches.
 #[derive(Debug)]
 enum Pattern {
+    /// `LOCAL@DOMAIN`, where each `*` captures a text.
     Parts { local: Glob, domain: DomainPattern },
+    /// A regular expression for the whole address.
     Whole(Regex),
+    /// A rule `map` or `masquerade`, which also provides the new address.
     Replacer(Replacer),
 }
 
 #[derive(Debug)]
 enum DomainPattern {
+    /// A domain that may contain `*`.
     Wild(Glob),
+    /// `+NAME`, a named list of domains.
     Listed(List),
 }
 
@@ -117,7 +135,10 @@ struct Flags {
 /// The bits of all positions in a header.
 const HEADER: u8 = 0b1111_1100;
 
-/// Flags that select positions, with their bits.
+/// The bits of all positions, which is the default.
+const ALL_PLACES: u8 = u8::MAX;
+
+/// Flags that select positions, with their bits as in [`AddressPlace::bit`].
 const PLACES: [(char, u8); 10] = [
     ('E', 0b11),
     ('F', 0b01),
@@ -132,6 +153,7 @@ const PLACES: [(char, u8); 10] = [
 ];
 
 impl AddressPlace {
+    /// Returns the bit of this position in [`Flags::places`].
     fn bit(self) -> u8 {
         match self {
             Self::EnvelopeSender => 1,
@@ -217,7 +239,7 @@ impl Rewrites {
             && let Some(restored) = definitions.restore(address)
         {
             current = Cow::Owned(restored);
-            last = Some(0);
+            last = Some(RETURN_PATH_RULE);
             let srs_domain = definitions.options.srs_domain.as_deref();
             reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
@@ -371,6 +393,8 @@ impl Rule {
         {
             return None;
         }
+
+        // Try the address without needless quotes, then as it was given, then without any quotes.
         let origin = Origin::of_recipient(Role::At);
         let usual = AddrSpec::new(address).without_needless_quotes();
         let replaced = self.apply_to(Filled::of_address(&usual, origin).span(), definitions);
@@ -388,6 +412,7 @@ impl Rule {
         self.apply_to(bare.span(), definitions)
     }
 
+    /// Matches one spelling of an address, and fills in the replacement with its captures.
     fn apply_to(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
         let mut found = Match::new(definitions, address);
         // Patterns contain the canonical form of domains, and ignore case.
@@ -421,6 +446,7 @@ impl Rule {
     }
 }
 
+/// Returns the text that each `*` stands for, or `None` if the pattern does not match.
 fn captures<'t>(pattern: &Glob, text: Span<'t>) -> Option<Vec<Span<'t>>> {
     Some(pattern.captures(text.shown())?.into_iter().map(|range| text.slice(range)).collect())
 }
@@ -431,6 +457,7 @@ struct Match<'a> {
     address: Span<'a>,
     local: Span<'a>,
     domain: Span<'a>,
+    /// The captures, which a template calls `{1}`, `{2}` and so on. `{0}` is the whole address.
     wild: Vec<Span<'a>>,
 }
 
@@ -488,7 +515,7 @@ pub(crate) fn compile(
 ) -> Rewrites {
     let mut rewrites = Rewrites::default();
     if let Some(node) = unnamed {
-        block(node, &RuleSet::default(), &mut rewrites, compiler);
+        compile_block(node, &RuleSet::default(), &mut rewrites, compiler);
     }
     for node in named {
         let Some(name) = compiler.name(node) else { continue };
@@ -496,12 +523,18 @@ pub(crate) fn compile(
             compiler.errors.at(node.name().span(), format!("rewrite {name:?} is defined twice"));
         }
         compiler.rewrite_names.push(name.to_owned());
-        block(node, &RuleSet(Some(name.into())), &mut rewrites, compiler);
+        compile_block(node, &RuleSet(Some(name.into())), &mut rewrites, compiler);
     }
     rewrites
 }
 
-fn block(node: &KdlNode, set: &RuleSet, rewrites: &mut Rewrites, compiler: &mut Compiler<'_>) {
+/// Compiles the rules of one block, and adds them to `rewrites`.
+fn compile_block(
+    node: &KdlNode,
+    set: &RuleSet,
+    rewrites: &mut Rewrites,
+    compiler: &mut Compiler<'_>,
+) {
     let children = node.children().map_or(&[][..], KdlDocument::nodes);
     // An empty block with a name exempts a client from rewriting.
     if children.is_empty() && set.0.is_none() || node.entries().len() > 1 {
@@ -514,7 +547,7 @@ fn block(node: &KdlNode, set: &RuleSet, rewrites: &mut Rewrites, compiler: &mut 
     }
     for child in children {
         if child.name().value() != "qualify" {
-            rewrites.rules.extend(rule(child, set, compiler));
+            rewrites.rules.extend(compile_rule(child, set, compiler));
             continue;
         }
         let setting = Setting::node(child);
@@ -542,7 +575,7 @@ pub(crate) fn flag_letters() -> impl Iterator<Item = char> {
     PLACES.into_iter().map(|(letter, _)| letter).chain(['q', 'R', 'w'])
 }
 
-fn rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Rule> {
+fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let setting = Setting::node(node);
     let (pattern, to) = match setting.name {
         "address" => address_rule(&setting, compiler)?,
@@ -557,16 +590,20 @@ fn rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Ru
     let mut flags = match setting.option("flags") {
         Some(entry) => {
             let letters = text(entry, "flags like \"hF\"", &mut compiler.errors)?;
-            flags(letters, entry.span(), compiler)?
+            parse_flags(letters, entry.span(), compiler)?
         }
         None => Flags::default(),
     };
+    // A map is applied to its own result, unless its option `repeat` is off.
     flags.repeat |= setting.name == "map"
         && setting.option("repeat").is_none_or(|entry| flag(entry, &mut compiler.errors));
-    flags.places = if flags.places == 0 { u8::MAX } else { flags.places };
+    if flags.places == 0 {
+        flags.places = ALL_PLACES;
+    }
     Some(Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags })
 }
 
+/// Compiles the pattern and the replacement of a rule `address`. `to="*"` means no replacement.
 fn address_rule(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
@@ -574,19 +611,19 @@ fn address_rule(
     setting.only(&["to", "flags"], &mut compiler.errors);
     let entry = setting.value("a pattern like \"*@cam\"", &mut compiler.errors)?;
     let written = text(entry, "a pattern like \"*@cam\"", &mut compiler.errors)?;
-    let pattern = pattern(written, entry.span(), compiler)?;
+    let pattern = compile_pattern(written, entry.span(), compiler)?;
     let Some(to) = setting.option("to") else {
         compiler.errors.at(setting.span, "expected to=\"ADDRESS\": the replacement");
         return None;
     };
     let to = match text(to, "an address", &mut compiler.errors)? {
         "*" => None,
-        text => Some(replacement(text, to.span(), &pattern, compiler)?.typed()),
+        text => Some(compile_replacement(text, to.span(), &pattern, compiler)?.typed()),
     };
     Some((pattern, to))
 }
 
-fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Pattern> {
+fn compile_pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Pattern> {
     if text.starts_with('^') {
         return match Regex::new(&format!("(?i){text}")) {
             Ok(regex) => Some(Pattern::Whole(regex)),
@@ -618,7 +655,8 @@ fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<
     Some(Pattern::Parts { local: Glob::new(&local.to_ascii_lowercase()), domain })
 }
 
-fn replacement(
+/// Compiles a replacement, and checks that it gives an address and uses only existing captures.
+fn compile_replacement(
     text: &str,
     span: SourceSpan,
     pattern: &Pattern,
@@ -648,7 +686,7 @@ fn replacement(
     Some(template)
 }
 
-fn flags(letters: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Flags> {
+fn parse_flags(letters: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Flags> {
     let mut flags = Flags::default();
     for letter in letters.chars() {
         match letter {

@@ -2,6 +2,15 @@
 //!
 //! A record belongs to a person, and never moves. A later owner of a name is another person, so a
 //! departure destroys nothing and can be undone. Most addresses have no history.
+//!
+//! A history is one line of the table [`NAMES`], made of words of the form `NAME=VALUE,VALUE…`:
+//!
+//! - `owner=ID,SINCE,UNTIL,DIGEST,FLAG…` is a [`Period`]. The words `void`, `held`, `moved` and
+//!   `renamed` add to the period before them.
+//! - `alias=ID,TIME` is a [`Handover`].
+//! - `lost=DIGEST,CREDENTIAL…` is a [`LostPassword`].
+//!
+//! Unknown words are ignored, so that a node can read what a newer version has written.
 
 use ppsw_base::people::Entry;
 
@@ -23,8 +32,11 @@ const KEPT_MAX: usize = 32;
 /// The ways in which the tables know a person.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountPresence {
+    /// They have an entry in `users/passwd`.
     pub(crate) has_login: bool,
+    /// The routers accept their address.
     pub(crate) has_address: bool,
+    /// Their mail can be delivered, and not only redirected.
     pub(crate) has_mailbox: bool,
 }
 
@@ -57,7 +69,8 @@ pub struct Period {
     pub(crate) survives_rollback: bool,
     /// A rollback is replacing one owner by another, and meanwhile neither counts.
     pub(crate) is_pending: bool,
-    /// It began with a new password for a mailbox that had stayed, so it gets the queued mail of the period before.
+    /// It began with a new password for a mailbox that had stayed, so it gets the queued mail of
+    /// the period before.
     pub(crate) inherits_mail: bool,
     /// The address that the person took instead, if a rename has ended this period.
     pub(crate) moved_to: Option<String>,
@@ -134,6 +147,7 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Reads the history of an address, which is empty if none is stored.
     pub(crate) fn of(tables: &Tables, address: &str) -> Self {
         if !tables.has(NAMES) {
             return Self::default();
@@ -210,12 +224,14 @@ impl History {
         }
     }
 
+    /// Records a handover, unless the last one has the same time.
     pub(crate) fn hand_over(&mut self, handover: Handover) {
         if self.handovers.last().is_none_or(|last| last.at_ms != handover.at_ms) {
             self.handovers.push(handover);
         }
         if self.handovers.len() > KEPT_MAX {
             self.handovers.remove(0);
+            // The oldest entry now also covers the time of the dropped one, so it must name nobody.
             self.handovers[0].id.clear();
         }
     }
@@ -245,14 +261,15 @@ impl History {
     fn read(value: &str) -> Self {
         let mut history = Self::default();
         for word in value.split_whitespace() {
-            if history.add(word).is_none() {
+            if history.read_word(word).is_none() {
                 tracing::debug!(word, "{NAMES}: ignoring a word that this version does not know");
             }
         }
         history
     }
 
-    fn add(&mut self, word: &str) -> Option<()> {
+    /// Adds what one stored word says. Returns `None` if it is unknown or malformed.
+    fn read_word(&mut self, word: &str) -> Option<()> {
         let (name, values) = word.split_once('=')?;
         let mut values = values.split(',').map(unescaped);
         match name {
@@ -362,6 +379,7 @@ impl History {
 const TO_NEWCOMER: &str = "newcomer";
 const IN_USE: &str = "used";
 
+/// The stored names of a period's flags, in the order in which they are read and written.
 const FLAGS: [&str; 6] = ["login", "address", "mailbox", "firm", "pending", "heir"];
 
 #[cfg(test)]

@@ -1,4 +1,12 @@
 //! Runs the rules of an ACL.
+//!
+//! The personality of a connection names its ACL, which has a list of rules for each [`Stage`] of a
+//! session. The rules run in order until one gives a [`Verdict`].
+//!
+//! A rule has a verb and a sequence of steps. A *condition* is tested, and ends the sequence unless
+//! it holds. A *modifier* takes effect as soon as it is reached, even if a later condition fails.
+//! The verb then turns the [`Truth`] of the conditions into a verdict, or leads to the next rule.
+//! An [`Evaluation`] collects the verdict and all effects in a [`Decision`].
 
 mod access;
 mod accounts;
@@ -130,12 +138,14 @@ pub(super) struct Evaluation<'a> {
     is_accepted_sender: bool,
     /// The current rule is a `warn` rule, or is called by one, so it cannot defer.
     is_in_warn_rule: bool,
+    /// How many calls of auxiliary ACLs enclose the current rule.
     depth: usize,
     check_state: calls::CheckState,
     /// Notes for an explanation, if one was requested.
     explanation_notes: Option<Notes>,
 }
 
+/// Runs the rules that the connection's personality has for a stage.
 pub(crate) async fn run(
     acls: Acls<'_>,
     stage: Stage,
@@ -147,6 +157,7 @@ pub(crate) async fn run(
     decide(acls, personality, stage, connection, transaction, context, None).await.0
 }
 
+/// Like [`run`], but also reports each rule that was tried.
 pub(crate) async fn explain(
     acls: Acls<'_>,
     stage: Stage,
@@ -162,6 +173,8 @@ pub(crate) async fn explain(
     (decision, Explanation { stage, acl: personality.acl.clone(), rules })
 }
 
+/// Runs the rules of a stage, and then applies the user's own choices to what they accept. If
+/// `notes` are given, they are returned with the rules that were tried.
 async fn decide(
     acls: Acls<'_>,
     personality: &Personality,
@@ -184,6 +197,7 @@ async fn decide(
     if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending_actions) {
         return (decision, notes);
     }
+
     let mut evaluation = Evaluation {
         explanation_notes: notes,
         ..Evaluation::new(acls, personality, stage, connection, transaction, context)
@@ -203,6 +217,7 @@ async fn decide(
     if is_personal && verdict == Verdict::Accept && !context.is_simulation {
         verdict = Box::pin(evaluation.personal_verdict()).await;
     }
+
     let mut decision = evaluation.decision;
     decision.score = evaluation.score;
     decision.suspects_virus = evaluation.suspects_virus;
@@ -281,7 +296,7 @@ impl<'a> Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    /// Returns the verdict of a list of rules. `None`: no rule decides.
+    /// Returns the verdict of the first rule that decides, if any does.
     fn evaluate_rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
             for rule in rules {
@@ -312,6 +327,8 @@ impl Evaluation<'_> {
         self.reason = None;
         self.codes = Codes::default();
         self.check_state.hangs_up = false;
+
+        // After `endpass`, a condition that fails refuses the command.
         let mut endpass = false;
         let mut needs_name = false;
         let mut truth = Truth::Yes;
@@ -329,6 +346,7 @@ impl Evaluation<'_> {
                         Truth::of(self.evaluate_simple_condition(&test.condition) != test.negated);
                 }
                 Step::Test(test) => truth = self.evaluate_test(test).await,
+                // No modifier may take effect while an earlier condition is undecided.
                 _ if needs_name => break,
                 Step::Endpass => endpass = true,
                 step => self.apply_modifier(rule, step),
@@ -341,8 +359,11 @@ impl Evaluation<'_> {
         if needs_name && truth == Truth::Yes {
             truth = Truth::NeedsName;
         }
+
+        if self.check_state.discards {
+            return Some(Verdict::Discard);
+        }
         match (rule.verb, truth) {
-            _ if self.check_state.discards => Some(Verdict::Discard),
             // Boxed, so that other rules do not pay for the size of this future.
             (Verb::Check, Truth::Yes) => Box::pin(self.evaluate_check_rule(rule)).await,
             (Verb::Warn, _) | (Verb::Require, Truth::Yes) => None,
@@ -482,10 +503,12 @@ impl Evaluation<'_> {
         self.acls.definitions.world(self)
     }
 
+    /// Whether the table `addrparams` switches on a flag for an address.
     fn parameter_of(&self, address: IpAddr, name: &str) -> bool {
         self.acls.definitions.personalities.has_flag(address, name)
     }
 
+    /// Returns the local part and the domain of the recipient that is being decided.
     fn recipient(&self) -> Option<(&str, &str)> {
         let recipient = self.transaction.recipient.as_deref()?;
         match AddrSpec::new(recipient).parts() {
@@ -499,11 +522,11 @@ impl Evaluation<'_> {
 impl Facts for Evaluation<'_> {
     fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         let connection = &*self.connection;
-        let sender = AddrSpec::new(&self.transaction.sender).parts_or("");
-        let recipient = self.recipient().unwrap_or(("", ""));
+        let (sender_local, sender_domain) = AddrSpec::new(&self.transaction.sender).parts_or("");
+        let (local, domain) = self.recipient().unwrap_or(("", ""));
         match field {
-            Placeholder::Domain => canonical(recipient.1),
-            Placeholder::LocalPart => without_needless_quotes(recipient.0),
+            Placeholder::Domain => canonical(domain),
+            Placeholder::LocalPart => without_needless_quotes(local),
             Placeholder::Address => {
                 let address = self.transaction.recipient.as_deref().unwrap_or("");
                 AddrSpec::new(address).without_needless_quotes()
@@ -513,8 +536,8 @@ impl Facts for Evaluation<'_> {
             Placeholder::Sender => {
                 AddrSpec::new(&self.transaction.sender).without_needless_quotes()
             }
-            Placeholder::SenderDomain => canonical(sender.1),
-            Placeholder::SenderLocalPart => without_needless_quotes(sender.0),
+            Placeholder::SenderDomain => canonical(sender_domain),
+            Placeholder::SenderLocalPart => without_needless_quotes(sender_local),
             Placeholder::Helo => connection.helo.as_deref().unwrap_or("").into(),
             Placeholder::Client => connection.client.ip().to_canonical().to_string().into(),
             Placeholder::ClientName => connection.client_name.as_deref().unwrap_or("").into(),

@@ -266,7 +266,7 @@ impl ClientState {
     fn records(&self) -> Records {
         Records {
             histories: self.reputations.records.iter().map(|(s, h)| (s.clone(), *h)).collect(),
-            tries: self.greylist.tries.iter().map(|(id, state)| (*id, *state)).collect(),
+            tries: self.greylist.tries.iter().map(|(id, entry)| (*id, *entry)).collect(),
             resets: self.resets.all(),
         }
     }

@@ -1,5 +1,9 @@
 //! Finds recipients that a rule or a `fail` router closes, but that a router still takes with a
 //! suffix or prefix. For example, a rule may refuse `anna` while `anna+x` reaches her mailbox.
+//!
+//! Such a rule is a [`Barrier`], and an affix that a router ignores is a [`Disguise`]. The check
+//! takes sample addresses that a barrier closes, and adds each disguise to them. It warns if the
+//! result passes the barriers and is delivered in a simulation.
 
 use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
@@ -56,7 +60,8 @@ impl Configuration {
             let mut all = barriers::of_acl(self.acls(), &acl);
             all.truncate(BARRIERS_MAX);
             for barrier in &all {
-                let Some(what) = self.bypass(&acl, barrier, &all, &disguises, &known) else {
+                let Some(what) = self.bypass_of_rule(&acl, barrier, &all, &disguises, &known)
+                else {
                     continue;
                 };
                 let line = barrier.rule.place.line as usize;
@@ -72,7 +77,7 @@ impl Configuration {
     }
 
     /// Describes an address that gets past one of the barriers of an ACL.
-    fn bypass(
+    fn bypass_of_rule(
         &self,
         acl: &str,
         barrier: &Barrier<'_>,
@@ -82,6 +87,7 @@ impl Configuration {
     ) -> Option<String> {
         let definitions = &self.definitions;
         let named = self.names_of(barrier.selector);
+        // The disguises share the limit on tries, so that each of them gets its turn.
         let tries = disguises.iter().flat_map(|disguise| {
             let domains = self.domains_for(barrier, disguise.router);
             let share = TRIES_MAX / disguises.len() + 1;
@@ -129,7 +135,7 @@ impl Configuration {
         }
         for address in addresses(&names, self.domains_of(router)).take(NAMES_MAX) {
             let (local, domain) = AddrSpec::new(&address).parts_or("");
-            if self.result_of(router, &address, acl).is_none() {
+            if self.targets_via(router, &address, acl).is_none() {
                 continue;
             }
             for disguise in disguises.iter().filter(|it| !local.contains(it.mark)) {
@@ -171,13 +177,13 @@ impl Configuration {
 
     /// Whether a router takes an address, or one that it leads to, and the mail is then delivered.
     fn is_taken_by(&self, router: &Router, address: &str, acl: &str) -> bool {
-        let targets = self.result_of(router, address, acl).unwrap_or_default();
+        let targets = self.targets_via(router, address, acl).unwrap_or_default();
         let mut originals = targets.iter().filter(|target| target.copy.is_none());
         originals.any(|target| matches!(target.result, RouteResult::Deliver(_)))
     }
 
     /// Returns the targets of an address, if a router decides about it or about one that it leads to.
-    fn result_of(&self, router: &Router, address: &str, acl: &str) -> Option<Vec<Target>> {
+    fn targets_via(&self, router: &Router, address: &str, acl: &str) -> Option<Vec<Target>> {
         let context = MessageContext { sender: SENDER, personality: acl, ..<_>::default() };
         // The simulated DNS answers at once.
         let routed = route::explain(self.routes(), &Permissive, &context, address, false);
@@ -190,8 +196,8 @@ impl Configuration {
     /// Returns the local parts and addresses that a barrier names.
     fn names_of(&self, selector: Selector<'_>) -> Vec<String> {
         match selector {
-            Selector::LocalParts(list) => self.members(list),
-            Selector::Access(search) => self.keys(search.tables.iter().map(|name| &**name)),
+            Selector::LocalParts(list) => self.sample_members(list),
+            Selector::Access(search) => self.sample_keys(search.tables.iter().map(|name| &**name)),
             Selector::Lookup(text) => {
                 let mut tables = Vec::new();
                 for piece in text.all_pieces() {
@@ -203,7 +209,7 @@ impl Configuration {
                         _ => {}
                     }
                 }
-                self.keys(tables.into_iter())
+                self.sample_keys(tables.into_iter())
             }
         }
     }
@@ -213,39 +219,43 @@ impl Configuration {
         let mut tables: Vec<&str> = self.tables().names().collect();
         tables.retain(|name| name.starts_with("domains/") || name.starts_with("users/"));
         tables.sort_unstable();
-        self.keys(tables.into_iter().take(NAMES_MAX))
+        self.sample_keys(tables.into_iter().take(NAMES_MAX))
     }
 
     /// Returns the domains in which a barrier and a router may meet.
     fn domains_for(&self, barrier: &Barrier<'_>, router: &Router) -> Vec<String> {
         let mut domains = self.domains_of(router);
-        domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.members(list)));
+        domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.sample_members(list)));
         domains
     }
 
+    /// Returns `qualify_domain`, and examples of the domains in a router's conditions.
     fn domains_of(&self, router: &Router) -> Vec<String> {
         let mut domains = vec![self.options().qualify_domain.clone()];
         for (condition, _) in &router.conditions {
             if let Precondition::Domains(list) = condition {
-                domains.extend(self.members(list));
+                domains.extend(self.sample_members(list));
             }
         }
         domains
     }
 
     /// Returns texts that the items of a list match.
-    fn members(&self, list: &List) -> Vec<String> {
+    fn sample_members(&self, list: &List) -> Vec<String> {
         let mut members = Vec::new();
         for item in list.all_items(&self.definitions.lists).into_iter().take(NAMES_MAX) {
             match &item.matcher {
                 Matcher::Glob(pattern) => members.push(pattern.example(ANY_TEXT)),
-                other => members.extend(self.keys(other.tables().iter().map(|name| &**name))),
+                other => {
+                    members.extend(self.sample_keys(other.tables().iter().map(|name| &**name)))
+                }
             }
         }
         members
     }
 
-    fn keys<'t>(&self, tables: impl Iterator<Item = &'t str>) -> Vec<String> {
+    /// Returns the first keys of each table.
+    fn sample_keys<'t>(&self, tables: impl Iterator<Item = &'t str>) -> Vec<String> {
         let entries = tables.flat_map(|table| self.tables().entries(table).take(NAMES_MAX));
         entries.map(|(key, ..)| key.to_owned()).collect()
     }

@@ -112,6 +112,8 @@ impl Configuration {
         for personality in &self.personality_names() {
             choices.extend(self.strangers_choices(personality).await);
         }
+
+        // Keep one choice for each statement, and none if the statement is reported as a relay.
         let mut seen = BTreeSet::new();
         choices.sort_by_key(|it| (it.line(), !it.is_relayed));
         choices.retain(|it| seen.insert((it.line(), it.entry.clone())) && !it.is_relayed);
@@ -120,7 +122,7 @@ impl Configuration {
 
     /// Returns one choice for each statement that offers any to the strangers of a personality.
     pub(super) async fn strangers_choices(&self, personality: &str) -> Vec<StrangersChoice> {
-        let Some(entrance) = self.entrance(personality).await else { return Vec::new() };
+        let Some(entrance) = self.find_entrance(personality).await else { return Vec::new() };
         let mut prober = Prober::new(self.tables());
         let mut tried = Vec::new();
         for rule in self.rewrites.for_probes(&self.rule_sets_for_recipients(), &self.definitions) {
@@ -143,7 +145,10 @@ impl Configuration {
             tried.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
             if let Some((table, line, choice)) = probed.open_entry() {
                 let entry = Some((table.to_owned(), line));
-                found.push(StrangersChoice { entry, ..entrance.found(&rule.place, choice) });
+                found.push(StrangersChoice {
+                    entry,
+                    ..entrance.unconfirmed_choice(&rule.place, choice)
+                });
             }
         }
 
@@ -153,11 +158,13 @@ impl Configuration {
         found
     }
 
+    /// Returns the `rewrite` blocks of all transports, and the default one.
     fn rule_sets_for_recipients(&self) -> Vec<&RuleSet> {
         let changes = self.routing.transports.iter().filter_map(|it| it.client.changes.as_ref());
         changes.filter_map(|changes| changes.rewriting.as_ref()).chain([&RuleSet(None)]).collect()
     }
 
+    /// Returns the rules that a personality can reach, in all stages.
     fn rules_of(&self, personality: &str) -> Vec<&Rule> {
         STAGES
             .iter()
@@ -165,8 +172,9 @@ impl Configuration {
             .collect()
     }
 
-    /// Returns `None` if the personality accepts no mail from strangers.
-    async fn entrance<'a>(&self, personality: &'a str) -> Option<Entrance<'a>> {
+    /// Finds a way in for a stranger. It tries plain envelopes for our domains first, and then ones
+    /// made from the patterns in the rules. Returns `None` if the personality accepts no strangers.
+    async fn find_entrance<'a>(&self, personality: &'a str) -> Option<Entrance<'a>> {
         let plain: Vec<Probe> =
             self.named_domains().iter().flat_map(|it| Probe::for_domain(it)).collect();
         let mut special: Vec<Probe> = plain.iter().take(2).map(Probe::with_null_sender).collect();
@@ -194,6 +202,7 @@ impl Configuration {
             }
         }
 
+        // No probe was accepted, but an analysis of the rules may still show a way in.
         let connection =
             self.strangers_connections(personality).into_iter().find(|it| self.may_enter(it))?;
         let mut entrance = Entrance {
@@ -235,6 +244,7 @@ impl Configuration {
     /// Whether the rules accept an envelope from two unrelated networks. Its addresses are assumed
     /// to exist, because a probe cannot know the names of real users.
     async fn rules_accept(&self, entrance: &Entrance<'_>, sender: &str, recipient: &str) -> bool {
+        // Verify with a single router that accepts every address.
         let action = Action::Accept { transport: None };
         let routers = vec![Router::new(String::new(), Place::default(), action)];
         let routing = Routing { routers, transports: Vec::new() };
@@ -307,6 +317,7 @@ impl Configuration {
             let sender = probe.sender.shown();
             let recipient = probe.recipient.shown();
             let (local, domain) = AddrSpec::new(recipient).parts_or("");
+            // An inner domain can also be reached through the recipient that leads there.
             let from_outside =
                 entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local));
             for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
@@ -320,7 +331,7 @@ impl Configuration {
                 let found = StrangersChoice {
                     envelope,
                     is_relayed,
-                    ..entrance.found(place, choice.clone())
+                    ..entrance.unconfirmed_choice(place, choice.clone())
                 };
                 if is_relayed {
                     return Some(found);
@@ -360,6 +371,7 @@ impl<'a> Entrance<'a> {
         }
     }
 
+    /// Probes a statement, and returns each choice with the envelope that makes it.
     fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<(Choice, Probe)> {
         let inner =
             self.inner.keys().take(DOMAINS_MAX).flat_map(|domain| Probe::for_domain(domain));
@@ -370,11 +382,13 @@ impl<'a> Entrance<'a> {
         choices
     }
 
+    /// Whether a stranger's mail can reach a domain, directly or by a redirection.
     fn is_open(&self, domain: &str) -> bool {
         self.inner.contains_key(domain) || self.accepted.iter().any(|it| domain_of(it) == domain)
     }
 
-    fn found(&self, place: &Place, choice: Choice) -> StrangersChoice {
+    /// Describes a choice that no simulation has confirmed yet.
+    fn unconfirmed_choice(&self, place: &Place, choice: Choice) -> StrangersChoice {
         StrangersChoice {
             connection: self.connection.clone(),
             place: place.clone(),

@@ -1,4 +1,13 @@
 //! Detects open relays: personalities through which a stranger can send to a foreign domain.
+//!
+//! Each personality is examined in three ways, until one finds a relay:
+//!
+//! 1. *By rules*: [`relay`] searches the ACL for a path that accepts a foreign recipient.
+//! 2. *By local part*: a recipient in our own domain hides a route, as in `user%foreign@ours`.
+//! 3. *By statement*: a router or a rule makes a foreign address of a harmless recipient.
+//!
+//! A finding must hold for clients in two unrelated networks, since one of them might belong to the
+//! site. It is *confirmed* if a simulated session gets the recipient accepted.
 
 mod warnings;
 mod wide_networks;
@@ -372,6 +381,7 @@ fn neighbour_of(stranger: IpAddr) -> IpAddr {
     }
 }
 
+/// Turns a path through the rules into a finding that is not confirmed yet.
 fn describe(personality: &str, connection: &Connection, path: Path<'_>) -> OpenRelay {
     let mut rules = Vec::new();
     for (rule, stage, is_earlier) in path.rules {

@@ -1,5 +1,13 @@
 //! Renames, removes and restores people for the administrator. These functions change nothing
 //! themselves: each returns the table entries that the caller must store.
+//!
+//! A person's choices are stored in a *record* under their id, and the [`History`] of an address
+//! says which id has held it in each [`Period`]. Records never move. Instead, the ids in the
+//! histories are replaced:
+//!
+//! - A rename gives the periods of the new address to the person, and ends theirs at the old one.
+//! - A removal erases the record, and gives the person's periods to [`NOBODY`].
+//! - A restoration gives the period of a supposed newcomer to their predecessor.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -40,6 +48,7 @@ impl Configuration {
         periods.any(|period| period.id == id)
     }
 
+    /// Returns the present account whose id is derived from its address or local part.
     fn first_owner(&self, id: &str) -> Option<Account> {
         let names =
             if id.contains('@') { vec![id.to_owned()] } else { self.routes().namesakes(id) };
@@ -166,9 +175,9 @@ impl Configuration {
             let rename =
                 Rename { from, displaced_account_id: new.id.clone(), prior_use: prior_use.clone() };
             note_rename(&mut target, rename);
-            self.vacated(old, moment).map(|history| with_move(history, old, new))
+            self.vacated_history(old, moment).map(|history| with_move(history, old, new))
         };
-        relabel(&mut target, &new.id, &old.id);
+        replace_person(&mut target, &new.id, &old.id);
         let mut entries = vec![target.table_line(&new.address)];
         entries.extend(source.map(|history| history.table_line(&old.address)));
         Ok(entries)
@@ -184,18 +193,18 @@ impl Configuration {
         }
         let mut all: BTreeMap<String, History> = History::all(self.tables()).collect();
         all.insert(account.address.clone(), self.history_of(account));
-        let mut entries = vec![erased(account)];
+        let mut entries = vec![record_deletion(account)];
         for (address, mut history) in all {
             if history.periods.last().is_some_and(|last| last.id == account.id) {
                 let named = Account { address: address.clone(), ..account.clone() };
-                let Some(vacated) = self.vacated(&named, moment) else { continue };
+                let Some(vacated) = self.vacated_history(&named, moment) else { continue };
                 history = vacated;
             }
             for period in history.periods.iter_mut().filter(|it| it.id == account.id) {
                 period.moved_to = None;
                 period.rename = None;
             }
-            if relabel(&mut history, &account.id, NOBODY) {
+            if replace_person(&mut history, &account.id, NOBODY) {
                 entries.push(history.table_line(&address));
             }
         }
@@ -225,8 +234,8 @@ impl Configuration {
 
         let mut entries = Vec::new();
         if let Some(id) = &present {
-            relabel(&mut history, id, &earlier.id);
-            entries.push(erased(&Account::of_record(id)));
+            replace_person(&mut history, id, &earlier.id);
+            entries.push(record_deletion(&Account::of_record(id)));
         } else {
             let presence = routes.standing(&mailbox);
             let period = Period {
@@ -276,7 +285,7 @@ impl Configuration {
     }
 
     /// Returns the history of an address that a person gives up, or `None` if they have no address.
-    fn vacated(&self, account: &Account, moment: Moment) -> Option<History> {
+    fn vacated_history(&self, account: &Account, moment: Moment) -> Option<History> {
         let routes = self.routes();
         let address = Some(&account.address).filter(|address| address.contains('@'))?;
         let mut history = self.history_of(account);
@@ -285,6 +294,7 @@ impl Configuration {
         last.password_digest.clear();
         let mailbox = routes.own_mailbox(address).filter(|it| routes.holder(it).is_some());
         if let Some(mailbox) = mailbox.filter(|it| !routes.is_old_alias(it)) {
+            // The tables still have the mailbox, so it goes to a new person without any grants.
             let period = Period {
                 since_ms: moment.now_ms,
                 void_grants: self.grants_of(account),
@@ -295,6 +305,7 @@ impl Configuration {
             last.held_grants.clone_from(&period.void_grants);
             history.begin_period(address, period);
         } else if last.until_ms == 0 {
+            // The period was still open.
             last.until_ms = moment.now_ms;
         }
         Some(history)
@@ -356,7 +367,7 @@ fn return_to(history: &mut History, person: &str) {
 }
 
 /// Replaces a person by another. Returns whether the history mentions them.
-fn relabel(history: &mut History, from: &str, to: &str) -> bool {
+fn replace_person(history: &mut History, from: &str, to: &str) -> bool {
     let periods = history.periods.iter_mut().map(|it| &mut it.id);
     let ids = periods.chain(history.handovers.iter_mut().map(|it| &mut it.id));
     let mut is_mentioned = false;
@@ -367,6 +378,7 @@ fn relabel(history: &mut History, from: &str, to: &str) -> bool {
     is_mentioned
 }
 
-fn erased(account: &Account) -> Entry {
+/// Returns the entry that deletes the record of an account.
+fn record_deletion(account: &Account) -> Entry {
     Entry { table: account.table(), key: account.key(), value: None }
 }

@@ -1,4 +1,11 @@
 //! Decides whether the author's domain signs a message (DKIM), and says why.
+//!
+//! A signature vouches for the `From` address, so a stranger's mail never gets one. A user's mail
+//! is signed if the address is theirs or is in the domain of their envelope sender. A relay host's
+//! mail is signed for any address. The `dkim_*` options and the rules can adjust both.
+//!
+//! The module also summarizes this for `policy check`. Because only the rules say who is a relay
+//! host, it finds examples by simulating sessions from the addresses that the policy names.
 
 use std::{
     fmt,
@@ -125,6 +132,8 @@ impl Configuration {
             let is_signed = authors.iter().all(|author| self.signs_relayed_mail_of(author));
             return if is_signed { Signing::RelayHost } else { Signing::OtherRelayDomain };
         };
+
+        // Every author must be allowed. The reason for the first one is reported.
         let verifier = self.simulated_verifier();
         let mut first = None;
         for author in authors {
@@ -191,21 +200,7 @@ impl Configuration {
             let mut line = match self.unsigned_personality(acl) {
                 Some(reason) => format!("ACL {acl:?}: no mail is signed, because {reason}."),
                 None => {
-                    let host = self.example_relay_host(acl, None).await;
-                    let hosts = match (host, self.example_certified_host(acl).await) {
-                        (Some(host), None) => {
-                            format!("and of relay hosts such as {host} is signed")
-                        }
-                        (Some(host), Some(other)) => {
-                            format!("and of relay hosts such as {host}, or {other}, is signed")
-                        }
-                        (None, Some(host)) => {
-                            format!("and of relay hosts such as {host} is signed")
-                        }
-                        (None, None) => {
-                            "is signed; no rule relays for a host by its address".to_owned()
-                        }
-                    };
+                    let hosts = self.clause_about_relay_hosts(acl).await;
                     format!("ACL {acl:?}: mail of authenticated users {hosts}.")
                 }
             };
@@ -227,6 +222,21 @@ impl Configuration {
              key{limit}. Mail of other clients is never signed."
         ));
         lines
+    }
+
+    /// Returns the end of the summary's sentence about an ACL, with examples of its relay hosts.
+    async fn clause_about_relay_hosts(&self, acl: &str) -> String {
+        let by_address = self.example_relay_host(acl, None).await;
+        let by_certificate = self.example_certified_host(acl).await;
+        let examples = match (by_address, by_certificate) {
+            (Some(host), Some(other)) => format!("{host}, or {other},"),
+            (Some(host), None) => host.to_string(),
+            (None, Some(host)) => host,
+            (None, None) => {
+                return "is signed; no rule relays for a host by its address".to_owned();
+            }
+        };
+        format!("and of relay hosts such as {examples} is signed")
     }
 
     /// Returns the reason why mail through an ACL is not signed, whoever sends it.
@@ -307,10 +317,13 @@ impl Configuration {
         self.is_relay_host(&connection, &sender, &eval_context).await
     }
 
+    /// Adds example addresses for the items of a list of hosts.
     fn add_hosts(&self, list: &List, hosts: &mut Vec<IpAddr>) {
         for item in &list.items {
+            if hosts.len() >= EXAMPLES_MAX {
+                return;
+            }
             match &item.matcher {
-                _ if hosts.len() >= EXAMPLES_MAX => return,
                 Matcher::Net(net) => hosts.extend(net.hosts().next()),
                 Matcher::Own => hosts.push(Ipv4Addr::LOCALHOST.into()),
                 Matcher::Table { .. } | Matcher::Search(_) => {

@@ -1,5 +1,13 @@
 //! Finds the people who come and go when tables change, and updates the [`History`] of each address.
 //!
+//! For each address, its mailbox before the change is compared with the one after it. The holder
+//! then *stays*, *leaves* or *arrives*, which continues, ends or begins a [`Period`]. A period that
+//! still lasts has an `until_ms` of 0. An alias has no holder, but gets a [`Handover`] when it leads
+//! to somebody else.
+//!
+//! A *grant* is a table entry that gives a right to a name, such as an API token. The grants that a
+//! predecessor has left behind are recorded as *void*, so that a newcomer does not inherit them.
+//!
 //! The result is stored before the change becomes active, and is harmless if that never happens:
 //! a departure counts only while the tables lack the person, and an arrival only once they have them.
 
@@ -66,12 +74,15 @@ struct Turnover<'a> {
     before: &'a Configuration,
     after: &'a Configuration,
     moment: Moment,
+    /// The grants before the change.
     old_grants: OnceCell<Grants>,
     /// The old grants, for the people whom they will name.
     kept_grants: OnceCell<Grants>,
+    /// The grants after the change.
     new_grants: OnceCell<Grants>,
     /// How many users will have each password hash.
     hash_counts: OnceCell<HashMap<&'a str, usize>>,
+    /// What still refers to former owners after the change.
     references: OnceCell<References<'a>>,
 }
 
@@ -122,17 +133,30 @@ impl Turnover<'_> {
         if is_touched && old.is_none() {
             self.hand_over(address, history);
         }
-        let Some(new) = new else { return };
+        if let Some(new) = new {
+            self.fill_vacancy(history, old.as_ref(), &new, is_touched);
+        }
+    }
+
+    /// Records an arrival, if a mailbox that had no holder gets one with this change.
+    fn fill_vacancy(
+        &self,
+        history: &mut History,
+        old: Option<&Mailbox>,
+        new: &Mailbox,
+        is_touched: bool,
+    ) {
+        let was_listed = old.is_some_and(Mailbox::is_listed);
         let has_arrived = history.periods.last().map_or(is_touched, |last| {
-            let is_new_store = new.is_listed() && !old.as_ref().is_some_and(Mailbox::is_listed);
-            (is_touched || last.until_ms > 0 || last.is_pending)
-                && (is_new_store || after.knows_as_before(&new, last.presence))
+            let may_begin = is_touched || last.until_ms > 0 || last.is_pending;
+            let is_new_store = new.is_listed() && !was_listed;
+            may_begin && (is_new_store || self.after.routes().knows_as_before(new, last.presence))
         });
         if has_arrived {
-            // 0.5.0 has recorded a departure for a lost password, although the mailbox stayed.
-            let inherits_mail = old.as_ref().is_some_and(Mailbox::is_listed)
-                && history.periods.last().is_some_and(Period::may_have_lost_password);
-            self.arrive(history, &new);
+            // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed.
+            let inherits_mail =
+                was_listed && history.periods.last().is_some_and(Period::may_have_lost_password);
+            self.arrive(history, new);
             if let Some(last) = history.periods.last_mut() {
                 last.inherits_mail = inherits_mail && last.is_of_new_person();
             }
@@ -179,11 +203,11 @@ impl Turnover<'_> {
     fn stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
         if let Some(earlier) = self.holder_in_version(history).filter(|earlier| *earlier != id) {
             self.leave(history, old, id);
-            let period = Period { is_pending: true, ..self.period(history, new, earlier) };
+            let period = Period { is_pending: true, ..self.new_period(history, new, earlier) };
             history.begin_period(&new.address, period);
             return;
         }
-        let revived = self.revived(history, &new.address, &id);
+        let revived = self.revived_grants(history, &new.address, &id);
         let Some(last) = history.periods.last_mut() else {
             // A namesake comes or goes, which must not change whose record this is.
             if self.after.routes().first_id(new) != id {
@@ -260,21 +284,23 @@ impl Turnover<'_> {
             // Its owner has left before departures were recorded.
             history.periods.push(Period { id, ..Period::default() });
         }
+
+        // If nothing identifies a returning person, the empty id stands for a new one.
         let known = self.holder_in_version(history).or(moved);
         let id = known.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
-        let period = self.period(history, new, id);
+        let period = self.new_period(history, new, id);
         history.begin_period(&new.address, period);
     }
 
     /// Returns the period that begins for a person, who gets no grants but their own and new ones.
-    fn period(&self, history: &History, new: &Mailbox, id: String) -> Period {
+    fn new_period(&self, history: &History, new: &Mailbox, id: String) -> Period {
         let kept_grants =
             self.kept_grants.get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
         let mut void_grants = kept_grants.held_by(&new.address);
         let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
         let held_grants = own.map(|own| own.held_grants.clone()).unwrap_or_default();
         void_grants.retain(|grant| !held_grants.contains(grant));
-        void_grants.extend(self.revived(history, &new.address, &id));
+        void_grants.extend(self.revived_grants(history, &new.address, &id));
         Period {
             id,
             since_ms: self.moment.now_ms,
@@ -287,7 +313,7 @@ impl Turnover<'_> {
     }
 
     /// Returns the grants of other people that a rollback brings back.
-    fn revived(&self, history: &History, address: &str, id: &str) -> Vec<String> {
+    fn revived_grants(&self, history: &History, address: &str, id: &str) -> Vec<String> {
         let is_rollback = matches!(self.moment.cause, Cause::Rollback { .. });
         let others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
         let grants_of_others: BTreeSet<&String> =
@@ -305,6 +331,7 @@ impl Turnover<'_> {
         grants
     }
 
+    /// Returns the grants that name an address before the change.
     fn old_grants(&self, address: &str) -> Vec<String> {
         let grants =
             self.old_grants.get_or_init(|| Grants::new(self.before.tables(), self.before.routes()));

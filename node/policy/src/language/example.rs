@@ -1,5 +1,12 @@
 //! Example texts that patterns match. An example records which of its characters the pattern leaves
 //! to the client, because that tells whether a stranger can own such a domain.
+//!
+//! For instance, `*.example.org` gives `relay-test.example.org`, in which `relay-test` is *chosen*
+//! and the rest is *fixed*. The registered name `example.org` is fixed, so no stranger can own it.
+//! With `*example.org`, a part of the registered name is chosen, which makes the example *foreign*.
+//!
+//! For a regular expression, the examples are built along its syntax tree: one for each
+//! alternative, and a few typical ones for each class and repetition.
 
 use std::ops::Range;
 
@@ -53,10 +60,12 @@ pub(crate) struct Example {
 }
 
 impl Example {
+    /// Creates a text that the pattern spells out.
     pub(crate) fn fixed(text: &str) -> Self {
         Self { text: text.to_owned(), chosen: vec![false; text.len()], ..Self::default() }
     }
 
+    /// Creates a text that stands for whatever the client chooses.
     pub(crate) fn chosen(text: &str) -> Self {
         Self { chosen: vec![true; text.len()], has_variants: true, ..Self::fixed(text) }
     }
@@ -65,7 +74,8 @@ impl Example {
         &self.text
     }
 
-    /// Returns the longest parts that are either chosen or fixed: the position, the text, and which.
+    /// Splits the text where it changes between chosen and fixed. Returns the offset and the text
+    /// of each part, and whether it is chosen.
     pub(crate) fn runs(&self) -> impl Iterator<Item = (usize, &str, bool)> {
         let mut start = 0;
         self.chosen.chunk_by(|one, next| one == next).map(move |run| {
@@ -215,9 +225,11 @@ fn parse_regex(source: &str, unicode: bool) -> Option<Hir> {
 fn registered_bytes(domain: &str) -> Option<usize> {
     let top_level = domain.rsplit('.').next()?;
     let suffix = psl::suffix(domain.as_bytes())?;
+    // This suffix is reserved for private networks (RFC 8375).
+    if suffix.as_bytes() == b"home.arpa" {
+        return None;
+    }
     let suffix_bytes = match suffix.typ() {
-        // It is reserved for private networks (RFC 8375).
-        _ if suffix.as_bytes() == b"home.arpa" => return None,
         Some(psl::Type::Icann) => suffix.as_bytes().len(),
         // Providers list their own domains here, and the mail of those is theirs.
         Some(psl::Type::Private) => top_level.len(),
@@ -236,7 +248,7 @@ fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
         HirKind::Literal(literal) => vec![Example::fixed(&String::from_utf8_lossy(&literal.0))],
         HirKind::Class(class) => of_class(&characters(class)),
         HirKind::Capture(group) => alternatives(&group.sub, is_complete),
-        HirKind::Repetition(repetition) => repeated(repetition, is_complete),
+        HirKind::Repetition(repetition) => of_repetition(repetition, is_complete),
         HirKind::Alternation(branches) => {
             branches.iter().flat_map(|branch| alternatives(branch, is_complete)).collect()
         }
@@ -247,17 +259,17 @@ fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
                 let joined =
                     starts.iter().flat_map(|start| ends.iter().map(|end| start.followed_by(end)));
                 starts = joined.collect();
-                limit(&mut starts, is_complete);
+                enforce_limits(&mut starts, is_complete);
             }
             starts
         }
     };
-    limit(&mut examples, is_complete);
+    enforce_limits(&mut examples, is_complete);
     examples
 }
 
 /// Drops examples beyond the limits. Those that a stranger could own are dropped last.
-fn limit(examples: &mut Vec<Example>, is_complete: &mut bool) {
+fn enforce_limits(examples: &mut Vec<Example>, is_complete: &mut bool) {
     examples.retain(|example| example.text.len() <= EXAMPLE_BYTES_MAX);
     if examples.len() > ALTERNATIVES_MAX {
         examples.sort_by_key(|example| (example.is_exact(), example.fixed_end().len()));
@@ -289,6 +301,7 @@ fn contains(class: &Class, byte: u8) -> bool {
     }
 }
 
+/// Returns examples for a class that occurs once.
 fn of_class(characters: &[char]) -> Vec<Example> {
     if characters.len() <= SMALL_CLASS {
         return characters.iter().map(|c| Example::fixed(&c.to_string())).collect();
@@ -298,11 +311,11 @@ fn of_class(characters: &[char]) -> Vec<Example> {
         let other = Example { has_variants: true, loose_dot: Some(0), ..Example::fixed("x") };
         return vec![Example::fixed("."), other];
     }
-    typical(characters).iter().map(|c| Example::chosen(&c.to_string())).collect()
+    typical_characters(characters).iter().map(|c| Example::chosen(&c.to_string())).collect()
 }
 
 /// Returns the first and the last letter or digit of a class, or else of all its characters.
-fn typical(characters: &[char]) -> Vec<char> {
+fn typical_characters(characters: &[char]) -> Vec<char> {
     let mut plain: Vec<char> =
         characters.iter().copied().filter(char::is_ascii_alphanumeric).collect();
     if plain.is_empty() {
@@ -311,7 +324,9 @@ fn typical(characters: &[char]) -> Vec<char> {
     plain.last().into_iter().chain(plain.first()).copied().collect()
 }
 
-fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
+/// Returns examples for a repetition. A large class, as in `[a-z]+`, gives words that the client
+/// chooses. Anything else is repeated as few times as possible, but also once if it is optional.
+fn of_repetition(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
     let times = (repetition.min as usize).clamp(1, EXAMPLE_BYTES_MAX);
     let max = repetition.max.map_or(usize::MAX, |max| max as usize);
     let mut examples = Vec::new();
@@ -330,7 +345,7 @@ fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
             }
         }
         let lengths = [times, LONG_BYTES.min(max).max(times)];
-        for (character, length) in typical(&characters).into_iter().zip(lengths) {
+        for (character, length) in typical_characters(&characters).into_iter().zip(lengths) {
             examples.push(Example::chosen(&character.to_string().repeat(length)));
         }
         return examples;

@@ -1,5 +1,12 @@
 //! Lists of domains, hosts, local parts and addresses. The first item that matches decides, as in
 //! Exim.
+//!
+//! A [`List`] is asked whether it contains a [`Subject`]. Each [`Item`] has a [`Matcher`], such as a
+//! pattern, a network, a table or another list, and says yes if that matches, or no if it is negated.
+//!
+//! An item that names an address exactly, and not by a wildcard, is also reported to
+//! [`Facts::found_entry`]. The check for source routes uses this to tell known recipients from
+//! those that only a catch-all takes.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -56,14 +63,18 @@ pub(crate) enum Matcher {
     Net(IpNet),
     /// The named list of the same kind with this index.
     Named(usize),
+    /// The keys of a table.
     Table {
         name: Box<str>,
+        /// Keys such as `*.example.org` count as wildcards for domains.
         partial: bool,
     },
+    /// Whatever a search in one of Postfix's orders finds.
     Search(Search),
     Expression(Expression),
     /// `@[]`: for domains, a literal of one of our addresses; for hosts, the machine itself.
     Own,
+    /// Exactly the text that a template gives.
     Placeholder(Template),
     /// The domains that match the pattern, and that the help desk has created.
     Created(NamePattern),
@@ -117,6 +128,7 @@ impl List {
     /// Whether the list contains a host whose name is not known, or `None` if the name matters.
     pub(crate) fn holds_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
         let mut result = self.items.last().is_some_and(|item| item.negated);
+        // The results of the earlier items that may match, depending on the name.
         let mut possible = Vec::new();
         for item in &self.items {
             match item.matcher.matches_for_any_name(host, world) {
@@ -224,6 +236,7 @@ impl Matcher {
             || !has_one_spelling && self.matches_other_spelling(subject, world)
     }
 
+    /// Tries a local part or an address with other quoting, and a subaddress without its suffix.
     fn matches_other_spelling(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         // A named list tries all spellings for each of its items, which may exclude some.
         if matches!(self, Self::Named(_)) {
@@ -322,6 +335,7 @@ fn has_domain(table: &str, partial: bool, domain: &str, tables: &Tables) -> bool
     found.is_some()
 }
 
+/// Whether a table has a key for the subject. An address is also found by its domain.
 fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) -> bool {
     match subject {
         Subject::Domain(text) => has_domain(name, partial, text, tables),
@@ -336,6 +350,7 @@ fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) ->
     }
 }
 
+/// Implements [`Matcher::Own`].
 fn is_own(subject: Subject<'_>, personalities: &Personalities) -> bool {
     match subject {
         Subject::Domain(text) => {
@@ -389,6 +404,7 @@ impl NamePattern {
         self.folded.parts().join(word)
     }
 
+    /// Whether the pattern consists only of stars, and so matches everything.
     pub(super) fn is_any(&self) -> bool {
         self.folded.stars() > 0 && self.folded.parts().iter().all(|part| part.is_empty())
     }

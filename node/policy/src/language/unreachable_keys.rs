@@ -1,4 +1,9 @@
 //! Warns about entries of tables that a lookup cannot reach, although `dead_keys` lets them pass.
+//!
+//! While the policy is compiled, each place that reads a table is noted as a [`Lookup`], with the
+//! kind of text that it asks about. Each key is then compared with the lookups of its table. It is
+//! unreachable if none of them tries keys of its [`Form`], or if no valid text can equal it. The
+//! rules of a pattern table are judged by examples of what they match.
 
 use ppsw_base::Glob;
 use ppsw_mail::AddrSpec;
@@ -82,6 +87,8 @@ impl TableUses {
     }
 }
 
+/// Describes the lookup `{table:TABLE:KEY}`. A key that is a single placeholder has a known kind.
+/// Any other has a *shape*: a pattern that all its texts match.
 fn lookup_of(table: &Template, key: &Template) -> Lookup {
     let mut lookup = Lookup {
         table: pattern_of(table),
@@ -129,6 +136,7 @@ fn comparable(key: &str) -> String {
     key.to_lowercase().replace('*', "\0")
 }
 
+/// Returns the kind of text that a placeholder stands for, if that is known.
 const fn kind_of(placeholder: Placeholder) -> Option<Kind> {
     use Placeholder as P;
     match placeholder {
@@ -140,6 +148,7 @@ const fn kind_of(placeholder: Placeholder) -> Option<Kind> {
     }
 }
 
+/// Whether a lookup tries keys that look like this one.
 fn reaches(lookup: &Lookup, key: &str) -> bool {
     match &lookup.shape {
         Some((pattern, has_star)) => {
@@ -149,6 +158,7 @@ fn reaches(lookup: &Lookup, key: &str) -> bool {
     }
 }
 
+/// Describes why the lookups of a table cannot find a key, and how to correct it.
 fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
     let form = Form::of(key);
     if READ_BY_NODES.contains(&table) && matches!(form, Form::Word | Form::Address | Form::Ip) {
@@ -185,7 +195,7 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
     fault
 }
 
-/// Describes why no text of this kind can equal a key.
+/// Describes why no text that a lookup asks about can equal a key.
 fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
     let kind = lookup.subject?;
     match lookup.usage {
@@ -203,6 +213,11 @@ fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
         }
         _ => {}
     }
+    name_fault(key, form, kind)
+}
+
+/// Checks the local part or the domain that a key names, for a lookup of texts of this kind.
+fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
     let name = match form {
         Form::Word if kind == Kind::LocalParts => {
             return if key.contains('*') { Some(no_wildcard(key)) } else { None };
@@ -255,6 +270,7 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
     let are_all_searches = lookups
         .iter()
         .all(|lookup| matches!(lookup.usage, Use::Search(order) if order != Order::Exact));
+    // A search looks up the null sender as `<>`, and an exact lookup as the empty text.
     let null_sender = if are_all_searches { NULL_SENDER } else { "" };
 
     let mut faults = Vec::new();
@@ -281,6 +297,7 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
     faults
 }
 
+/// Whether all examples for an expression contain `@`.
 fn needs_at_sign(expression: &Expression) -> bool {
     let examples = Example::of_expression(expression);
     !examples.is_empty() && examples.iter().all(|example| example.contains('@'))

@@ -1,4 +1,11 @@
 //! Sends an envelope through a session and the routers, and says what becomes of each recipient.
+//!
+//! The [`Simulator`] plays an SMTP client against a [`Session`], which decides as a node does, but
+//! has no network and no queue. DNS answers come from a [`Zone`], or are assumed.
+//!
+//! An envelope may leave facts open, such as the port or the answer to a callout. Each of them is
+//! taken from [`Guesses`], which gives the first alternative by default. A caller can vary the
+//! guesses, and run the envelope again, to see whether the result depends on them.
 
 use std::{
     collections::BTreeMap,
@@ -127,6 +134,7 @@ pub struct Recipient {
     pub held: Option<String>,
 }
 
+/// What becomes of a recipient.
 #[derive(Clone, Debug)]
 pub enum Fate {
     Refused(Stage, Reply),
@@ -140,6 +148,7 @@ pub struct Simulator {
     configuration: Arc<Configuration>,
     context: EvaluationContext,
     dns: Arc<OfflineDns>,
+    /// Our addresses and ports, from which those of a session are guessed.
     servers: Vec<IpAddr>,
     ports: Vec<u16>,
 }
@@ -186,26 +195,8 @@ impl Simulator {
     /// Begins a session.
     pub async fn session(&self, client: &Client) -> Session<'_> {
         let guesses = self.guesses();
-        let service = client.service.unwrap_or_else(|| match client.port {
-            Some(587) => Service::Submission,
-            Some(465) => Service::Submissions,
-            Some(_) => Service::Smtp,
-            None => {
-                let mut all = [Service::Smtp, Service::Submission, Service::Submissions];
-                all.rotate_left(client.user.is_some().into());
-                guesses.choose(Unknown::Service, 0, &all).copied().unwrap_or(Service::Smtp)
-            }
-        });
-        let port = client.port.unwrap_or_else(|| {
-            let usual = match service {
-                Service::Smtp => 25,
-                Service::Submission => 587,
-                Service::Submissions => 465,
-            };
-            let others = self.ports.iter().copied().filter(|port| *port != usual);
-            let all: Vec<u16> = [usual].into_iter().chain(others).collect();
-            guesses.choose(Unknown::Service, 1, &all).copied().unwrap_or(usual)
-        });
+        let service = client.service.unwrap_or_else(|| self.guess_service(client));
+        let port = client.port.unwrap_or_else(|| self.guess_port(service));
         let server =
             client.server.or_else(|| guesses.choose(Unknown::Server, 0, &self.servers).copied());
         let server = SocketAddr::new(server.unwrap_or(ANY_SERVER), port);
@@ -231,6 +222,34 @@ impl Simulator {
         Session::new(&self.configuration, &self.context, connection)
     }
 
+    /// Derives the service from the client's port, or guesses it.
+    fn guess_service(&self, client: &Client) -> Service {
+        match client.port {
+            Some(587) => Service::Submission,
+            Some(465) => Service::Submissions,
+            Some(_) => Service::Smtp,
+            None => {
+                let all = match client.user {
+                    Some(_) => [Service::Submission, Service::Submissions, Service::Smtp],
+                    None => [Service::Smtp, Service::Submission, Service::Submissions],
+                };
+                self.guesses().choose(Unknown::Service, 0, &all).copied().unwrap_or(Service::Smtp)
+            }
+        }
+    }
+
+    /// Guesses the usual port of a service, or another that the policy names.
+    fn guess_port(&self, service: Service) -> u16 {
+        let usual = match service {
+            Service::Smtp => 25,
+            Service::Submission => 587,
+            Service::Submissions => 465,
+        };
+        let others = self.ports.iter().copied().filter(|port| *port != usual);
+        let all: Vec<u16> = [usual].into_iter().chain(others).collect();
+        self.guesses().choose(Unknown::Service, 1, &all).copied().unwrap_or(usual)
+    }
+
     /// Returns what a node would do with an envelope. Like a real client, this sends the message
     /// again to the recipients that need another transaction.
     pub async fn run(&self, envelope: &Envelope) -> SimulationResult {
@@ -245,7 +264,7 @@ impl Simulator {
             }
             let addresses: Vec<&str> =
                 waiting.iter().map(|at| &*envelope.recipients[*at]).collect();
-            let found = self.attempt(envelope, &addresses, &mut outcome).await;
+            let found = self.run_transaction(envelope, &addresses, &mut outcome).await;
             for (number, recipient) in found.into_iter().enumerate() {
                 // The result of the first recipient is final, so the loop ends.
                 if number == 0 || !recipient.is_postponed() {
@@ -256,7 +275,7 @@ impl Simulator {
     }
 
     /// Makes one transaction, and returns a result for each address.
-    async fn attempt(
+    async fn run_transaction(
         &self,
         envelope: &Envelope,
         addresses: &[&str],
@@ -314,6 +333,7 @@ impl Simulator {
         sent.err()
     }
 
+    /// Prepares the DNS for an envelope, and begins a session for its client.
     async fn session_for(&self, envelope: &Envelope) -> Session<'_> {
         // An address that was logged without a domain has the one that completes it.
         let own = &self.configuration.options().qualify_domain;

@@ -4,6 +4,11 @@
 //! rate. Second, every event needs a token. The nodes own a fixed number of tokens for each key,
 //! which are refilled at the pace of the rate, and lend them to each other. A token that is lent or
 //! lost is never used twice, so all nodes together keep to the rate, whoever fails.
+//!
+//! An event takes a token from the node's own *pool*, whose size is its [`Quota`], or else from a
+//! [`Loan`]. A node borrows ahead of need, and returns what is left when the loan ends. If it has no
+//! token at all, the event waits while a [`Search`] asks the other nodes. No timer runs: the
+//! counter catches up with the time that has passed whenever it is used.
 
 use std::time::{Duration, Instant};
 
@@ -14,9 +19,9 @@ use super::{
     search::{Peers, Progress, Search},
 };
 
-/// A quarter more tokens than events in a burst, so that clients of one node get nearly the whole
-/// rate while another node, with its tokens, is down.
-const SPARE: u64 = 4;
+/// A cluster has a quarter more tokens than the rate allows events, so that clients of one node get
+/// nearly the whole rate while another node, with its tokens, is down.
+const EVENTS_PER_SPARE_TOKEN: u64 = 4;
 
 /// Tokens that are worth borrowing at once: a message has up to 100 recipients (RFC 5321
 /// §4.5.3.1.8), and its client may not wait for each reply.
@@ -26,7 +31,7 @@ const BURST: f64 = 100.0;
 const LOAN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The lender refills its tokens meanwhile, so a loan is short compared with the rate's time.
-const LOAN_TIME_PART: u32 = 20;
+const LOANS_PER_PERIOD: u32 = 20;
 
 /// Pause after a request that brought nothing.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
@@ -46,12 +51,12 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    /// Returns the part of the node at `place`, from 0, of `nodes`. `seed` is the same on all nodes,
-    /// and decides who gets the tokens that cannot be divided.
+    /// Returns the quota of the node with the index `place` among `nodes`. `seed` is the same on all
+    /// nodes, and decides who gets the tokens that cannot be divided.
     pub(super) fn new(rate: Rate, nodes: u64, place: u64, seed: u64) -> Self {
         let times = u64::from(rate.times.get());
         let nodes = nodes.max(1);
-        let all = if nodes == 1 { times } else { times + times / SPARE };
+        let all = if nodes == 1 { times } else { times + times / EVENTS_PER_SPARE_TOKEN };
         let rank = place.wrapping_add(seed) % nodes;
         let tokens = all / nodes + u64::from(rank < all % nodes);
         Self { tokens: tokens as f64, all: all as f64, scarce: all < nodes }
@@ -63,6 +68,7 @@ impl Quota {
     }
 }
 
+/// The state of one key under one rate.
 #[derive(Debug)]
 pub(super) struct Counter {
     rate: Rate,
@@ -75,7 +81,7 @@ pub(super) struct Counter {
     recent: f64,
     /// The pool of tokens that this node may use or lend. It is negative after events on credit.
     tokens: f64,
-    /// Room in the pool beyond the node's part, for refunded tokens that had been borrowed. It
+    /// Room in the pool beyond the node's quota, for refunded tokens that had been borrowed. It
     /// dwindles as fast as their owners refill them.
     extra_room: f64,
     loans: Vec<Loan>,
@@ -88,7 +94,7 @@ pub(super) struct Counter {
     /// An event waits for the next token.
     is_awaited: bool,
     /// Other nodes have said how much is left, or have asked themselves.
-    known: bool,
+    has_heard_from_peers: bool,
     /// It has changed since it was last saved.
     is_unsaved: bool,
 }
@@ -108,6 +114,7 @@ pub struct Balance {
 #[derive(Debug)]
 struct Loan {
     from: NodeId,
+    /// The tokens that have not been used yet.
     left: u32,
     until: Instant,
 }
@@ -126,7 +133,7 @@ impl Counter {
             ask_at: now,
             search: None,
             is_awaited: false,
-            known: false,
+            has_heard_from_peers: false,
             is_unsaved: false,
         }
     }
@@ -146,7 +153,15 @@ impl Counter {
         }
         let at = now.checked_sub(age).unwrap_or(now);
         let blank = Self::new(rate, quota, at);
-        Some(Self { used, recent, tokens, extra_room, active: Some(at), known: true, ..blank })
+        Some(Self {
+            used,
+            recent,
+            tokens,
+            extra_room,
+            active: Some(at),
+            has_heard_from_peers: true,
+            ..blank
+        })
     }
 
     /// Returns the balance for saving. With `only_changed`, it must have changed since the last time.
@@ -177,7 +192,7 @@ impl Counter {
         self.advance(quota, now);
         let progress = if self.used + 1.0 > self.times() + EPSILON {
             Progress::Ended(RateOutcome::Over)
-        } else if self.take(now) {
+        } else if self.take_token(now) {
             Progress::Ended(RateOutcome::Within)
         } else {
             self.search(quota, peers, now)
@@ -216,7 +231,7 @@ impl Counter {
     }
 
     /// Takes one token, if there is any.
-    fn take(&mut self, now: Instant) -> bool {
+    fn take_token(&mut self, now: Instant) -> bool {
         if self.whole_tokens() > 0 {
             self.tokens -= 1.0;
             return true;
@@ -241,8 +256,11 @@ impl Counter {
         let progress = search.step(peers, threshold - self.recent, now);
         // The nodes with tokens do not answer. The first event of a key must not be refused for that,
         // so it is let through on credit, unless another node has had one.
-        if progress == Progress::Ended(RateOutcome::Unknown) && quota.is_empty() && !self.known {
-            self.known = true;
+        if progress == Progress::Ended(RateOutcome::Unknown)
+            && quota.is_empty()
+            && !self.has_heard_from_peers
+        {
+            self.has_heard_from_peers = true;
             self.tokens -= 1.0;
             return Progress::Ended(RateOutcome::Within);
         }
@@ -250,17 +268,18 @@ impl Counter {
     }
 
     /// Whether other nodes should be asked for tokens now, because events happen or are about to.
-    /// True once for each request.
-    pub(super) fn asks(&mut self, quota: Quota, now: Instant) -> bool {
+    /// After returning true, it assumes that the request is made, and pauses.
+    pub(super) fn should_ask(&mut self, quota: Quota, now: Instant) -> bool {
         self.advance(quota, now);
         self.active = Some(now);
         // Loans that end soon do not count, so that they are replaced in time.
         let soon = now + self.loan_time() / 4;
         let lent = self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.left);
-        let here = self.tokens + f64::from(lent.sum::<u32>());
+        let available = self.tokens + f64::from(lent.sum::<u32>());
         let useful = (self.times() - self.used).min(BURST).floor();
+        let runs_low = useful >= 1.0 && available < useful;
         // Where tokens are scarce, nodes without any must hear that others use theirs.
-        let asks = (quota.scarce || useful >= 1.0 && here < useful) && self.ask_at <= now;
+        let asks = (quota.scarce || runs_low) && self.ask_at <= now;
         if asks {
             self.ask_at = now + ASK_PAUSE;
         }
@@ -283,10 +302,10 @@ impl Counter {
         were_any
     }
 
-    /// Lends tokens to another node, if it `wants` some. `back` were lent to it before.
+    /// Answers another node: takes `back` tokens that it returns, and lends some if it `wants` them.
     pub(super) fn lend(&mut self, quota: Quota, back: u32, wants: bool, now: Instant) -> Answer {
         self.advance(quota, now);
-        self.known = true;
+        self.has_heard_from_peers = true;
         self.refill(quota, f64::from(back));
         self.is_unsaved |= back > 0;
         if quota.is_empty() {
@@ -314,7 +333,7 @@ impl Counter {
         asked: Instant,
         now: Instant,
     ) -> Option<Instant> {
-        self.known |= !quota.is_empty();
+        self.has_heard_from_peers |= !quota.is_empty();
         // At a high rate, even a node that has run out can lend what has been refilled just now.
         if f64::from(lent) > self.events_in(now.saturating_duration_since(asked)) {
             self.search = None;
@@ -335,7 +354,7 @@ impl Counter {
         Some(until)
     }
 
-    /// Returns the tokens whose time is over.
+    /// Removes the loans that have ended, and returns each lender with its unused tokens.
     pub(super) fn give_back(&mut self, now: Instant) -> Vec<(NodeId, u32)> {
         self.is_unsaved = true;
         let ended = self.loans.extract_if(.., |loan| loan.until <= now);
@@ -368,7 +387,7 @@ impl Counter {
         self.refill(quota, refilled_here);
         // Events on credit are forgotten like all others.
         self.tokens = self.tokens.max(-self.used);
-        self.known &= self.was_active(self.rate.time, now);
+        self.has_heard_from_peers &= self.was_active(self.rate.time, now);
     }
 
     /// Adds tokens to the pool, as far as it has room.
@@ -390,9 +409,10 @@ impl Counter {
     }
 
     fn loan_time(&self) -> Duration {
-        (self.rate.time / LOAN_TIME_PART).min(LOAN_TIME_MAX)
+        (self.rate.time / LOANS_PER_PERIOD).min(LOAN_TIME_MAX)
     }
 
+    /// Returns the number of events that the rate allows within its time.
     fn times(&self) -> f64 {
         f64::from(self.rate.times.get())
     }

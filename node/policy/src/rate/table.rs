@@ -1,4 +1,12 @@
 //! All counters of a node, and its requests to other nodes. The caller supplies the time.
+//!
+//! Nodes share a limit by lending each other tokens (see [`super::counter`]). The table does no I/O,
+//! so its caller carries each exchange:
+//!
+//! 1. [`Table::charge`] and [`Table::expect`] queue the counters that run low.
+//! 2. [`Table::requests`] turns that queue, and the loans that have ended, into a request per node.
+//! 3. The other node answers each [`Share`] of the request with [`Table::lend`].
+//! 4. [`Table::borrow`] gives the lent tokens to the counters here.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -58,7 +66,7 @@ pub type Requests = BTreeMap<NodeId, Request>;
 #[derive(Debug, Default)]
 pub(super) struct Table {
     counters: HashMap<CounterId, Counter>,
-    /// All nodes that share the limits, in order. Empty: this one is alone.
+    /// All nodes that share the limits, in order. It is empty if this one counts alone.
     nodes: Vec<NodeId>,
     /// Index of this node.
     place: usize,
@@ -67,10 +75,12 @@ pub(super) struct Table {
     asking: VecDeque<CounterId>,
     /// When borrowed tokens go back.
     loans: VecDeque<(Instant, CounterId)>,
+    /// When [`Self::sweep`] last ran.
     swept: Option<Instant>,
 }
 
 impl Table {
+    /// Sets the nodes that share all limits. `own` is this one.
     pub(super) fn share_among(&mut self, nodes: &[NodeId], own: NodeId) {
         let place = nodes.iter().position(|node| *node == own);
         // A node that does not belong to the others yet counts alone.
@@ -82,7 +92,8 @@ impl Table {
         self.place = place.unwrap_or(0);
     }
 
-    /// Returns `None` if other nodes must answer first: then ask again a little later.
+    /// Counts an event if it is within the rate. Returns `None` if other nodes must answer first, in
+    /// which case the caller tries again a little later.
     pub(super) fn charge(
         &mut self,
         rate: Rate,
@@ -95,7 +106,7 @@ impl Table {
             return Some(RateOutcome::Within);
         };
         let progress = counter.charge(quota, peers, now);
-        let runs_low = !peers.is_empty() && counter.asks(quota, now);
+        let runs_low = !peers.is_empty() && counter.should_ask(quota, now);
         if runs_low || progress == Progress::Ask {
             self.asking.push_back(id);
         }
@@ -105,10 +116,12 @@ impl Table {
         }
     }
 
+    /// Counts an event that happens without a token.
     pub(super) fn overdraw(&mut self, id: CounterId) {
         self.counters.entry(id).and_modify(Counter::count);
     }
 
+    /// Takes back an event that was counted.
     pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
         let quota = self.quota(rate, id, self.place);
         if let Some(counter) = self.counters.get_mut(&id) {
@@ -116,10 +129,13 @@ impl Table {
         }
     }
 
+    /// Borrows tokens ahead of an event, so that it need not wait for them.
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
         let quota = self.quota(rate, id, self.place);
         if !self.peers.is_empty()
-            && self.counter(rate, id, now).is_some_and(|(counter, _)| counter.asks(quota, now))
+            && self
+                .counter(rate, id, now)
+                .is_some_and(|(counter, _)| counter.should_ask(quota, now))
         {
             self.asking.push_back(id);
         }
@@ -157,6 +173,8 @@ impl Table {
         requests
     }
 
+    /// Answers another node about one counter. If it wants tokens, this node also ends its own
+    /// loans, so that their owners can lend them again.
     pub(super) fn lend(&mut self, share: &Share, now: Instant) -> Answer {
         let quota = self.quota(share.rate, share.id, self.place);
         let Some((counter, _)) = self.counter(share.rate, share.id, now) else {
@@ -169,6 +187,7 @@ impl Table {
         answer
     }
 
+    /// Takes the answers of the node `from`, one for each share of the request.
     pub(super) fn borrow(
         &mut self,
         from: NodeId,
@@ -191,6 +210,7 @@ impl Table {
         }
     }
 
+    /// Returns the counters to keep over a restart, or only those changed since the last call.
     pub(super) fn save(&mut self, only_changed: bool, now: Instant) -> Vec<Saved> {
         let lasting =
             self.counters.iter_mut().filter(|(_, counter)| counter.rate().time >= SAVED_TIME_MIN);
@@ -202,6 +222,7 @@ impl Table {
         saved.collect()
     }
 
+    /// Replaces a counter by its saved state. One that has expired is dropped.
     pub(super) fn restore(&mut self, Saved { rate, id, balance }: Saved, now: Instant) {
         self.counters.remove(&id);
         let quota = self.quota(rate, id, self.place);
@@ -256,6 +277,7 @@ fn add_share(requests: &mut Requests, node: NodeId, share: Share, now: Instant) 
     request.shares.push(share);
 }
 
+/// Returns what the node at `place` owns. The id decides which nodes get the odd tokens.
 fn quota_of(rate: Rate, id: CounterId, nodes: &[NodeId], place: usize) -> Quota {
     let [a, b, c, d, ..] = id;
     let seed = u32::from_be_bytes([a, b, c, d]);

@@ -1,5 +1,10 @@
 //! Keeps queued mail with the person for whom it was accepted, although addresses change hands.
 //!
+//! When a recipient is accepted, its owner and the time are recorded ([`Acceptance`]). At delivery,
+//! these are compared with the history of the recipient, and of each address on the *path* of
+//! redirections that follows it. If one has changed hands, the mail takes a [`Detour`]: it follows
+//! an owner who was renamed, and is withheld if the owner has left (a *leaver*).
+//!
 //! An alias that the administrator points at somebody else still takes its queued mail along.
 //! Otherwise, neither a successor nor the correction of a wrong alias would get that mail.
 
@@ -29,6 +34,7 @@ enum Detour {
 }
 
 impl AddressResolver<'_> {
+    /// Routes the recipients of a message in parallel, and returns the targets of each.
     pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
         let indexes = 0..recipients.len();
         concurrently(indexes, ROUTE_CONCURRENT, |index| self.route_to_owner(&recipients[index]))
@@ -47,9 +53,10 @@ impl AddressResolver<'_> {
         let owner = accepted.owner.account();
         if let Some(detour) = owner.and_then(|id| routes.detour(recipient.address, id, accepted)) {
             // Boxed, so that the future of every recipient does not grow.
-            return Box::pin(self.follow(&detour, &[recipient.address.to_owned()])).await;
+            return Box::pin(self.follow_detour(&detour, &[recipient.address.to_owned()])).await;
         }
 
+        // The recipient itself needs no detour, but an address to which it is redirected may.
         let mut targets: Vec<Target> = Vec::new();
         let mut followed: Vec<Vec<String>> = Vec::new();
         for target in self.route(recipient).await {
@@ -58,7 +65,7 @@ impl AddressResolver<'_> {
                 continue;
             };
             if !followed.contains(&path) {
-                for mut replacement in Box::pin(self.follow(&detour, &path)).await {
+                for mut replacement in Box::pin(self.follow_detour(&detour, &path)).await {
                     replacement.errors_to =
                         replacement.errors_to.or_else(|| target.errors_to.clone());
                     targets.push(replacement);
@@ -76,7 +83,7 @@ impl AddressResolver<'_> {
     }
 
     /// Returns the targets that take the place of the last address of a path.
-    async fn follow(&self, detour: &Detour, path: &[String]) -> Vec<Target> {
+    async fn follow_detour(&self, detour: &Detour, path: &[String]) -> Vec<Target> {
         let (mut targets, parents) = match detour {
             Detour::Moved(address) => (self.route(&QueuedRecipient::new(address)).await, path),
             Detour::Withheld => {
@@ -246,7 +253,8 @@ impl Routes<'_> {
         let then = periods.iter().rfind(|period| period.since_ms <= at_ms)?;
         let has_newcomer = periods.last().is_some_and(|last| last.since_ms > at_ms);
         let was_meant = then.contains(at_ms) || is_addressed && has_newcomer;
-        if then.until_ms == 0 || !was_meant {
+        let is_still_held = then.until_ms == 0;
+        if is_still_held || !was_meant {
             return None;
         }
         // What looks like a suffix may be part of another person's name.

@@ -1,8 +1,10 @@
 //! Finds errors in tables and policies that load, but do not work for mail: an alias without a
 //! destination, a route without a host, or a key that is never looked up.
 //!
-//! The meaning of a table follows from the routers. To find it out, each router gets made-up
-//! addresses.
+//! A table does not declare what its values mean. That follows from the routers that read it, and
+//! their templates may compute the table's name. So the check makes up an address that matches one
+//! key ([`MadeUpFacts`]), fills in each router's template with it, and records the lookups. They
+//! show how the router uses the table ([`TableUse`]), and so which syntax all its values must have.
 
 use std::{borrow::Cow, cell::RefCell, collections::HashSet};
 
@@ -147,6 +149,7 @@ impl Routes<'_> {
         true
     }
 
+    /// Runs all checks that apply to a table.
     fn table_faults(&self, table: &str, faults: &mut Faults) {
         if self.list_faults(table, faults) {
             return;
@@ -184,7 +187,7 @@ impl Routes<'_> {
             ["domains", domain, "aliases"] => (true, domain),
             _ => (false, NO_DOMAIN),
         };
-        let uses = self.uses(table, domain);
+        let uses = self.routers_using(table, domain);
 
         let redirects = uses.iter().any(|(_, usage)| matches!(usage, TableUse::Redirects { .. }));
         let allow_fail =
@@ -203,6 +206,7 @@ impl Routes<'_> {
             self.route_table_faults(router, table, faults);
         }
 
+        // A part has no syntax of its own, so check what the whole template makes of each entry.
         for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::Part) {
             for (key, _, line) in self.definitions.tables.entries(table) {
                 if faults.found.iter().any(|fault| fault.line == line) {
@@ -271,7 +275,7 @@ impl Routes<'_> {
     }
 
     /// Returns the routers that take their data from a table, with the way in which they use it.
-    fn uses(&self, table: &str, domain: &str) -> Vec<(&Router, TableUse)> {
+    fn routers_using(&self, table: &str, domain: &str) -> Vec<(&Router, TableUse)> {
         let Some((key, ..)) =
             self.definitions.tables.entries(table).find(|(_, value, _)| !value.is_empty())
         else {
@@ -279,13 +283,14 @@ impl Routes<'_> {
         };
         let entry = Entry { table, domain, key };
         let routers = self.routing.routers.iter();
-        routers.filter_map(|router| Some((router, self.usage(router, &entry)?))).collect()
+        routers.filter_map(|router| Some((router, self.use_by_router(router, &entry)?))).collect()
     }
 
     /// Finds out how a router uses the table of an entry. Returns `None` if it does not use the
     /// table.
-    fn usage(&self, router: &Router, entry: &Entry<'_>) -> Option<TableUse> {
+    fn use_by_router(&self, router: &Router, entry: &Entry<'_>) -> Option<TableUse> {
         let facts = MadeUpFacts::new(&self.definitions.tables, entry.key, entry.domain);
+        // The templates are filled in only so that `facts` records their lookups.
         let (pieces, as_whole) = match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => {
                 to.value(&facts);
@@ -324,6 +329,7 @@ impl Routes<'_> {
         let route_options = RouteOptions { randomize: false, not_found: NotFound::Ignore };
         // The search waits only for the DNS, and `FixedDns` answers at once.
         match search.manual(route, route_options).now_or_never()? {
+            // This DNS never fails, so the cause is a malformed word.
             HostOutcome::TemporaryFailure(why) => {
                 let (_, why) = Status::split(&why);
                 Some(format!("{why}; write HOST, HOST:PORT, [IPv6]:PORT or DOMAIN/mx"))
@@ -353,6 +359,7 @@ impl Faults {
         }
     }
 
+    /// Checks addresses that are separated by commas. `allow_fail` also permits `:fail:`.
     fn addresses(&mut self, line: usize, data: &str, allow_fail: bool) {
         if is_plain(data) {
             return;
@@ -391,8 +398,8 @@ impl<'a> MadeUpFacts<'a> {
     fn new(tables: &'a Tables, key: &'a str, domain: &'a str) -> Self {
         let (local, domain) = match AddrSpec::new(key).parts() {
             Some(parts) => parts,
-            // The aliases of a domain are looked up by local part, in the table of the domain.
             None if domain == NO_DOMAIN => (key, key),
+            // The aliases of a domain are looked up by local part, in the table of the domain.
             None => (key, domain),
         };
         let address = if key.contains('@') { key.to_owned() } else { format!("{local}@{domain}") };

@@ -94,7 +94,7 @@ impl Routes<'_> {
     }
 }
 
-/// Checks a value that should have from 1 to `most` addresses.
+/// Checks a value that should have from 1 to `max` addresses.
 fn address_fault(key: &str, value: &str, max: usize) -> Option<String> {
     if is_plain(value) {
         return None;

@@ -1,4 +1,11 @@
 //! Finds the hosts of a domain or a route, with their addresses.
+//!
+//! The names of the hosts come from the MX records of a domain, or from a *manual route*, whose
+//! words each name a host or the MX hosts of a domain. The addresses of all names are then looked
+//! up in parallel. A lower *preference* is better, as in MX records.
+//!
+//! If this machine is among the hosts, only those with a better preference remain, because the
+//! others would send the mail back (RFC 5321 §5.1).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -20,7 +27,7 @@ use crate::{
     limits,
 };
 
-/// The result of a search for hosts.
+/// The result of a search for hosts. A reason may begin with a status code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HostOutcome {
     Hosts(Vec<Host>),
@@ -33,11 +40,13 @@ pub(super) enum HostOutcome {
     /// The domain cannot receive mail. If no other router takes the address, the sender gets this
     /// reason.
     NoMailHost(String),
+    /// A host does not exist, and the address fails for that reason.
     Fail(String),
     /// A host does not exist, and the router defers in this case.
     Defer(String),
-    /// The DNS did not answer.
+    /// The DNS did not answer, or a word of the route is malformed.
     TemporaryFailure(String),
+    /// A host does not exist, and the router passes the address on in this case.
     Pass(String),
 }
 
@@ -59,14 +68,19 @@ pub(super) struct RouteOptions {
 
 /// The hosts for one word of a manual route.
 enum WordHosts {
-    /// Hosts with addresses, sorted by preference, and whether this machine is a backup MX behind
-    /// them.
-    Hosts(Vec<Host>, bool),
+    /// Hosts with addresses, sorted by preference.
+    Hosts {
+        hosts: Vec<Host>,
+        /// This machine is a backup MX behind them.
+        is_backup: bool,
+    },
     /// The best host is this machine.
     Own,
+    /// The host or domain with this name does not exist.
     NotFound(String),
     /// The DNS did not answer. The other words may still have hosts.
     TemporaryFailure(String),
+    /// The word is malformed.
     Invalid(String),
 }
 
@@ -76,12 +90,14 @@ const OWN_MX: &str = "5.4.6 lowest numbered MX record points to local host";
 impl Search<'_> {
     /// Finds the hosts of a manual route.
     pub(super) async fn manual(&self, route: &ManualRoute, options: RouteOptions) -> HostOutcome {
-        let pieces = join_all(route.words.iter().map(|word| self.word(word, route.source))).await;
+        let lookups = route.words.iter().map(|word| self.hosts_of_word(word, route.source));
+        let results = join_all(lookups).await;
+
         let mut temporary_failure = None;
         let mut hosts: Vec<Host> = Vec::new();
-        for piece in pieces {
-            match piece {
-                WordHosts::Hosts(mut more, is_backup) => {
+        for result in results {
+            match result {
+                WordHosts::Hosts { hosts: mut more, is_backup } => {
                     // Hosts of a later word come after the existing ones. Among themselves, they
                     // keep their groups of equal preference.
                     let next_rank =
@@ -135,7 +151,7 @@ impl Search<'_> {
     }
 
     /// Finds the hosts for one word of a manual route.
-    async fn word(&self, word: &Word, source: Source) -> WordHosts {
+    async fn hosts_of_word(&self, word: &Word, source: Source) -> WordHosts {
         let Word { text: word, target } = word;
         let (mut wanted, port, domain) = match target {
             Some(RouteTarget::Domain(domain)) => match self.lookups.mx(domain).await {
@@ -151,6 +167,7 @@ impl Search<'_> {
             }
             None => return WordHosts::Invalid(format!("5.3.5 {word:?} in a route is not a host")),
         };
+        // A null MX (RFC 7505) has an empty name.
         wanted.retain(|mx| !mx.host.is_empty());
         wanted.sort_by_key(|mx| mx.preference);
         wanted.truncate(limits::MX_HOSTS_MAX);
@@ -163,7 +180,7 @@ impl Search<'_> {
         }
 
         if !resolved.hosts.is_empty() {
-            WordHosts::Hosts(resolved.hosts, resolved.own.is_some())
+            WordHosts::Hosts { hosts: resolved.hosts, is_backup: resolved.own.is_some() }
         } else if resolved.own.is_some() {
             WordHosts::Own
         } else if let Some(why) = resolved.temporary_failure {
@@ -177,28 +194,28 @@ impl Search<'_> {
     /// 5321 §5.1).
     pub(super) async fn by_dns(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
         if domain.starts_with('[') {
-            return self.literal(domain);
+            return self.host_of_literal(domain);
         }
-        match self.domain(domain, &options.mx_domains, self.transport.port).await {
-            HostOutcome::NotFound(why) => {
-                for suffix in &options.widen {
-                    let wide = format!("{domain}.{suffix}");
-                    match self.domain(&wide, &options.mx_domains, self.transport.port).await {
-                        HostOutcome::Hosts(_) | HostOutcome::Own(_) => {
-                            return HostOutcome::Widened(wide);
-                        }
-                        HostOutcome::NotFound(_) => {}
-                        found => return found,
-                    }
-                }
-                HostOutcome::NotFound(why)
+        let port = self.transport.port;
+        let why = match self.hosts_of_domain(domain, &options.mx_domains, port).await {
+            HostOutcome::NotFound(why) => why,
+            found => return found,
+        };
+
+        // The domain may be an abbreviation, so try it with each suffix of `widen`.
+        for suffix in &options.widen {
+            let wide = format!("{domain}.{suffix}");
+            match self.hosts_of_domain(&wide, &options.mx_domains, port).await {
+                HostOutcome::Hosts(_) | HostOutcome::Own(_) => return HostOutcome::Widened(wide),
+                HostOutcome::NotFound(_) => {}
+                found => return found,
             }
-            found => found,
         }
+        HostOutcome::NotFound(why)
     }
 
     /// Returns the host of a domain literal such as `[192.0.2.1]`.
-    fn literal(&self, domain: &str) -> HostOutcome {
+    fn host_of_literal(&self, domain: &str) -> HostOutcome {
         let allowed = self.definitions.options.allow_domain_literals;
         let Some(address) = domain_literal(domain).filter(|_| allowed) else {
             return HostOutcome::NotFound("domain literals are not supported".to_owned());
@@ -221,7 +238,12 @@ impl Search<'_> {
     }
 
     /// Finds the hosts of exactly this domain. If it is in `mx_domains`, it must have an MX record.
-    pub(super) async fn domain(&self, domain: &str, mx_domains: &List, port: u16) -> HostOutcome {
+    pub(super) async fn hosts_of_domain(
+        &self,
+        domain: &str,
+        mx_domains: &List,
+        port: u16,
+    ) -> HostOutcome {
         let (mut mx, has_mx) = match self.lookups.mx(domain).await {
             Ok(mx) => (mx, true),
             Err(DnsError::NoRecord) => {
@@ -251,6 +273,7 @@ impl Search<'_> {
             let why = if has_mx { OWN_MX } else { OWN_ADDRESS };
             HostOutcome::Own(why.to_owned())
         } else if let Some(why) = resolved.temporary_failure {
+            // Even if this machine is listed, a better host may appear once the DNS answers.
             HostOutcome::TemporaryFailure(why)
         } else if resolved.own.is_some() {
             HostOutcome::Own(OWN_MX.to_owned())
@@ -294,7 +317,7 @@ impl Search<'_> {
                         continue;
                     }
                     addresses.retain(|address| self.transport.client.ip_family.allows(*address));
-                    shorten(&mut addresses, limits::HOST_ADDRESSES_MAX);
+                    limit_addresses(&mut addresses, limits::HOST_ADDRESSES_MAX);
                     let known = hosts.iter().any(|host| host.name == name);
                     if !known && !addresses.is_empty() {
                         let mx = by_mx;
@@ -323,6 +346,7 @@ impl Search<'_> {
         self.definitions.holds(self.ignore_hosts, Subject::Host(*address, None, None))
     }
 
+    /// Whether `hosts_treat_as_local` contains a name.
     fn is_local_name(&self, name: &str) -> bool {
         let names = &self.definitions.option_lists.local_names;
         self.definitions.holds(names, Subject::Domain(name))
@@ -344,9 +368,9 @@ struct OwnRank {
     is_best: bool,
 }
 
-/// Limits the addresses of a host to `most`. Keeps their order, and some of each family, because a
+/// Limits the addresses of a host to `max`. Keeps their order, and some of each family, because a
 /// node may have a route to only one family.
-fn shorten(addresses: &mut Vec<IpAddr>, max: usize) {
+fn limit_addresses(addresses: &mut Vec<IpAddr>, max: usize) {
     let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
     let ipv6_count = addresses.len() - ipv4_count;
     let mut ipv4_room = max - ipv6_count.min(max / 2);
@@ -436,7 +460,7 @@ mod tests {
         {
             let mut addresses: Vec<IpAddr> =
                 (0..sixes).map(six).chain((0..fours).map(four)).collect();
-            shorten(&mut addresses, 4);
+            limit_addresses(&mut addresses, 4);
             let expected: Vec<IpAddr> = (0..kept.0).map(six).chain((0..kept.1).map(four)).collect();
             assert_eq!(addresses, expected);
         }

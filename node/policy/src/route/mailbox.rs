@@ -2,6 +2,10 @@
 //!
 //! The mailbox is one of the addresses on the [`Trail`] of redirections. *Namesakes* are addresses
 //! with the same local part in different user domains. They may or may not be the same person.
+//!
+//! A bare name first gets a domain. Its trail is then searched for the first address in a user
+//! domain that is more than an alias, for example because it has a login or a table lists it as a
+//! mailbox. That is the person's *main address*, even if their mail is forwarded from there.
 
 use ppsw_mail::{AddrSpec, canonical_user};
 
@@ -38,6 +42,7 @@ impl Mailbox {
         Self { address, is_routed: true, is_store: !keys.is_empty(), keys }
     }
 
+    /// Creates the mailbox of somebody who has a password, but gets no mail.
     const fn of_login(address: String) -> Self {
         Self { address, is_routed: false, is_store: false, keys: Vec::new() }
     }
@@ -51,6 +56,7 @@ impl Mailbox {
         !self.keys.is_empty()
     }
 
+    /// Whether a table names it by its whole address, and not only by its local part.
     pub(super) fn is_listed_with_domain(&self) -> bool {
         self.keys.iter().any(|it| it.key.contains('@'))
     }
@@ -140,12 +146,15 @@ impl Routes<'_> {
         let hops = trail.hops.iter().map(|hop| &hop.address).enumerate();
         let mut own = hops.filter(|(_, address)| self.is_user_domain(&address.domain)).peekable();
         while let Some((index, address)) = own.next() {
-            match &trail.end {
-                _ if index + 1 < trail.hops.len() => {}
-                End::Delivered(keys) => return Some(self.delivered(address, keys)),
-                End::Unknown => return None,
-                End::Redirected(_) => {}
+            let is_last_hop = index + 1 == trail.hops.len();
+            if is_last_hop {
+                match &trail.end {
+                    End::Delivered(keys) => return Some(self.final_mailbox(address, keys)),
+                    End::Unknown => return None,
+                    End::Redirected(_) => {}
+                }
             }
+
             let mailbox = Mailbox::new(address, self.hidden_mailbox(address));
             let next = own.peek().map(|(_, next)| *next);
             if self.is_main_address(address, &mailbox, next, &trail.end) {
@@ -164,6 +173,7 @@ impl Routes<'_> {
         next: Option<&Address>,
         end: &End,
     ) -> bool {
+        // A redirection to a namesake stays with one person, unless the tables tell the two apart.
         if let Some(next) = next
             && is_namesake(next, address, mailbox)
         {
@@ -177,10 +187,13 @@ impl Routes<'_> {
         match end {
             End::Unknown => mailbox.is_store,
             _ if self.is_person(mailbox) => true,
+            // An alias for another of our addresses.
             _ if next.is_some() => false,
+            // A group is a person only if it keeps a copy under the same name.
             End::Redirected(members) => {
                 members.iter().any(|member| is_namesake(member, address, mailbox))
             }
+            // The mail ends outside the user domains, so this is the last address that can count.
             End::Delivered(_) => true,
         }
     }
@@ -219,7 +232,7 @@ impl Routes<'_> {
 
     /// Returns the mailbox of a final address. Domains that find a name without its domain in the
     /// same table share one, unless each has its own login.
-    fn delivered(&self, address: &Address, keys: &[TableKey]) -> Mailbox {
+    fn final_mailbox(&self, address: &Address, keys: &[TableKey]) -> Mailbox {
         let mut mailbox = Mailbox { is_store: true, ..Mailbox::new(address, keys.to_vec()) };
         if keys.is_empty() || mailbox.is_listed_with_domain() || self.has_login(&mailbox.address) {
             return mailbox;

@@ -1,5 +1,12 @@
 //! The router `nexthop`, which finds the transport and the hosts as Postfix does with
 //! `transport_maps`, `relayhost` and their relatives.
+//!
+//! Its tables have values of the form `TRANSPORT:NEXTHOP`, in which either part may be empty. A
+//! *next hop* is a domain whose MX hosts get the mail, or a single host in brackets.
+//!
+//! The router works in three steps. It combines the relay host with the entries for the sender and
+//! the recipient into a [`Route`]. It then looks up the hosts of the next hops, or of the
+//! recipient's domain if there are none. Finally it applies the TLS policies of those next hops.
 
 use std::pin::pin;
 
@@ -76,6 +83,8 @@ impl AddressResolver<'_> {
                 HostOutcome::Hosts(Vec::new()),
             );
         }
+
+        // Programs, lists and Unix sockets need no hosts.
         let transport = &self.routes.routing.transports[transport_index];
         if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
             || transport.client.socket.is_some()
@@ -99,18 +108,20 @@ impl AddressResolver<'_> {
             Err(error) => return unusable(router, &error),
         };
 
+        // A mistake in the relay host would affect all mail, so it never causes a bounce.
         let is_relayhost = options.relayhost.as_deref() == Some(rest.shown());
         let not_found = if is_relayhost { NotFound::Defer } else { options.not_found };
         let search = self.search(view, transport_index, &options.usual.ignore_hosts);
         let hosts = async {
             if !hops.is_empty() {
-                search.hops(&hops, not_found).await
+                search.hosts_of_hops(&hops, not_found).await
             } else if let Some(hosts) = &transport.hosts {
                 search.manual(hosts, RouteOptions { randomize: true, not_found }).await
             } else {
-                search.own_domain(domain, &options.usual).await
+                search.hosts_of_recipient_domain(domain, &options.usual).await
             }
         };
+        // Recipients in different domains share a search if they have the same next hops.
         let key =
             format!("{transport_index} {} {rest}", if hops.is_empty() { &**domain } else { "" });
         let found = self.shared_search(index, router, &key, pin!(hosts)).await;
@@ -176,7 +187,8 @@ impl Route {
     }
 }
 
-/// Returns the next hops of an envelope that contain values, and the index of its transport.
+/// Returns those next hops of an envelope that contain text from the client, and the index of its
+/// transport. Returns `None` if the router gives the envelope to no transport.
 pub(super) fn open_names(
     options: &NextHop,
     transports: &[Transport],
@@ -193,6 +205,7 @@ pub(super) fn open_names(
     Some((hops.into_iter().filter_map(|hop| hop.open_name).collect(), index))
 }
 
+/// Searches the tables of an option, if it is given, and returns the value for a key.
 fn value_for(tables: Option<&Search>, facts: &dyn Facts, key: Span<'_>) -> Option<Filled> {
     Some(entry(&search(facts, tables?, key.shown())?, key))
 }
@@ -295,10 +308,10 @@ fn failed(why: &str, default: Status) -> HostOutcome {
 impl HostSearch<'_> {
     /// Finds the hosts of the recipient's domain. No other router could do better, so a domain
     /// without any fails.
-    async fn own_domain(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
+    async fn hosts_of_recipient_domain(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
         let found = match self.transport.protocol {
             Protocol::Smtp => self.by_dns(domain, options).await,
-            _ => self.host(domain, self.transport.port).await,
+            _ => self.single_host(domain, self.transport.port).await,
         };
         match found {
             HostOutcome::NotFound(why) => failed(&why, Status::BAD_DOMAIN),
@@ -308,8 +321,8 @@ impl HostSearch<'_> {
     }
 
     /// Finds the hosts of next hops, in their order. Omits those that have none.
-    async fn hops(&self, hops: &[Hop], not_found: NotFound) -> HostOutcome {
-        let found = futures::future::join_all(hops.iter().map(|hop| self.hop(hop))).await;
+    async fn hosts_of_hops(&self, hops: &[Hop], not_found: NotFound) -> HostOutcome {
+        let found = futures::future::join_all(hops.iter().map(|hop| self.hosts_of_hop(hop))).await;
         let mut hosts: Vec<Host> = Vec::new();
         let mut temporary_failure = None;
         for found in found {
@@ -349,19 +362,21 @@ impl HostSearch<'_> {
         }
     }
 
-    async fn hop(&self, hop: &Hop) -> HostOutcome {
+    /// Finds the hosts of one next hop. Only SMTP uses MX records.
+    async fn hosts_of_hop(&self, hop: &Hop) -> HostOutcome {
         let port = hop.port.unwrap_or(self.transport.port);
         if !hop.by_mx || self.transport.protocol != Protocol::Smtp {
-            return self.host(&hop.host, port).await;
+            return self.single_host(&hop.host, port).await;
         }
-        let mut found = self.domain(&hop.host, &List::default(), port).await;
+        let mut found = self.hosts_of_domain(&hop.host, &List::default(), port).await;
         if let HostOutcome::Hosts(hosts) = &mut found {
             hosts.iter_mut().for_each(|host| host.demands.gateway = Some(hop.host.clone()));
         }
         found
     }
 
-    async fn host(&self, host: &str, port: u16) -> HostOutcome {
+    /// Looks up the addresses of a host, without asking for MX records.
+    async fn single_host(&self, host: &str, port: u16) -> HostOutcome {
         let route = ManualRoute::to_host(host, port);
         self.manual(&route, RouteOptions { randomize: false, not_found: NotFound::Decline }).await
     }

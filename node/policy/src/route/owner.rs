@@ -2,6 +2,10 @@
 //!
 //! A person is identified by an id that survives renames. The [`History`] of an address records who
 //! has held it in which period. A *leaver* is a person whom the tables no longer know.
+//!
+//! A name is resolved in two steps: the routers lead to its [`Mailbox`], and the last period in the
+//! history of that mailbox names its *holder*. Most mailboxes have no history, and then the id is
+//! derived from the address. The table [`NAMES`] has all histories, so without it nobody has left.
 
 use ppsw_mail::AddrSpec;
 
@@ -47,9 +51,11 @@ impl Routes<'_> {
         };
         // Version 0.5.0 recorded a departure for each lost password. An ended period therefore gets
         // the stricter test, so that an upgrade does not revive that person's credentials.
-        let is_here = match last.until_ms {
-            0 => self.still_has(mailbox, last.presence),
-            _ => self.knows_as_before(mailbox, last.presence),
+        let has_ended = last.until_ms != 0;
+        let is_here = if has_ended {
+            self.knows_as_before(mailbox, last.presence)
+        } else {
+            self.still_has(mailbox, last.presence)
         };
         if !is_here || last.is_pending || last.id.is_empty() {
             return None;
@@ -91,6 +97,7 @@ impl Routes<'_> {
             return None;
         }
 
+        // Each redirection up to the main address must keep the local part, or be an exact alias.
         let hops = self.trail(&address).hops;
         for (index, hop) in hops.iter().enumerate() {
             let key = hop.address.key();
@@ -169,6 +176,8 @@ impl Routes<'_> {
         let mailbox = self.mailbox(address);
         let main = mailbox.as_ref().map(|it| it.address.as_str());
         let delimiters = self.definitions.options.delimiters();
+
+        // An address on the way to the present mailbox may have been somebody else's at that time.
         let hops = self.trail(address).hops;
         let forms = hops.iter().flat_map(|hop| {
             let base = split_suffix(&hop.address.folded, delimiters).filter(|_| !hop.is_named);
@@ -181,6 +190,7 @@ impl Routes<'_> {
             }
         }
 
+        // Otherwise the mailbox decides. If it was vacant then, its previous holder counts.
         let history = self.history(main?);
         let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
         match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
@@ -199,6 +209,7 @@ impl Routes<'_> {
         if !self.definitions.tables.has(NAMES) {
             return false;
         }
+        // A forwarding that has recorded no deputy means the first owner of the address.
         let meant = deputy.map(str::to_owned).or_else(|| self.id_at(target, 0));
         self.mailbox(target).is_some_and(|mailbox| self.holder(&mailbox) != meant)
     }

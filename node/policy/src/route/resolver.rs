@@ -3,6 +3,11 @@
 //! One *step* asks the routers about one address, in order, until one of them takes it. The result
 //! is either final or a set of new addresses. The resolver follows those breadth first, and routes
 //! the addresses of each level in parallel.
+//!
+//! A router that does not take an address either *declines* it, which leads to the next router, or
+//! *passes* it, which may jump to the one that `pass-router` names. A router with `unseen` takes
+//! only a *copy*, and the address itself goes on. A *blind* copy is one that the sender must not
+//! learn about.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -104,6 +109,7 @@ impl StepResult {
         Self { copy: None, errors_to: address.errors_to.clone(), output, status }
     }
 
+    /// Defers an address that was not routed before the deadline.
     fn unanswered(address: &Address) -> Self {
         let result = RouteResult::Defer("the DNS has not answered yet".to_owned());
         Self::unrouted(address, result, Status::DIRECTORY)
@@ -165,6 +171,7 @@ impl<'a> AddressResolver<'a> {
         self.step(address, None).await.into_iter().map(|result| result.output).collect()
     }
 
+    /// Returns the final addresses of a recipient, which must have been rewritten already.
     pub(super) async fn route(&self, recipient: &QueuedRecipient<'_>) -> Vec<Target> {
         self.resolve(recipient, None).await
     }
@@ -261,6 +268,7 @@ impl<'a> AddressResolver<'a> {
         let address = address.expanded(&recipient.ancestors, &routing.routers);
 
         let mut targets = Targets::default();
+        // Two paths to the same address count as one, unless routers would treat them differently.
         let mut seen = HashSet::new();
         let mut level = vec![address];
         let explains = steps.is_some();
@@ -306,18 +314,9 @@ impl<'a> AddressResolver<'a> {
                     match output {
                         RouterOutput::Final(result) => {
                             let result = self.finish_result(result, status, blind);
-                            // An expansion is recorded under its own key.
-                            let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
-                            let copy = copy.or(blind).and_then(|index| routing.routers.get(index));
-                            targets.add(Target {
-                                address: address.text(),
-                                copy: copy.map(|router| router.name.clone()),
-                                is_blind: blind.is_some(),
-                                parents: address.parents(),
-                                errors_to: errors_to.map(|text| text.to_string()),
-                                result,
-                                status: Some(status).filter(|status| *status != Status::SUCCESS),
-                            });
+                            let errors_to = errors_to.map(|text| text.to_string());
+                            let target = self.final_target(&address, result, status, copy, blind);
+                            targets.add(Target { errors_to, ..target });
                         }
                         RouterOutput::Children(children) => {
                             for mut child in children {
@@ -339,6 +338,30 @@ impl<'a> AddressResolver<'a> {
             }
         }
         targets.list
+    }
+
+    /// Returns the target for a final address, without `errors_to`. `copy` and `blind` are the
+    /// indexes of the routers that have made it a copy in this step, or a blind copy in any step.
+    fn final_target(
+        &self,
+        address: &Address,
+        result: RouteResult,
+        status: Status,
+        copy: Option<usize>,
+        blind: Option<usize>,
+    ) -> Target {
+        // An expansion is recorded under its own key.
+        let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
+        let copy = copy.or(blind).and_then(|index| self.routes.routing.routers.get(index));
+        Target {
+            address: address.text(),
+            copy: copy.map(|router| router.name.clone()),
+            is_blind: blind.is_some(),
+            parents: address.parents(),
+            errors_to: None,
+            result,
+            status: Some(status).filter(|status| *status != Status::SUCCESS),
+        }
     }
 
     /// Defers a recipient as a whole, in place of all the targets that it may have.
@@ -386,7 +409,8 @@ impl<'a> AddressResolver<'a> {
         }
     }
 
-    /// Asks the routers about an address, in order.
+    /// Asks the routers about an address, in order. Returns a result for each copy, and last the
+    /// one for the address itself. `tried` receives the route trace.
     async fn step(
         &self,
         address: &Address,
@@ -403,6 +427,7 @@ impl<'a> AddressResolver<'a> {
         let notes = if tried.is_some() { Some(&notes) } else { None };
         let mut trace = RouteTrace { tried, notes };
         let mut results = Vec::with_capacity(1);
+        // The routers that have taken a copy, followed by the one that is being asked.
         let mut taken = Vec::new();
         let mut declines = Declines::default();
         let mut last_router = None;
@@ -481,6 +506,7 @@ impl<'a> AddressResolver<'a> {
         StepResult::unrouted(address, RouteResult::Fail(why), status)
     }
 
+    /// Fills in a router's `cannot-route-message`, if it has one.
     fn cannot_route_message(&self, router: &Router, address: &Address) -> Option<String> {
         let template = router.cannot_route.as_ref()?;
         let view = self.unaltered(address, None).without(router.affix.as_ref());
@@ -507,6 +533,7 @@ impl<'a> AddressResolver<'a> {
         let Some(template) = &router.errors_to else { return before };
         let text = match template.value(view) {
             None => return before,
+            // An empty `errors-to` asks for the null sender.
             Some(Ok(new)) if new.is_empty() => return Some("".into()),
             Some(Ok(new)) => new.text(qualify),
             Some(Err(misfit)) => {
@@ -565,6 +592,7 @@ impl<'a> AddressResolver<'a> {
 }
 
 impl<K: std::hash::Hash + Eq, V: Clone> LookupCache<K, V> {
+    /// Returns the value for a key. `find` runs only if no other caller provides it.
     async fn get(&self, key: K, find: impl Future<Output = V>) -> V {
         let cell = {
             let mut known = self.0.locked();

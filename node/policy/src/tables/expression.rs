@@ -1,5 +1,10 @@
 //! Regular expressions in the syntaxes that Postfix knows. They are translated for an engine that
 //! needs linear time, because strangers choose the texts.
+//!
+//! A [`Translation`] first rewrites the expression, character by character, into the syntax of the
+//! crate `regex`. That crate has no look-around, but tables often begin an expression with `^(?!…)`
+//! or `^(?=…)`. Each such assertion is therefore split off and compiled as a *guard*: a separate
+//! expression that must match the start of the text, or must not.
 
 use std::fmt::Write as _;
 
@@ -23,9 +28,13 @@ pub(super) enum Syntax {
 pub(super) struct Flags {
     syntax: Syntax,
     ignores_case: bool,
+    /// `^` and `$` also match at line breaks.
     multi_line: bool,
+    /// `.` also matches a line break.
     dot_all: bool,
+    /// White space in the expression is ignored.
     spaced: bool,
+    /// The expression matches only at the start of the text.
     anchored: bool,
     ungreedy: bool,
 }
@@ -49,6 +58,7 @@ impl Flags {
         match (letter, self.syntax) {
             ('i', _) => self.ignores_case ^= true,
             ('m', Syntax::Pcre) => self.multi_line ^= true,
+            // In POSIX, exactly one of these two is set, and the flag reverses both.
             ('m', _) => std::mem::swap(&mut self.multi_line, &mut self.dot_all),
             ('x', Syntax::Pcre) => self.spaced ^= true,
             ('x', Syntax::Extended) => self.syntax = Syntax::Basic,
@@ -100,11 +110,12 @@ impl Expression {
         Self::with(text, Flags::new(Syntax::Pcre))
     }
 
+    /// Compiles an expression with the syntax and the settings of `flags`.
     pub(super) fn with(text: &str, flags: Flags) -> Result<Self, BadExpression> {
         let mut text =
             Translation { rest: text, out: String::new(), syntax: flags.syntax }.run()?;
         let mut guards = Vec::new();
-        // The groups of a guard keep their numbers.
+        // An empty group stands in for each group of a guard, so that later ones keep their numbers.
         let mut groups = String::new();
         while let Some((inner, wanted, rest)) = look_ahead(&text).filter(|_| !flags.multi_line) {
             let guard = build(&format!("^(?:{inner})"), flags)?;
@@ -141,11 +152,13 @@ impl Expression {
         self.regex.captures(text.as_bytes())
     }
 
+    /// Returns the number of capturing groups.
     pub(super) fn groups(&self) -> usize {
         self.regex.captures_len() - 1
     }
 }
 
+/// Compiles an expression that has been translated.
 fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
     let built = RegexBuilder::new(text)
         // Postfix compares bytes. That also keeps classes such as `\w` small.
@@ -204,6 +217,7 @@ fn has_only_digits(text: &str) -> bool {
 
 /// Translates an expression into the syntax of the crate `regex`.
 struct Translation<'t> {
+    /// The input that has not been read yet.
     rest: &'t str,
     out: String,
     syntax: Syntax,
@@ -211,47 +225,67 @@ struct Translation<'t> {
 
 impl Translation<'_> {
     fn run(mut self) -> Result<String, BadExpression> {
-        while let Ok(c) = self.take() {
+        while let Ok(c) = self.next_char() {
             let is_escaped = c == '\\';
-            let c = if is_escaped { self.take()? } else { c };
+            let c = if is_escaped { self.next_char()? } else { c };
             // In the basic syntax, these are operators with a backslash and literals without one.
             let is_swapped = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
-            match (is_escaped != is_swapped, c) {
-                (true, _) if self.syntax == Syntax::Pcre => self.pcre_escape(c, false),
-                // Postfix accepts these silently, but they match nothing there.
-                (true, 'a'..='z') if !"bsw".contains(c) => return Err(BadExpression::NotPosix(c)),
-                (true, _) => self.posix_escape(c),
-                (false, '[') => self.class()?,
-                (false, '{') => self.repetition(),
-                (false, '}' | ']') => self.literal(c),
-                // POSIX has no lazy repetition: `.*?` means `(.*)?`.
-                (false, '?') if self.syntax != Syntax::Pcre && self.out.ends_with('*') => {}
-                (false, _) => self.out.push(c),
+            if is_escaped == is_swapped {
+                self.translate_unescaped(c)?;
+            } else {
+                self.translate_escaped(c)?;
             }
         }
         Ok(self.out)
     }
 
-    fn take(&mut self) -> Result<char, BadExpression> {
+    fn translate_unescaped(&mut self, c: char) -> Result<(), BadExpression> {
+        match c {
+            '[' => self.translate_class()?,
+            '{' => self.translate_repetition(),
+            '}' | ']' => self.push_literal(c),
+            // POSIX has no lazy repetition: `.*?` means `(.*)?`.
+            '?' if self.syntax != Syntax::Pcre && self.out.ends_with('*') => {}
+            _ => self.out.push(c),
+        }
+        Ok(())
+    }
+
+    fn translate_escaped(&mut self, c: char) -> Result<(), BadExpression> {
+        if self.syntax == Syntax::Pcre {
+            self.pcre_escape(c, false);
+        } else if c.is_ascii_lowercase() && !"bsw".contains(c) {
+            // Postfix accepts these silently, but they match nothing there.
+            return Err(BadExpression::NotPosix(c));
+        } else {
+            self.posix_escape(c);
+        }
+        Ok(())
+    }
+
+    fn next_char(&mut self) -> Result<char, BadExpression> {
         let c = self.rest.chars().next().ok_or(BadExpression::Unfinished)?;
         self.rest = &self.rest[c.len_utf8()..];
         Ok(c)
     }
 
+    /// Copies the next `length` bytes of the input unchanged.
     fn copy(&mut self, length: usize) {
         let (copied, rest) = self.rest.split_at(length);
         self.out.push_str(copied);
         self.rest = rest;
     }
 
-    fn literal(&mut self, c: char) {
+    /// Writes a character that stands for itself. Punctuation is written in hexadecimal, so that
+    /// [`look_ahead`] cannot take it for an operator.
+    fn push_literal(&mut self, c: char) {
         match u8::try_from(c) {
-            Ok(byte) if byte.is_ascii() && !byte.is_ascii_alphanumeric() => self.byte(byte),
+            Ok(byte) if byte.is_ascii() && !byte.is_ascii_alphanumeric() => self.push_byte(byte),
             _ => self.out.push(c),
         }
     }
 
-    fn byte(&mut self, byte: u8) {
+    fn push_byte(&mut self, byte: u8) {
         // Writing to a `String` cannot fail.
         let _ = write!(self.out, "\\x{byte:02x}");
     }
@@ -261,67 +295,69 @@ impl Translation<'_> {
             'w' | 'W' | 's' | 'S' | 'b' | 'B' | '<' | '>' | '1'..='9' => self.out.extend(['\\', c]),
             '`' => self.out.push_str("\\A"),
             '\'' => self.out.push_str("\\z"),
-            _ => self.literal(c),
+            _ => self.push_literal(c),
         }
     }
 
+    /// Translates the escape sequence that begins with `\c`. `in_class` is set inside `[…]`.
     fn pcre_escape(&mut self, c: char, in_class: bool) {
         match c {
             'Q' => {
                 let (quoted, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
-                quoted.chars().for_each(|c| self.literal(c));
+                quoted.chars().for_each(|c| self.push_literal(c));
                 self.rest = rest;
             }
             'h' => self.out.push_str("[\\x20\\t]"),
-            'e' => self.byte(0x1b),
-            'b' if in_class => self.byte(0x08),
+            'e' => self.push_byte(0x1b),
+            'b' if in_class => self.push_byte(0x08),
             'Z' => self.out.push_str("\\z"),
             // Other digits are back references.
             '0'..='3' if c == '0' || in_class || leading_digits(self.rest, 8) == 2 => {
                 let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 8));
                 self.rest = rest;
-                self.byte(u8::from_str_radix(&format!("{c}{digits}"), 8).unwrap_or_default());
+                self.push_byte(u8::from_str_radix(&format!("{c}{digits}"), 8).unwrap_or_default());
             }
             'x' if !self.rest.starts_with('{') => {
                 let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 16));
                 self.rest = rest;
-                self.byte(u8::from_str_radix(digits, 16).unwrap_or_default());
+                self.push_byte(u8::from_str_radix(digits, 16).unwrap_or_default());
             }
             'x' | 'p' | 'P' if self.rest.starts_with('{') => {
                 self.out.extend(['\\', c]);
                 self.copy(self.rest.find('}').map_or(0, |end| end + 1));
             }
             _ if c.is_ascii_alphanumeric() => self.out.extend(['\\', c]),
-            _ => self.literal(c),
+            _ => self.push_literal(c),
         }
     }
 
     /// Translates what follows `{`. Unless that is a count, the brace is an ordinary character.
-    fn repetition(&mut self) {
+    fn translate_repetition(&mut self) {
         let close = if self.syntax == Syntax::Basic { "\\}" } else { "}" };
         let count = self.rest.split_once(close).filter(|(count, _)| {
             let (least, most) = count.split_once(',').unwrap_or((count, ""));
             let has_least = !least.is_empty() || self.syntax != Syntax::Pcre && !most.is_empty();
             has_least && has_only_digits(least) && has_only_digits(most)
         });
-        let Some((count, rest)) = count else { return self.literal('{') };
+        let Some((count, rest)) = count else { return self.push_literal('{') };
         self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
         self.rest = rest;
     }
 
     /// Translates what follows `[`.
-    fn class(&mut self) -> Result<(), BadExpression> {
+    fn translate_class(&mut self) -> Result<(), BadExpression> {
         self.out.push('[');
         self.copy(usize::from(self.rest.starts_with('^')));
         let mut is_first = true;
         let mut may_begin_range = false;
         let mut ends_range = false;
         loop {
-            let name = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
-            let mut is_single_char = name.is_none();
-            match name {
-                Some(length) => self.copy(length + 4),
-                None => match self.take()? {
+            // The length of the name in a class such as `[:alpha:]`.
+            let name_length = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
+            let mut is_single_char = name_length.is_none();
+            match name_length {
+                Some(length) => self.copy(length + "[::]".len()),
+                None => match self.next_char()? {
                     ']' if !is_first => break,
                     '-' if may_begin_range && !self.rest.starts_with(']') => {
                         self.out.push('-');
@@ -330,11 +366,11 @@ impl Translation<'_> {
                         continue;
                     }
                     '\\' if self.syntax == Syntax::Pcre => {
-                        let c = self.take()?;
+                        let c = self.next_char()?;
                         is_single_char = !"dDwWsShpP".contains(c);
                         self.pcre_escape(c, true);
                     }
-                    c => self.literal(c),
+                    c => self.push_literal(c),
                 },
             }
             is_first = false;

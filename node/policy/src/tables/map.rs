@@ -1,6 +1,10 @@
 //! A map that needs little memory. One text contains all keys and values, and arrays of numbers
 //! contain the entries and the index. A map with a million entries has only four allocations, so
 //! dropping or sharing it does not delay mail.
+//!
+//! A lookup hashes the key, and probes the *slots* of the index from there until it meets a free
+//! one. Each used slot has the number of an [`Entry`], which locates its key and value in the text.
+//! Keys that are networks are also in a trie, which finds the longest prefix for an IP address.
 
 use std::{borrow::Cow, hash::BuildHasher, net::IpAddr};
 
@@ -73,8 +77,10 @@ pub(super) struct Map {
     has_wildcards: bool,
 }
 
+/// The position of a key and its value in the text of a map.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
+    /// The offset of the key. The value follows it directly.
     at: u32,
     value_length: u32,
     line: u32,
@@ -90,6 +96,7 @@ pub(super) struct DuplicateKey {
     pub(super) first: u32,
     /// One of the two lines has another form of the key.
     pub(super) differs: bool,
+    /// The index of the existing entry.
     number: u32,
 }
 

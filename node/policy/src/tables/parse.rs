@@ -1,4 +1,10 @@
-//! Parses table files.
+//! Parses table files. The path of a file decides whether it is a map, a list or a pattern table.
+//!
+//! A fault is either an *error*, which keeps the table from loading, or a *doubt*, which is stored
+//! with the table and reported when it is checked. Doubts exist because a table that an earlier
+//! version has accepted must still load after an upgrade. So a fault is only a doubt where earlier
+//! versions read the text differently: in a line that is not *plain*, or in an *ambiguous* file,
+//! such as one with another encoding or with Unicode blanks.
 
 use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
 
@@ -13,6 +19,9 @@ use crate::{
     files::{self, POLICY},
     limits,
 };
+
+/// The line number of an error that concerns a file as a whole.
+const WHOLE_FILE: usize = 0;
 
 /// Parses all files except the policy.
 pub(super) fn tables(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<Parsed>, Vec<TableError>> {
@@ -34,7 +43,7 @@ pub(super) fn tables(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<Parsed>, V
 /// Parses one file. Returns the name of the table and its content.
 pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<TableError>> {
     let mut file = File { path, is_ambiguous: false, errors: Vec::new(), doubts: Vec::new() };
-    let table = file.name().and_then(|(name, kind)| {
+    let table = file.name_and_kind().and_then(|(name, kind)| {
         let text = match files::text(content) {
             Ok(text) => text,
             Err(error) => {
@@ -45,10 +54,11 @@ pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<
         file.is_ambiguous =
             text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
         let entries = match kind {
-            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(file.map(&text, kind)),
-            Some(Kind::List) => Entries::List(file.list(&text)),
-            Some(Kind::History) => Entries::List(file.list("")),
-            None => Entries::Patterns(file.patterns(&text)),
+            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(file.parse_map(&text, kind)),
+            Some(Kind::List) => Entries::List(file.parse_list(&text)),
+            // Nothing is looked up in a history, so its lines are not kept in memory.
+            Some(Kind::History) => Entries::List(file.parse_list("")),
+            None => Entries::Patterns(file.parse_patterns(&text)),
         };
         Some((name.into(), entries))
     });
@@ -119,10 +129,10 @@ impl<'a> File<'a> {
 
     /// Returns the table's name and kind, which follow from its path. A pattern table has no kind,
     /// because its lines cannot be read one by one.
-    fn name(&mut self) -> Option<(&'a str, Option<Kind>)> {
+    fn name_and_kind(&mut self) -> Option<(&'a str, Option<Kind>)> {
         if !self.path.split('/').all(is_valid_name) {
             self.error(
-                0,
+                WHOLE_FILE,
                 "names of tables, domains and lists may contain only a-z, 0-9, `.`, `_` and `-`",
             );
             return None;
@@ -133,7 +143,7 @@ impl<'a> File<'a> {
         let place = place(self.path).map(|(name, kind)| (name, Some(kind)));
         if place.is_none() {
             self.error(
-                0,
+                WHOLE_FILE,
                 "not a valid path for a table; expected tables/NAME, patterns/NAME, users/NAME, \
                  domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings,bans}",
             );
@@ -141,8 +151,9 @@ impl<'a> File<'a> {
         place
     }
 
-    fn map(&mut self, text: &str, kind: Kind) -> Map {
-        let lines = self.lines(text, kind);
+    /// Parses lines that each have a key and a value, and reports duplicate keys.
+    fn parse_map(&mut self, text: &str, kind: Kind) -> Map {
+        let lines = self.content_lines(text, kind);
         let bytes = lines.iter().map(|(_, content)| content.len()).sum();
         let keys = if self.path.starts_with("tables/") { Keys::Domains } else { Keys::LocalParts };
         let mut map = Map::builder(keys, lines.len(), bytes);
@@ -182,8 +193,8 @@ impl<'a> File<'a> {
         map
     }
 
-    fn list(&mut self, text: &str) -> List {
-        let lines = self.lines(text, Kind::List);
+    fn parse_list(&mut self, text: &str) -> List {
+        let lines = self.content_lines(text, Kind::List);
         List {
             // The number of lines is less than 2^32, because the size of the file is.
             numbers: lines.iter().map(|(number, _)| *number as u32).collect(),
@@ -191,7 +202,7 @@ impl<'a> File<'a> {
         }
     }
 
-    fn patterns(&mut self, text: &str) -> Patterns {
+    fn parse_patterns(&mut self, text: &str) -> Patterns {
         Patterns::parse(self.path, text).unwrap_or_else(|errors| {
             errors.iter().for_each(|(line, what)| self.error(*line as usize, what.to_string()));
             Patterns::default()
@@ -217,7 +228,7 @@ impl<'a> File<'a> {
     }
 
     /// Returns the lines with content and their numbers, without comments and surrounding blanks.
-    fn lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
+    fn content_lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
         let mut found: Vec<(usize, Cow<'t, str>)> = Vec::new();
         // Other tables are edited line by line, so their entries cannot span lines. Nor can those of
         // an ambiguous file, which may have been stored with indented lines that were skipped.

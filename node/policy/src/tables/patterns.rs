@@ -1,5 +1,12 @@
 //! Pattern tables: rules with regular expressions or networks, of which the first that matches wins.
 //! The format is that of Postfix's regexp_table(5), pcre_table(5) and cidr_table(5).
+//!
+//! A rule is `/EXPRESSION/FLAGS VALUE` or `NETWORK VALUE`, and `!` negates its pattern. The value
+//! can use the captures of an expression, as in `$1`. The rules between `if PATTERN` and `endif`
+//! apply only to the keys that match that pattern.
+//!
+//! Blocks can be nested, but all rules are stored in one flat list. An `if` is a rule that knows
+//! where its block ends, and a lookup jumps there if the key does not match.
 
 mod networks;
 
@@ -26,10 +33,14 @@ const EXPRESSIONS_MAX: usize = 10_000;
 /// An estimate of the memory that a regular expression needs.
 const EXPRESSION_BYTES: usize = 8 << 10;
 
+/// The end of a block until its `endif` has been read.
+const END_UNKNOWN: usize = usize::MAX;
+
 /// The rules of a table, in the order of its file.
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     rules: Vec<Rule>,
+    /// The number of rules that begin with a regular expression.
     expressions: usize,
 }
 
@@ -55,6 +66,7 @@ enum Pattern {
     Net(IpNet),
 }
 
+/// What a rule does with a key that passes its tests.
 #[derive(Debug)]
 enum Then {
     /// `pieces` is empty if the text contains no `$`.
@@ -63,6 +75,7 @@ enum Then {
     Block { end: usize },
 }
 
+/// A part of a value: literal text, or the capture with this number.
 #[derive(Debug)]
 enum Piece {
     Text(Box<str>),
@@ -166,6 +179,7 @@ impl Patterns {
         let condition = after_keyword(text, "if");
         open.extend(condition.map(|_| (line, self.rules.len())));
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
+        // The number of captures that the value may use. After a network, `$` has no meaning.
         let groups = match &first.pattern {
             Pattern::Expression(expression) => {
                 self.expressions += 1;
@@ -174,6 +188,7 @@ impl Patterns {
             Pattern::Net(_) => None,
         };
         let mut tests = vec![first];
+        // The form `/A/!/B/` adds a second, negated pattern.
         if rest.starts_with('!') {
             let (second, after) = Test::parse(rest, syntax)?;
             tests.push(second);
@@ -184,10 +199,9 @@ impl Patterns {
         let value = rest.trim_start();
         let then = if condition.is_some() {
             expect_end(value)?;
-            // The matching `endif` sets the real end.
-            Then::Block { end: usize::MAX }
+            Then::Block { end: END_UNKNOWN }
         } else if let Some(groups) = groups {
-            Then::Value { text: value.into(), pieces: pieces(value, groups)? }
+            Then::Value { text: value.into(), pieces: parse_value(value, groups)? }
         } else {
             Then::Value { text: value.into(), pieces: Vec::new() }
         };
@@ -204,7 +218,7 @@ impl Patterns {
             let holds = rule.tests.iter().all(|test| test.holds(key, address));
             match &rule.then {
                 Then::Block { end } if !holds => next = *end,
-                Then::Value { .. } if holds => return rule.found(key),
+                Then::Value { .. } if holds => return rule.result_for(key),
                 _ => {}
             }
         }
@@ -222,6 +236,7 @@ impl Patterns {
     /// Returns the rules that have values.
     pub(super) fn rules(&self) -> Vec<PatternRule<'_>> {
         let mut found = Vec::new();
+        // The `if` rules around the current one, each with its end.
         let mut blocks: Vec<(&Rule, usize)> = Vec::new();
         for (index, rule) in self.rules.iter().enumerate() {
             blocks.retain(|(_, end)| index < *end);
@@ -264,7 +279,7 @@ impl Patterns {
 
 impl Rule {
     /// Returns the result for a key that matches, or `None` if the rule has no value.
-    fn found(&self, key: &str) -> Option<TableMatch<'_>> {
+    fn result_for(&self, key: &str) -> Option<TableMatch<'_>> {
         let Then::Value { text, pieces } = &self.then else { return None };
         let mut found = TableMatch::plain(HOW, &self.text, text, self.line);
         if pieces.is_empty() {
@@ -305,7 +320,7 @@ impl<'a> PatternRule<'a> {
     /// Returns the result for a key that the rule's first expression matches, whatever the others say.
     pub(crate) fn apply(&self, key: &str) -> Option<TableMatch<'a>> {
         let (expression, _) = self.expressions.first()?;
-        if expression.is_match(key) { self.rule.found(key) } else { None }
+        if expression.is_match(key) { self.rule.result_for(key) } else { None }
     }
 }
 
@@ -336,6 +351,7 @@ impl Test {
         Ok((Self { negated, pattern: Pattern::Expression(Expression::with(source, flags)?) }, rest))
     }
 
+    /// Whether a key passes. `address` is the key as an IP address, if it is one.
     fn holds(&self, key: &str, address: Option<IpAddr>) -> bool {
         match &self.pattern {
             Pattern::Expression(expression) => expression.is_match(key) != self.negated,
@@ -380,6 +396,7 @@ fn logical_lines(text: &str) -> impl Iterator<Item = (u32, String)> {
     })
 }
 
+/// Returns the rest of a line that begins with this keyword, in any case.
 fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
     let (word, rest) = text.split_at_checked(keyword.len())?;
     let is_keyword = word.eq_ignore_ascii_case(keyword) && !rest.starts_with(char::is_alphanumeric);
@@ -387,7 +404,7 @@ fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
 }
 
 /// Parses a value with `$1`, `${1}`, `$(1)` and `$$`.
-fn pieces(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
+fn parse_value(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
     let mut pieces = Vec::new();
     while let Some((before, after)) = value.split_once('$') {
         pieces.push(Piece::Text(before.into()));
@@ -418,6 +435,7 @@ fn pieces(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
     Ok(pieces)
 }
 
+/// Shortens a text for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(limits::DOMAIN_TEXT_SHOWN).collect()
 }

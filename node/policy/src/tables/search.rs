@@ -154,6 +154,8 @@ impl Tables {
         }
     }
 
+    /// Returns the keys for an address. All orders begin with the address, with and without its
+    /// suffix, and differ in what follows.
     fn address_keys(&self, order: Order, address: &str) -> Vec<Key> {
         let Some((local, domain)) = AddrSpec::new(address).parts() else {
             return vec![Key::whole(if address.is_empty() { NULL_SENDER } else { address })];
@@ -166,7 +168,9 @@ impl Tables {
         // As in Postfix, patterns see the quotes that a local part needs.
         let written = quoted(&plain);
         let mut keys = vec![Key::whole([&*written, &*at_domain].concat())];
-        keys.extend(local_part_keys(&plain, split, &at_domain).skip(usize::from(written == plain)));
+        // Without quotes, the first of the following keys would repeat the whole one.
+        let repeated = usize::from(written == plain);
+        keys.extend(local_part_keys(&plain, split, &at_domain).skip(repeated));
         match order {
             Order::Access(form) => {
                 keys.push(Key::part(domain));
@@ -201,6 +205,7 @@ fn local_part_keys(
     std::iter::once(Key::part([local, end].concat())).chain(without_suffix)
 }
 
+/// Returns the keys for the parents of a domain, the nearest first.
 fn parents(domain: &str, form: Parents) -> impl Iterator<Item = Key> {
     let dots = domain.match_indices('.').filter(|(at, _)| *at > 0 && at + 1 < domain.len());
     dots.map(move |(at, _)| Key::part(&domain[at + usize::from(form == Parents::Bare)..]))

@@ -1,4 +1,9 @@
 //! The steps from DATA to the header that the rules see: rewriting, fix-ups and limits.
+//!
+//! [`MailTransaction::predata`] decides whether the client may send its message.
+//! [`MailTransaction::begin_content`] then rewrites the envelope, and prepares a [`HeaderEditor`].
+//! Once the header has arrived, that editor drops unwanted fields, rewrites addresses, and applies
+//! the *fix-ups*, which add the fields that a submitted message lacks, such as `Date`.
 
 use std::ops::Deref;
 
@@ -31,6 +36,7 @@ const RECEIVED_FIELDS_MAX: u32 = 100;
 pub enum ExceededLimit {
     Size,
     HeaderSize,
+    /// The message has this many `Received` fields, which indicates a loop.
     Hops(u32),
 }
 
@@ -165,6 +171,7 @@ pub struct FixUp {
     /// Authenticated user with domain.
     pub authenticated: Option<String>,
     pub envelope_sender: String,
+    /// Keep the client's own `Sender` field.
     pub sender_retain: bool,
     pub id: MessageId,
     pub host_name: String,
@@ -298,6 +305,7 @@ fn is_bcc(name: &str) -> bool {
 }
 
 impl EditedHeader {
+    /// Removes all [`TICKET_FIELD`]s, and keeps the value of the first.
     fn take_ticket(&mut self) {
         let mut header = Header::new(std::mem::take(&mut self.fields));
         header.remove(TICKET_FIELD, |value| {

@@ -2,6 +2,10 @@
 //!
 //! The rules run once for each of the [`Groups`] of recipients. The groups for which they give the
 //! same result form a [`Part`].
+//!
+//! A client that uses per-recipient data responses (PRDR) gets a reply for each recipient. Any other
+//! gets only one, so a refusal for some of its recipients would cause a bounce. If such a refusal is
+//! due only to a user's own choices about spam, their copy is held in quarantine instead.
 
 use std::sync::Arc;
 
@@ -112,6 +116,7 @@ impl MailTransaction {
         let variables =
             if may_repeat { Some(driver.dialogue().connection.variables.clone()) } else { None };
         let mut parts: Vec<Part> = Vec::new();
+        // Filters can split a group, so the number of groups may grow during this loop.
         let mut group = 0;
         while group < self.groups.count() {
             if let Some(filters) = filters {
@@ -162,6 +167,7 @@ impl MailTransaction {
         for (group, accepted) in held {
             parts[group].fate = Ok(accepted);
         }
+        // A virus concerns all recipients, even those whose rules have not scanned the message.
         if self.bad_mail == Some(ClientEvent::Infected) {
             parts.iter_mut().for_each(|part| part.bad_mail = self.bad_mail);
         }

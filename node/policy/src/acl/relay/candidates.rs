@@ -1,5 +1,12 @@
 //! Derives the texts that could answer a question from the lists, tables and patterns that it reads.
 //!
+//! A *candidate* is a host name or an address that a stranger might give. It is made in three steps:
+//!
+//! 1. Each key or pattern that the question reads gives some [`Example`]s.
+//! 2. If a template puts literal text around the client's input, the examples are cut into
+//!    *fragments* at that text.
+//! 3. A fragment that is only a local part or a domain is completed to an address.
+//!
 //! It produces too many candidates rather than too few, because the caller tests each of them.
 
 use std::rc::Rc;
@@ -57,6 +64,7 @@ enum AddressPart {
 /// How well the candidates of a question represent the texts for which its answer is yes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
+    /// The candidates represent all such texts.
     Complete,
     /// There may be others, but none in a foreign domain unless a candidate is.
     Partial,
@@ -68,12 +76,14 @@ pub(super) enum Coverage {
 pub(super) fn default_texts(fact: Fact, stranger: &UntrustedClient<'_>) -> Vec<Example> {
     let client = stranger.connection.client.ip();
     let tag = if client.is_ipv6() { "IPv6:" } else { "" };
+    // The last of the domains is a literal, which cannot be part of a name.
     let names = DOMAINS[..DOMAINS.len() - 1].iter().map(|domain| format!("client.{domain}"));
     let texts: Vec<String> = match fact {
         Fact::Sender | Fact::Recipient => default_addresses(fact),
         Fact::Helo => {
             names.chain(["x7".to_owned(), client.to_string(), format!("[{tag}{client}]")]).collect()
         }
+        // The empty text stands for a client without a name.
         _ => names.chain([String::new()]).collect(),
     };
     texts.iter().map(|text| chosen_or_empty(text)).collect()
@@ -182,7 +192,9 @@ const fn part_of_placeholder(placeholder: Placeholder) -> AddressPart {
     }
 }
 
+/// Generates the candidates for one question, and tracks their [`Coverage`].
 struct CandidateVisitor<'v> {
+    /// The input of the client for which candidates are wanted.
     slot: ClientInputId,
     part: AddressPart,
     tables: &'v Tables,
@@ -191,6 +203,7 @@ struct CandidateVisitor<'v> {
     /// The literal parts of the templates, which surround the stranger's text in a key.
     separators: Vec<&'v str>,
     visit: &'v mut dyn FnMut(&Example) -> bool,
+    /// `visit` has returned false, so it wants no more candidates.
     has_stopped: bool,
     is_complete: bool,
     is_uncombined: bool,
@@ -266,7 +279,7 @@ impl<'v> CandidateVisitor<'v> {
             Condition::Matches(_, regex) => {
                 self.visit_regex(regex.as_str(), &|text| regex.is_match(text))
             }
-            Condition::HasLines(_) => self.table_names(),
+            Condition::HasLines(_) => self.visit_table_names(),
             _ => {}
         }
         self.visit_templates(question, stranger);
@@ -283,7 +296,7 @@ impl<'v> CandidateVisitor<'v> {
             for piece in text.all_pieces() {
                 match piece {
                     Piece::Table { table, .. } if !is_known(table, question.stage) => {
-                        self.table_names()
+                        self.visit_table_names()
                     }
                     Piece::Table { table, key } if !is_known(key, question.stage) => {
                         let name = stranger.fill(question.stage, table).unwrap_or_default();
@@ -318,7 +331,8 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
-    fn table_names(&mut self) {
+    /// Visits the names of all tables, for a template in which the client chooses the table.
+    fn visit_table_names(&mut self) {
         for name in self.tables.names() {
             if self.has_stopped {
                 return;
@@ -327,12 +341,13 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
+    /// Visits the patterns and keys of a table. With `ruling`, only the entries that give it count.
     fn visit_table(&mut self, table: &str, ruling: Option<AccessRuling<'_>>) {
         for rule in self.tables.pattern_rules(table) {
             if !self.has_stopped
                 && ruling.is_none_or(|ruling| ruling == AccessRuling::of(rule.value))
             {
-                self.pattern_rule(table, &Rc::new(rule));
+                self.visit_pattern_rule(table, &Rc::new(rule));
             }
         }
         for (key, value, _) in self.tables.entries(table) {
@@ -345,7 +360,7 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
-    fn pattern_rule(&mut self, table: &str, rule: &Rc<PatternRule<'v>>) {
+    fn visit_pattern_rule(&mut self, table: &str, rule: &Rc<PatternRule<'v>>) {
         let mut is_each_possible = true;
         for (expression, must_match) in rule.expressions.iter().copied() {
             // The examples of a negated expression are those that escape the rule.
@@ -423,7 +438,8 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
-    /// Visits a text and its fragments. `may_be_local_part`: a word in it need not be a domain.
+    /// Visits a text and its fragments. With `may_be_local_part`, one without `@` is tried as a
+    /// local part too, and not only as a domain.
     fn visit_with_fragments(&mut self, example: &Example, may_be_local_part: bool) {
         let mut fragments = vec![example.clone()];
         for separator in &self.separators {
@@ -445,12 +461,12 @@ impl<'v> CandidateVisitor<'v> {
         let length = example.text().len();
         let at_sign = AddrSpec::new(example.text()).parts().map(|(local, _)| local.len());
         match (self.part, at_sign) {
-            (AddressPart::Local, _) => self.with_domains(example),
-            (AddressPart::Domain, _) => self.with_local_parts(example),
+            (AddressPart::Local, _) => self.visit_with_domains(example),
+            (AddressPart::Domain, _) => self.visit_with_local_parts(example),
             (AddressPart::Whole, Some(at)) if at + 1 == length => {
-                self.with_domains(&example.slice(0..at))
+                self.visit_with_domains(&example.slice(0..at))
             }
-            (AddressPart::Whole, Some(0)) => self.with_local_parts(&example.slice(1..length)),
+            (AddressPart::Whole, Some(0)) => self.visit_with_local_parts(&example.slice(1..length)),
             (AddressPart::Whole, Some(at)) => {
                 self.visit_spellings(example);
                 // A search also finds an address with a suffix.
@@ -458,22 +474,22 @@ impl<'v> CandidateVisitor<'v> {
                 self.pass_to_visitor(&tagged.followed_by(&example.slice(at..length)));
             }
             (AddressPart::Whole, None) => {
-                self.with_local_parts(example);
+                self.visit_with_local_parts(example);
                 if may_be_local_part {
-                    self.with_domains(example);
+                    self.visit_with_domains(example);
                 }
             }
         }
     }
 
-    fn with_local_parts(&mut self, domain: &Example) {
+    fn visit_with_local_parts(&mut self, domain: &Example) {
         let rest = Example::fixed("@").followed_by(domain);
         for local_part in LOCAL_PARTS {
             self.visit_spellings(&Example::chosen(local_part).followed_by(&rest));
         }
     }
 
-    fn with_domains(&mut self, local_part: &Example) {
+    fn visit_with_domains(&mut self, local_part: &Example) {
         if local_part.text().is_empty() {
             return;
         }
@@ -492,6 +508,7 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
+    /// Hands over a finished candidate, unless a stranger cannot use it or its own rule rejects it.
     fn pass_to_visitor(&mut self, example: &Example) {
         let fits = !self.slot.is_foreign
             || example.text().is_empty()
@@ -501,6 +518,7 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
+    /// Whether a candidate may match the pattern rule that it comes from, if there is one.
     fn matches_origin(&mut self, example: &Example) -> bool {
         let Some(origin) = &mut self.origin else { return true };
         let address = AddrSpec::new(example.text());

@@ -1,4 +1,12 @@
 //! Splits a stranger's sessions by a condition, according to its declaration.
+//!
+//! What happens depends on the facts that the condition reads:
+//!
+//! - If the stranger chooses none of them, it is evaluated, and all sessions get the same result.
+//! - If it reads one text that the stranger gives, it becomes a numbered [`Question`] about that
+//!   text. The same question always has the same number, so a session cannot answer it both ways.
+//! - Anything else is a *free choice*: the stranger is assumed to get whichever result they want.
+//!   That may report a relay that does not exist, which is safer than missing one.
 
 use ppsw_base::Glob;
 
@@ -79,6 +87,7 @@ impl<'a> RelaySearch<'_, 'a> {
         }
     }
 
+    /// Splits by a condition that needs no special treatment.
     fn split_by_declaration(
         &mut self,
         condition: &'a Condition,
@@ -123,7 +132,8 @@ impl<'a> RelaySearch<'_, 'a> {
         text.variables().next().is_some()
     }
 
-    /// Evaluates conditions until one has the result `decisive`.
+    /// Evaluates conditions until one has the result `decisive`, which is true for `any` and false
+    /// for `all`. The latter is computed as "not any of the negations".
     fn split_by_group(
         &mut self,
         tests: &'a [Test],
@@ -153,6 +163,7 @@ impl<'a> RelaySearch<'_, 'a> {
         }
     }
 
+    /// Splits by a list, in which the first item that matches decides.
     fn split_by_list(
         &mut self,
         member: ListSubject,
@@ -228,7 +239,7 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut result = SessionsByResult::default();
         for case in self.cases(texts, sessions) {
             let split = match case.values {
-                Some(values) => self.ask_with(topic, reads, texts, &values, case.sessions),
+                Some(values) => self.split_with_values(topic, reads, texts, &values, case.sessions),
                 None => self.split_by_free_choice(case.sessions),
             };
             self.sets.add(&mut result.yes, split.yes);
@@ -237,7 +248,8 @@ impl<'a> RelaySearch<'_, 'a> {
         result
     }
 
-    fn ask_with(
+    /// Splits by a topic, for sessions in which its variables have these `values`.
+    fn split_with_values(
         &mut self,
         topic: QuestionSubject<'a>,
         reads: FactSet,
@@ -254,6 +266,8 @@ impl<'a> RelaySearch<'_, 'a> {
         }
         let cost = self.cost(topic, &templates);
         let question = Question { topic, stage: self.stage, variables, templates, cost };
+
+        // Avoid a question if its answer is certain, or is not about a single text.
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
         if chosen.is_empty() {
             return SessionsByResult::of(self.stranger.answer(&question, None), sessions);
@@ -270,6 +284,7 @@ impl<'a> RelaySearch<'_, 'a> {
         if slot.is_foreign && !self.may_hold(&question, slot, facts) {
             return SessionsByResult::of(false, sessions);
         }
+
         let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
         if let Some(&number) = self.question_numbers.get(&key) {
             return self.split_by_question(Some(number), sessions);
@@ -282,6 +297,7 @@ impl<'a> RelaySearch<'_, 'a> {
         self.split_by_question(number, sessions)
     }
 
+    /// Estimates the work of answering a question once, which grows with its pattern tables.
     fn cost(&self, topic: QuestionSubject<'a>, texts: &[Template]) -> usize {
         /// The number of patterns that take as long to try as the rest of an answer.
         const PATTERNS_IN_STEP: usize = 16;
@@ -341,8 +357,8 @@ impl<'a> RelaySearch<'_, 'a> {
         false
     }
 
-    /// Returns a template as a pattern, with a star for each choice of the stranger. `None`: it
-    /// contains a foreign domain, which no key or name of a table spells out.
+    /// Returns a template as a pattern, with a star for each choice of the stranger. Returns `None`
+    /// if it contains a foreign domain, which no key or name of a table spells out.
     fn pattern_of(&self, text: &Template) -> Option<Glob> {
         let mut pattern = String::new();
         for piece in text.pieces() {
@@ -363,6 +379,7 @@ impl<'a> RelaySearch<'_, 'a> {
         Some(Glob::new(&pattern))
     }
 
+    /// Splits by the use of TLS, which can change only before a new greeting.
     fn split_by_tls(&mut self, sessions: SessionSet) -> SessionsByResult {
         if let Some(&number) = self.tls_questions.get(&self.latest_inputs.helo) {
             return self.split_by_question(Some(number), sessions);
@@ -389,6 +406,7 @@ impl<'a> RelaySearch<'_, 'a> {
         SessionsByResult { deferred: failure.yes, ..self.split_by_free_choice(failure.no) }
     }
 
+    /// Splits by a condition that either fails or defers.
     fn never_true(&mut self, sessions: SessionSet) -> SessionsByResult {
         let failure = self.split_by_free_choice(sessions);
         SessionsByResult { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }

@@ -1,4 +1,11 @@
 //! Runs rules for all sessions of a stranger at once, and splits them at each condition.
+//!
+//! This is a symbolic version of `acl::evaluate`. A session is described by its answers to numbered
+//! *questions*, such as whether the sender is in a list, and a [`SessionSet`] stands for all sessions
+//! with certain answers.
+//!
+//! The functions that run rules and checks share one convention. They take the `sessions` that
+//! reach them, add those that they decide to `verdicts`, and return the rest, which go on.
 
 use std::{collections::HashMap, rc::Rc};
 
@@ -56,7 +63,8 @@ pub(super) struct Verdicts {
     pub(super) deferred_sessions: SessionSet,
 }
 
-/// The numbers of the texts that the client has given last.
+/// Identifies the client's latest `HELO`, `MAIL` and `RCPT`. A repeated command gets a new number,
+/// because the client can give another text in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LatestClientInputs {
     pub(super) helo: u32,
@@ -111,10 +119,13 @@ pub(super) struct RelaySearch<'w, 'a> {
     pub(super) question_numbers: HashMap<(QuestionSubjectId<'a>, ClientInputId, Vec<usize>), usize>,
     /// The question whether the client uses TLS, by the number of its greeting.
     pub(super) tls_questions: HashMap<u32, usize>,
+    /// The rules that have matched, from which the path of an open relay is described.
     pub(super) events: Vec<RuleEffect<'a>>,
     /// The routers can route some address in a foreign domain.
     pub(super) routes_foreign_domains: bool,
+    /// The work so far, which [`STEPS_MAX`] limits.
     pub(super) steps: usize,
+    /// How many calls of subroutines enclose the current rule.
     pub(super) depth: usize,
     /// Refusals are only logged.
     pub(super) warns_only: bool,
@@ -123,13 +134,13 @@ pub(super) struct RelaySearch<'w, 'a> {
 impl<'w, 'a> RelaySearch<'w, 'a> {
     pub(super) fn new(
         stranger: &'w UntrustedClient<'a>,
-        memory: &'w mut TableCache<'a>,
+        table_cache: &'w mut TableCache<'a>,
         variables: Variables<'a>,
         routes_foreign_domains: bool,
     ) -> Self {
         Self {
             stranger,
-            table_cache: memory,
+            table_cache,
             sets: SessionSets::default(),
             stage: Stage::Connect,
             latest_inputs: LatestClientInputs::default(),
@@ -234,8 +245,10 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         let mut next = SessionSet::NONE;
         let mut refuses = rule.verb == Verb::Require;
         for step in &rule.steps {
+            if matched == SessionSet::NONE {
+                break;
+            }
             match step {
-                _ if matched == SessionSet::NONE => break,
                 Step::Test(test) => {
                     let split = self.split_by_test(test, matched);
                     matched = split.yes;
@@ -254,6 +267,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 _ => {}
             }
         }
+
         if !matches!(rule.verb, Verb::Warn | Verb::Check) {
             self.record_effect(rule, matched, None);
         }
@@ -271,6 +285,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         next
     }
 
+    /// Notes a rule that sets a variable, or that matches the recipient in a foreign domain.
     fn record_effect(&mut self, rule: &'a Rule, sessions: SessionSet, variable: Option<&'a str>) {
         let is_relaying = self.latest_inputs.is_relaying;
         if sessions != SessionSet::NONE && (is_relaying || variable.is_some()) {
@@ -284,6 +299,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         }
     }
 
+    /// Runs a `check` rule. If it only warns, the sessions that it would refuse or defer go on.
     fn check_rule(
         &mut self,
         rule: &'a Rule,
@@ -339,6 +355,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         }
     }
 
+    /// Splits the sessions by the ruling that an access table has for them, and applies each ruling.
     fn run_access_table(
         &mut self,
         key: Key,
@@ -439,6 +456,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         SessionSet::NONE
     }
 
+    /// Runs an item of a list of restrictions, which is built in or names an ACL.
     fn run_restriction(
         &mut self,
         name: &str,
