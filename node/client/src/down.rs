@@ -1,4 +1,9 @@
 //! The hosts that could not be reached, when to ask them again, and the mail that waits for them.
+//!
+//! After a failure, deliveries skip a host for a pause that grows with the length of its outage.
+//! Their deferred addresses are registered with the host. While any wait, the host gets *probes*,
+//! which are sessions without mail, and hosts of our own domains get them more often. As soon as
+//! the host answers, its mail is handed over for a retry, ahead of its schedule.
 
 use std::{
     collections::HashMap,
@@ -64,10 +69,13 @@ struct DownHost {
     /// When to probe the host, if that may be before `until`.
     early_probe_at: Option<Instant>,
     cause: Cause,
+    /// It has answered again. The entry stays, so that a relapse is recognised.
     is_back: bool,
+    /// How many times in a row it has failed again within [`RELAPSE_TIME`] of its return.
     repeated_failures: u32,
     /// Unknown after a restart.
     probe_target: Option<ProbeTarget>,
+    /// A probe is running.
     is_probed: bool,
     waiting: Waiters,
 }
@@ -87,6 +95,7 @@ impl DownHost {
         }
     }
 
+    /// Whether the outage has neither ended nor been forgotten.
     fn is_current(&self, now: Instant) -> bool {
         !self.is_back && now < self.until + HOST_DOWN_FORGOTTEN
     }
@@ -126,8 +135,8 @@ impl DownHosts {
         Some((down.cause, down.until.saturating_duration_since(now)))
     }
 
-    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
-    pub fn mark_down(&self, target: ProbeTarget, cause: Cause, most: Duration) {
+    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `pause_max`.
+    pub fn mark_down(&self, target: ProbeTarget, cause: Cause, pause_max: Duration) {
         self.record_failure(target.connection.to, cause, |down, now| {
             let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
             let time = now.saturating_duration_since(down.since);
@@ -138,7 +147,7 @@ impl DownHosts {
                 // Early probes must not keep deliveries, which may take a new route, off for ever.
                 return down.until.saturating_duration_since(now);
             }
-            probe_interval(time).max(flapping).min(most)
+            probe_interval(time).max(flapping).min(pause_max)
         });
     }
 
@@ -147,6 +156,7 @@ impl DownHosts {
         self.record_failure(address, cause, |_, _| wait);
     }
 
+    /// Begins or continues the outage of a host. `wait` computes the pause from its entry.
     fn record_failure(
         &self,
         address: SocketAddr,
@@ -168,6 +178,7 @@ impl DownHosts {
         down.cause = cause;
     }
 
+    /// Records that a host has answered, and schedules a retry for its mail.
     pub fn mark_up(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
             down.is_back = true;
@@ -249,6 +260,7 @@ impl DownHosts {
     pub fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<ProbeTarget> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
+        // The numbers of running probes: for other domains, and for our own.
         let mut running = [0; 2];
         let mut due = Vec::new();
         for down in hosts.values_mut() {
@@ -261,6 +273,7 @@ impl DownHosts {
                 due.push(down);
             }
         }
+
         // A host that has just failed is the likeliest to be back.
         due.sort_by_key(|down| std::cmp::Reverse(down.since));
         let mut probes = Vec::new();

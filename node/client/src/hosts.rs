@@ -83,6 +83,7 @@ impl AddressPicker {
                 continue;
             }
             let family = family(&next);
+            // The last tries are reserved for the other family, until it has had its share.
             let owed = (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried_by_family[1 - family]);
             if left <= owed && self.has_enough_of_family(1 - family, left, &is_up) {
                 // It has its turn if the other family fails.
@@ -149,6 +150,7 @@ impl AddressPicker {
     }
 }
 
+/// Returns the index of a host's IP family. That of the other family is one minus this.
 fn family(host: &HostAddress) -> usize {
     match host.address {
         SocketAddr::V4(_) => 0,
@@ -159,6 +161,7 @@ fn family(host: &HostAddress) -> usize {
 /// Limits the transactions at once with each address, for all destinations that lead there. Mail for our own domains is counted apart.
 #[derive(Default)]
 pub struct HostPermits {
+    /// By address, and by whether the mail is for our own domains.
     hosts: Mutex<HashMap<(SocketAddr, bool), Arc<Semaphore>>>,
 }
 

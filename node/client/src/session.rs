@@ -1,5 +1,9 @@
 //! One connection to a server, as an SMTP (RFC 5321) or LMTP (RFC 2033) client.
 //!
+//! [`Session::open`] connects, reads the greeting, sends `EHLO`, starts TLS and logs in, as far as
+//! the [`ConnectionKey`] asks for these. Transactions then send mail over the session.
+//! Each read and write names its *stage*, usually the command, which appears in errors.
+//!
 //! This is our own code because the client crates support neither pipelining nor LMTP, and hold a
 //! whole message in memory.
 
@@ -247,6 +251,7 @@ fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError 
 pub struct Session {
     stream: Box<dyn Stream>,
     buffer: ReplyBuffer,
+    /// Copies the dialogue to the operators who trace it.
     tap: Tap,
     /// Host name of the other end, for traces.
     host: String,
@@ -300,6 +305,7 @@ impl Session {
         result
     }
 
+    /// Makes one attempt to open a session, without the fallback to plaintext.
     async fn connect(
         connector: &dyn Connector,
         remote: RemoteServer<'_>,
@@ -308,11 +314,12 @@ impl Session {
     ) -> Result<Self, SessionError> {
         let connection = remote.connection;
         let limit = limits.connect;
-        let own = connection.identity.load_certificate(connector).await?;
+        let client_certificate = connection.identity.load_certificate(connector).await?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, connection.to.ip());
         if tap.is_on() {
             tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
         }
+
         let mut name_of_exit = None;
         let opened = match (connector.sink(connection.protocol), &connection.via, &connection.exit)
         {
@@ -341,6 +348,7 @@ impl Session {
                 return Err(connect_error(connection, &error));
             }
         };
+
         let mut session = Self {
             stream,
             buffer: ReplyBuffer::default(),
@@ -357,16 +365,18 @@ impl Session {
             connection_counter: None,
         };
         if connection.implicit_tls {
-            session = session.encrypted(remote, own.clone()).await?;
+            session = session.upgrade_to_tls(remote, client_certificate.clone()).await?;
         }
+
         let stage = GREETING;
         let greeting = session.read_reply(stage, REMOTE_REPLY_TIMEOUT).await;
-        let greeting = greeting.map_err(|error| session.after_handshake(error))?;
+        let greeting = greeting.map_err(|error| session.blame_client_certificate(error))?;
         if !greeting.is_positive() {
             return Err(SessionError::Refused { stage, reply: greeting });
         }
         session.greeting = greeting.lines.into_iter().next().unwrap_or_default();
         session.send_greeting(name).await?;
+
         let mut session = match (connection.tls, session.extensions.starttls) {
             _ if connection.implicit_tls => session,
             (Tls::Never, _) => session,
@@ -377,13 +387,16 @@ impl Session {
             (Tls::May | Tls::Must | Tls::Verify, true) => {
                 let limit =
                     if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
-                let Ok(started) = timeout(limit, session.starttls(remote, name, own)).await else {
+                let Ok(started) =
+                    timeout(limit, session.starttls(remote, name, client_certificate)).await
+                else {
                     let text = format!("no reply under TLS within {limit:?}");
                     return Err(SessionError::Tls(TlsFault::Handshake(text)));
                 };
                 started?
             }
         };
+
         if let Some(login) = &connection.identity.login {
             session.authenticate(login, remote.token).await?;
         }
@@ -410,6 +423,7 @@ impl Session {
             self.write("AUTH", response.as_bytes()).await?;
             reply = self.read_reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
         }
+
         let (text, reply) = match reply.code {
             235 => return Ok(()),
             334 if exchange.has_error_challenge => {
@@ -431,10 +445,10 @@ impl Session {
         mut self,
         remote: RemoteServer<'_>,
         name: &str,
-        own: Option<Arc<SingleCertAndKey>>,
+        client_certificate: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
         let reply = self.command("STARTTLS", "STARTTLS\r\n").await;
-        let reply = reply.map_err(|error| self.during_starttls(error))?;
+        let reply = reply.map_err(|error| self.blame_starttls(error))?;
         if reply.code != 220 {
             // The server refuses TLS, but the session can go on in plaintext.
             let fault = TlsFault::Refused(reply.text());
@@ -446,17 +460,17 @@ impl Session {
         if !self.buffer.is_empty() {
             return Err(SessionError::Tls(TlsFault::Injected));
         }
-        let mut session = self.encrypted(remote, own).await?;
+        let mut session = self.upgrade_to_tls(remote, client_certificate).await?;
         let greeted = session.send_greeting(name).await;
-        greeted.map_err(|error| session.during_starttls(error))?;
+        greeted.map_err(|error| session.blame_starttls(error))?;
         Ok(session)
     }
 
     /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With
     /// TLS 1.3, a server's objections arrive only after our part of the handshake.
-    fn during_starttls(&self, error: SessionError) -> SessionError {
+    fn blame_starttls(&self, error: SessionError) -> SessionError {
         let may_fall_back = self.connection.may_fall_back();
-        let error = if may_fall_back { error } else { self.after_handshake(error) };
+        let error = if may_fall_back { error } else { self.blame_client_certificate(error) };
         match &error {
             // HELO follows only after a reply to EHLO.
             SessionError::Broken { stage, .. } | SessionError::Timeout { stage, .. }
@@ -471,14 +485,16 @@ impl Session {
         }
     }
 
-    async fn encrypted(
+    /// Runs the TLS handshake, and forgets what the server has offered before it.
+    async fn upgrade_to_tls(
         self,
         remote: RemoteServer<'_>,
-        own: Option<Arc<SingleCertAndKey>>,
+        client_certificate: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
         let to = remote.connection.to.ip();
         let trust = &remote.connection.trust;
-        let handshake = tls::handshake(self.stream, remote.name, to, trust, own).await;
+        let handshake =
+            tls::handshake(self.stream, remote.name, to, trust, client_certificate).await;
         let (stream, encryption, tls_fault) = handshake.map_err(SessionError::Tls)?;
         let extensions = Extensions::default();
         let mechanisms = Vec::new();
@@ -492,7 +508,7 @@ impl Session {
 
     /// With TLS 1.3, a server refuses our certificate only after the handshake. Such a host is not
     /// down: it may well serve other transports.
-    fn after_handshake(&self, error: SessionError) -> SessionError {
+    fn blame_client_certificate(&self, error: SessionError) -> SessionError {
         match error {
             SessionError::Broken { error: error @ ReplyError::Io(_), .. }
                 if self.connection.identity.certificate.is_some() && !self.encryption.is_none() =>
@@ -504,14 +520,13 @@ impl Session {
         }
     }
 
+    /// Sends `EHLO` or `LHLO`, and records the extensions that the server offers.
     async fn send_greeting(&mut self, name: &str) -> Result<(), SessionError> {
-        let (stage, verb) = match self.protocol {
-            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
-                ("EHLO", "EHLO")
-            }
-            Protocol::Lmtp => ("LHLO", "LHLO"),
+        let stage = match self.protocol {
+            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => "EHLO",
+            Protocol::Lmtp => "LHLO",
         };
-        let reply = self.command(stage, &format!("{verb} {name}\r\n")).await?;
+        let reply = self.command(stage, &format!("{stage} {name}\r\n")).await?;
         if reply.is_positive() {
             let (offered, mechanisms) = extensions(&reply);
             self.extensions = offered;

@@ -1,5 +1,9 @@
 //! Recipients that are too many for one transaction (RFC 5321 §4.5.3.1.10), or that a host does not
 //! take together with others. They get the message in the next one, at once.
+//!
+//! Some servers announce their limits. For the others, [`RcptReplies`] infers them: if all replies
+//! after some accepted recipient may mean "too many", those recipients are the *surplus*. A further
+//! transaction follows only if this one has settled a recipient or found a limit, so the series ends.
 
 use std::collections::HashSet;
 
@@ -120,6 +124,7 @@ impl RcptReplies {
                 };
             }
         }
+
         let has_progress = accepted.iter().any(|number| is_settled(answers.get(*number)));
         // A recipient that the host does not know may also have determined the region.
         let only_failures =
@@ -127,6 +132,7 @@ impl RcptReplies {
         if recipient_limit.is_none() && !has_progress && !only_failures {
             return None;
         }
+
         let at_end = surplus.len();
         surplus.extend(needing_own_transaction);
         surplus.sort_unstable();

@@ -103,13 +103,13 @@ impl Trust {
 }
 
 /// Returns the encrypted stream, and what is wrong with the certificate although it is accepted. An
-/// error says why there is no such stream. `own` is the client certificate.
+/// error says why there is no such stream.
 pub(super) async fn handshake(
     stream: Box<dyn Stream>,
     host: &str,
     address: IpAddr,
     trust: &Trust,
-    own: Option<Arc<SingleCertAndKey>>,
+    client_certificate: Option<Arc<SingleCertAndKey>>,
 ) -> Result<(Box<dyn Stream>, Encryption, Option<TlsFault>), TlsFault> {
     // With DANE, the server is asked for the name that has the records (RFC 7672 §8.1).
     let host = if let Trust::Records(dane) = trust { &dane.base } else { host };
@@ -121,29 +121,9 @@ pub(super) async fn handshake(
         Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
         _ => None,
     };
-    let is_anonymous = own.is_none();
-    // Each of these configurations has its own cache, so no session is resumed under another identity.
-    let config = match trust {
-        _ if let Some(Ok(trial)) = &trial => {
-            configuration(verified_by(Arc::clone(trial) as _), own)
-        }
-        Trust::Anybody | Trust::Tested(..) if is_anonymous => Arc::clone(&ANYBODY),
-        Trust::Anybody | Trust::Tested(..) => {
-            configuration(verified_by(Arc::new(OpportunisticVerifier::default())), own)
-        }
-        Trust::Authorities(_, file) => {
-            let roots =
-                roots(file.as_deref()).map_err(|error| TlsFault::Local(error.to_string()))?;
-            configuration(new_builder().with_root_certificates(roots), own)
-        }
-        Trust::Named(names, file) => {
-            let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
-            let name_verifier = NameListVerifier { names: Arc::clone(names), authorities };
-            configuration(verified_by(Arc::new(name_verifier)), own)
-        }
-        Trust::Records(dane) => {
-            configuration(verified_by(Arc::new(TlsaVerifier(dane.clone()))), own)
-        }
+    let config = match &trial {
+        Some(Ok(trial)) => configuration(verified_by(Arc::clone(trial) as _), client_certificate),
+        _ => configuration_for(trust, client_certificate)?,
     };
 
     let connect = TlsConnector::from(config).connect(name, stream);
@@ -160,6 +140,33 @@ pub(super) async fn handshake(
         None => None,
     };
     Ok((Box::new(stream), encryption, fault))
+}
+
+/// Returns the configuration that enforces `trust`. Apart from [`ANYBODY`], each has a separate
+/// cache, so no session is resumed under another identity.
+fn configuration_for(
+    trust: &Trust,
+    client_certificate: Option<Arc<SingleCertAndKey>>,
+) -> Result<Arc<ClientConfig>, TlsFault> {
+    let builder = match trust {
+        Trust::Anybody | Trust::Tested(..) if client_certificate.is_none() => {
+            return Ok(Arc::clone(&ANYBODY));
+        }
+        Trust::Anybody | Trust::Tested(..) => {
+            verified_by(Arc::new(OpportunisticVerifier::default()))
+        }
+        Trust::Authorities(_, file) => {
+            let roots =
+                roots(file.as_deref()).map_err(|error| TlsFault::Local(error.to_string()))?;
+            new_builder().with_root_certificates(roots)
+        }
+        Trust::Named(names, file) => {
+            let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
+            verified_by(Arc::new(NameListVerifier { names: Arc::clone(names), authorities }))
+        }
+        Trust::Records(dane) => verified_by(Arc::new(TlsaVerifier(dane.clone()))),
+    };
+    Ok(configuration(builder, client_certificate))
 }
 
 /// Returns a verifier that accepts any certificate, but notes why these authorities would not.
@@ -228,9 +235,12 @@ pub fn unverified_config() -> Arc<ClientConfig> {
     configuration(verified_by(Arc::new(OpportunisticVerifier::default())), None)
 }
 
-fn configuration(builder: Builder, own: Option<Arc<SingleCertAndKey>>) -> Arc<ClientConfig> {
-    let mut config = match own {
-        Some(own) => builder.with_client_cert_resolver(own),
+fn configuration(
+    builder: Builder,
+    client_certificate: Option<Arc<SingleCertAndKey>>,
+) -> Arc<ClientConfig> {
+    let mut config = match client_certificate {
+        Some(client_certificate) => builder.with_client_cert_resolver(client_certificate),
         None => builder.with_no_client_auth(),
     };
     config.kx_selector = &key_exchange::OneKeyShare;

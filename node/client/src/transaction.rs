@@ -1,5 +1,10 @@
 //! One mail transaction: MAIL, RCPT, DATA, the content, the final dot, and the answer for each
 //! recipient.
+//!
+//! [`send`] first leaves out what the server cannot take, and then sends the envelope and all but
+//! the end of the content. Up to there, the server does not have the message, so a failure lets
+//! another host be tried. The final dot, or the last `BDAT` chunk, is sent only if the [`Fence`]
+//! confirms that this node may still deliver the message.
 
 use std::time::Duration;
 
@@ -47,6 +52,13 @@ pub struct TransactionOutcome {
     pub next_transaction: Option<NextTransaction>,
 }
 
+impl TransactionOutcome {
+    /// Returns the outcome of a transaction that has sent no command.
+    const fn unsent(answers: Vec<RecipientResult>) -> Self {
+        Self { answers, session_state: SessionState::Reusable, next_transaction: None }
+    }
+}
+
 /// State of the connection after a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionState {
@@ -73,7 +85,7 @@ pub async fn send(
 ) -> TransactionOutcome {
     let room = surplus::announced_recipient_limit(session.extensions.limits, recipients);
     let (now, later) = recipients.split_at(room);
-    let mut outcome = send_all(session, client, mail, now, body, fence).await;
+    let mut outcome = check_and_send(session, client, mail, now, body, fence).await;
     if later.is_empty() {
         return outcome;
     }
@@ -88,7 +100,9 @@ pub async fn send(
     outcome
 }
 
-async fn send_all(
+/// Checks the message against the server's `REQUIRETLS`, `SIZE` and `SMTPUTF8`, and sends it to the
+/// recipients that pass.
+async fn check_and_send(
     session: &mut Session,
     client: &ClientOptions,
     mail: &Mail,
@@ -100,12 +114,7 @@ async fn send_all(
         let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
         let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
-        let answers = vec![answer; recipients.len()];
-        return TransactionOutcome {
-            answers,
-            session_state: SessionState::Reusable,
-            next_transaction: None,
-        };
+        return TransactionOutcome::unsent(vec![answer; recipients.len()]);
     }
     if let Some(limit) = session.extensions.size_max
         && mail.size > limit
@@ -117,13 +126,9 @@ async fn send_all(
         );
         let why = Diagnostic::local(Status::TOO_LARGE, &text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
-        let answers = vec![answer; recipients.len()];
-        return TransactionOutcome {
-            answers,
-            session_state: SessionState::Reusable,
-            next_transaction: None,
-        };
+        return TransactionOutcome::unsent(vec![answer; recipients.len()]);
     }
+
     let mut body = PeekableBody::new(body);
     let utf8_header = if mail.smtputf8 {
         tokio::select! {
@@ -137,11 +142,7 @@ async fn send_all(
         Ok(found) => found,
         Err(error) => {
             let answers = vec![outcome_of_error(&error, fence); recipients.len()];
-            return TransactionOutcome {
-                answers,
-                session_state: SessionState::Reusable,
-                next_transaction: None,
-            };
+            return TransactionOutcome::unsent(answers);
         }
     };
     let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
@@ -150,13 +151,11 @@ async fn send_all(
     let Some(sendable) = sendable_recipients else {
         return send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
     };
+
+    // Only the recipients at the indexes `sendable` are sent, so their results must be mapped back.
     let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
     if sendable.is_empty() {
-        return TransactionOutcome {
-            answers,
-            session_state: SessionState::Reusable,
-            next_transaction: None,
-        };
+        return TransactionOutcome::unsent(answers);
     }
     let sent = send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
     for (number, answer) in sendable.iter().zip(sent.answers) {
@@ -204,6 +203,7 @@ async fn send_supported_recipients(
         )));
         return run.outcome(SessionState::Reusable);
     }
+
     let prepared = tokio::select! {
         prepared = run.send_until_final_dot(body) => prepared,
         () = fence.broken() => Err(SessionError::Fenced),
@@ -215,6 +215,7 @@ async fn send_supported_recipients(
     if !ready {
         return run.reset().await;
     }
+
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
@@ -253,6 +254,7 @@ struct Transaction<'a> {
     session: &'a mut Session,
     mail: &'a Mail,
     recipients: &'a [Rcpt],
+    /// One for each recipient. That of an accepted one is `None` until the message is answered.
     answers: Vec<Option<RecipientResult>>,
     rcpt_replies: RcptReplies,
     /// The server has sent a reply.
@@ -288,16 +290,18 @@ impl Transaction<'_> {
                 }
             }
         }
+
         if self.chunking {
             // With `BDAT`, no command announces the data (RFC 3030), so all replies to the envelope
             // come first. Servers with `CHUNKING` but without pipelining get `DATA`.
-            self.envelope_replies("").await?;
+            self.pipeline_envelope("").await?;
             if self.answers.iter().all(Option::is_some) {
                 return Ok(false);
             }
             self.send_content(body).await?;
             return Ok(true);
         }
+
         let data = if self.session.extensions.pipelining {
             self.send_envelope_pipelined().await?
         } else {
@@ -322,8 +326,9 @@ impl Transaction<'_> {
         Ok(true)
     }
 
+    /// Returns the reply to `DATA`, or `None` if that and all recipients were refused.
     async fn send_envelope_pipelined(&mut self) -> Result<Option<Reply>, SessionError> {
-        self.envelope_replies("DATA\r\n").await?;
+        self.pipeline_envelope("DATA\r\n").await?;
         let reply = self.read_reply("DATA", DATA_REPLY_TIMEOUT).await?;
         // If everything else was refused, a refusal of DATA says nothing new.
         if self.answers.iter().all(Option::is_some) && reply.code != 354 {
@@ -333,7 +338,7 @@ impl Transaction<'_> {
     }
 
     /// Sends the commands in one write, and reads the replies to all but `last` (RFC 2920).
-    async fn envelope_replies(&mut self, last: &str) -> Result<(), SessionError> {
+    async fn pipeline_envelope(&mut self, last: &str) -> Result<(), SessionError> {
         let mut lines = commands::mail_command(self.mail, self.session.extensions);
         for recipient in self.recipients {
             lines.push_str(&commands::rcpt_command(recipient, self.session.extensions));
@@ -341,19 +346,20 @@ impl Transaction<'_> {
         lines.push_str(last);
         self.session.send_commands("MAIL", lines.as_bytes()).await?;
         let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
-        self.mail_reply(&reply);
+        self.note_mail_reply(&reply);
         for index in 0..self.recipients.len() {
             let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
-            self.recipient_reply(index, &reply);
+            self.note_rcpt_reply(index, &reply);
         }
         Ok(())
     }
 
+    /// Returns the reply to `DATA`, or `None` if no recipient was accepted.
     async fn send_envelope_unpipelined(&mut self) -> Result<Option<Reply>, SessionError> {
         let command = commands::mail_command(self.mail, self.session.extensions);
         self.session.send_commands("MAIL", command.as_bytes()).await?;
         let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
-        self.mail_reply(&reply);
+        self.note_mail_reply(&reply);
         if !reply.is_positive() {
             return Ok(None);
         }
@@ -361,7 +367,7 @@ impl Transaction<'_> {
             let command = commands::rcpt_command(recipient, self.session.extensions);
             self.session.send_commands("RCPT", command.as_bytes()).await?;
             let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
-            self.recipient_reply(index, &reply);
+            self.note_rcpt_reply(index, &reply);
         }
         if self.answers.iter().all(Option::is_some) {
             return Ok(None);
@@ -439,7 +445,7 @@ impl Transaction<'_> {
             let why = self.early_reply(error).await;
             return self.abort(&why, fence);
         }
-        if let Err(error) = self.final_replies(stage).await {
+        if let Err(error) = self.read_final_replies(stage).await {
             // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
             // §4.5.3.2.6, RFC 1047).
             self.answer_remaining(&RecipientResult::Deferred {
@@ -452,7 +458,7 @@ impl Transaction<'_> {
         self.outcome(SessionState::Reusable)
     }
 
-    async fn final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
+    async fn read_final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
         // The first chunk that was refused says why. The replies to later chunks do not.
         let mut refusal = None;
         for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
@@ -524,14 +530,14 @@ impl Transaction<'_> {
         Ok(reply)
     }
 
-    fn mail_reply(&mut self, reply: &Reply) {
+    fn note_mail_reply(&mut self, reply: &Reply) {
         if !reply.is_positive() {
             self.answer_remaining(&result_of_refusal(self.session, Step::Mail, "MAIL", reply));
             self.was_mail_deferred = !reply.is_permanent();
         }
     }
 
-    fn recipient_reply(&mut self, index: usize, reply: &Reply) {
+    fn note_rcpt_reply(&mut self, index: usize, reply: &Reply) {
         if self.answers[index].is_some() {
             return;
         }

@@ -1,4 +1,8 @@
 //! Answers to earlier callouts, about addresses and about whole domains. Their number is limited.
+//!
+//! An answer is stored for as much as it covers: one address, a domain that accepts any local part,
+//! or a domain that refuses a reverse-path. A lookup tries the answers about the domain first.
+//! Entries expire by the wall clock, because they are kept over restarts.
 
 use std::{io, path::Path, time::Duration};
 
@@ -62,6 +66,7 @@ struct Entry {
     until: u64,
 }
 
+/// A line of the file of earlier versions.
 #[derive(Serialize, Deserialize)]
 struct Line {
     key: String,

@@ -119,6 +119,7 @@ impl Callouts for CalloutClient {
         if !is_sendable(question.address) || !is_sendable(question.reverse_path) {
             return Answer::No("the address cannot be written in SMTP".to_owned());
         }
+
         let key = Key::new(question.address, question.reverse_path);
         if !question.options.no_cache
             && let Some(reply) = self.cache.get(&key, self.clock.now())
@@ -127,6 +128,7 @@ impl Callouts for CalloutClient {
             count_callout(&answer, true);
             return answer;
         }
+
         let time = question.options.command_timeout;
         let maxwait = question.options.maxwait.unwrap_or(time * 4);
         // Boxed, so that answers from the cache do not pay for the size of this future.
@@ -312,6 +314,8 @@ impl CalloutClient {
         (rival, raced, permit)
     }
 
+    /// Asks one host over an idle session, or over a new one if that gives no answer. A host that
+    /// cannot be reached is marked as down.
     async fn ask_host(
         &self,
         question: &CalloutRequest<'_>,
@@ -330,6 +334,7 @@ impl CalloutClient {
             Ok(connection) => connection,
             Err(error) => return HostOutcome::deferral(host, &error.to_string()),
         };
+
         // Number of transactions that a session had carried when the host accepted no more over it.
         let mut limit = None;
         if let Some(session) = self.pool.take(&connection).await {
@@ -342,6 +347,7 @@ impl CalloutClient {
                 Err(CalloutError::Session(_) | CalloutError::Plaintext(_)) => {}
             }
         }
+
         let connect = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
         let remote = RemoteServer {
             connection: &connection,
@@ -393,6 +399,7 @@ impl CalloutClient {
         }
     }
 
+    /// Asks about the address, and then returns the session to the pool or ends it.
     async fn run_dialogue(
         &self,
         mut session: Session,

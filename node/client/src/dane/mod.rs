@@ -1,4 +1,9 @@
 //! Verifies servers by their TLSA records (DANE, RFC 7672).
+//!
+//! A record's *usage* says whether it describes the server's certificate (DANE-EE) or an authority
+//! (DANE-TA). Its *selector* chooses the whole certificate or only the key, and its *matching type*
+//! whether it has those bytes or their digest. A match with DANE-EE is enough. With DANE-TA, the
+//! chain must lead to that authority, and the certificate must name the server.
 
 mod chain;
 
@@ -23,6 +28,15 @@ use super::signature;
 const DANE_TA: u8 = 2;
 const DANE_EE: u8 = 3;
 
+/// Selectors (RFC 7218 §2.2).
+const SELECT_CERTIFICATE: u8 = 0;
+const SELECT_KEY: u8 = 1;
+
+/// Matching types (RFC 7218 §2.3).
+const MATCH_FULL: u8 = 0;
+const MATCH_SHA256: u8 = 1;
+const MATCH_SHA512: u8 = 2;
+
 /// The error for a server whose certificates match no record.
 pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerificationFailure;
 
@@ -31,12 +45,14 @@ pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerif
 pub fn is_usable(record: &Tlsa) -> bool {
     let is_well_formed = match record.matching {
         // Both a certificate and a public key are one DER sequence.
-        0 => Sequence::from_der(&record.data).is_ok_and(|(rest, _)| rest.is_empty()),
-        1 => record.data.len() == SHA256.output_len(),
-        2 => record.data.len() == SHA512.output_len(),
+        MATCH_FULL => Sequence::from_der(&record.data).is_ok_and(|(rest, _)| rest.is_empty()),
+        MATCH_SHA256 => record.data.len() == SHA256.output_len(),
+        MATCH_SHA512 => record.data.len() == SHA512.output_len(),
         _ => false,
     };
-    matches!(record.usage, DANE_TA | DANE_EE) && record.selector <= 1 && is_well_formed
+    matches!(record.usage, DANE_TA | DANE_EE)
+        && matches!(record.selector, SELECT_CERTIFICATE | SELECT_KEY)
+        && is_well_formed
 }
 
 /// Whether a record names a CA, so that the names in the server's certificate count.
@@ -53,7 +69,7 @@ pub fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
             continue;
         }
         let is_displaced =
-            record.matching == 1 && has_sha512(records, record.usage, record.selector);
+            record.matching == MATCH_SHA256 && has_sha512(records, record.usage, record.selector);
         if !is_displaced {
             decisive.push(record.clone());
         }
@@ -62,17 +78,17 @@ pub fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
 }
 
 fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
-    records
-        .iter()
-        .any(|it| (it.usage, it.selector, it.matching) == (usage, selector, 2) && is_usable(it))
+    records.iter().any(|it| {
+        (it.usage, it.selector, it.matching) == (usage, selector, MATCH_SHA512) && is_usable(it)
+    })
 }
 
 /// Whether all senders that use DANE would accept a server with this chain.
 pub fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
-    let Some((own, issuers)) = chain.split_first() else { return false };
+    let Some((end_entity, issuers)) = chain.split_first() else { return false };
     let Ok(name) = ServerName::try_from(&*dane.base) else { return false };
     let dane = Dane { records: decisive_records(&dane.records), ..dane.clone() };
-    TlsaVerifier(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
+    TlsaVerifier(dane).verify_server_cert(end_entity, issuers, &name, &[], now).is_ok()
 }
 
 /// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
@@ -83,10 +99,13 @@ pub fn record_for(certificate: &[u8]) -> Option<Tlsa> {
 /// Like [`record_for`], with a digest that counts beside the `published` records.
 pub fn record_with_published_digest(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
     let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
-    let (matching, algorithm) =
-        if has_sha512(published, DANE_EE, 1) { (2, &SHA512) } else { (1, &SHA256) };
+    let (matching, algorithm) = if has_sha512(published, DANE_EE, SELECT_KEY) {
+        (MATCH_SHA512, &SHA512)
+    } else {
+        (MATCH_SHA256, &SHA256)
+    };
     let data = digest(algorithm, key).as_ref().to_vec();
-    Some(Tlsa { usage: DANE_EE, selector: 1, matching, data })
+    Some(Tlsa { usage: DANE_EE, selector: SELECT_KEY, matching, data })
 }
 
 /// Accepts certificates that match one of the records. The server must have the key.
@@ -95,22 +114,22 @@ pub(super) struct TlsaVerifier(pub(super) Dane);
 
 /// Whether a certificate is the one in a record.
 fn matches_record(record: &Tlsa, certificate: &[u8]) -> bool {
-    let content = if record.selector == 0 {
+    let content = if record.selector == SELECT_CERTIFICATE {
         certificate
     } else {
         let Ok(parsed) = signature::parse(certificate) else { return false };
         parsed.tbs_certificate.subject_pki.raw
     };
     match record.matching {
-        0 => content == record.data,
-        1 => digest(&SHA256, content).as_ref() == record.data,
-        2 => digest(&SHA512, content).as_ref() == record.data,
+        MATCH_FULL => content == record.data,
+        MATCH_SHA256 => digest(&SHA256, content).as_ref() == record.data,
+        MATCH_SHA512 => digest(&SHA512, content).as_ref() == record.data,
         _ => false,
     }
 }
 
 impl TlsaVerifier {
-    fn of_usage(&self, usage: u8) -> impl Iterator<Item = &Tlsa> {
+    fn usable_records(&self, usage: u8) -> impl Iterator<Item = &Tlsa> {
         self.0.records.iter().filter(move |record| record.usage == usage && is_usable(record))
     }
 
@@ -118,13 +137,13 @@ impl TlsaVerifier {
     fn authorities<'a>(&'a self, chain: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
         let mut authorities = Vec::new();
         // A server need not send an authority whose whole certificate is in the record.
-        for record in self.of_usage(DANE_TA) {
-            if record.selector == 0 && record.matching == 0 {
+        for record in self.usable_records(DANE_TA) {
+            if record.selector == SELECT_CERTIFICATE && record.matching == MATCH_FULL {
                 authorities.push(&*record.data);
             }
         }
         for certificate in chain {
-            if self.of_usage(DANE_TA).any(|record| matches_record(record, certificate)) {
+            if self.usable_records(DANE_TA).any(|record| matches_record(record, certificate)) {
                 authorities.push(&**certificate);
             }
         }
@@ -134,13 +153,14 @@ impl TlsaVerifier {
     /// Verifies that a certificate has one of the server's names (RFC 7672 §3.2.2, §3.2.3).
     fn verify_name<'a>(
         &self,
-        own: &X509Certificate<'_>,
+        end_entity: &X509Certificate<'_>,
         mut issuers: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), CertificateError> {
-        let mut presented = alternative_names(own)?;
+        let mut presented = alternative_names(end_entity)?;
         // The verification of the chain applies name constraints only to alternative names.
         if presented.is_empty() && !issuers.any(may_constrain_names) {
-            presented.extend(own.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
+            presented
+                .extend(end_entity.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
         }
         for name in std::iter::once(&self.0.base).chain(&self.0.domains) {
             if presented.iter().any(|pattern| name_matches_host(pattern, name)) {
@@ -152,9 +172,9 @@ impl TlsaVerifier {
 }
 
 pub(super) fn alternative_names<'a>(
-    own: &'a X509Certificate<'_>,
+    end_entity: &'a X509Certificate<'_>,
 ) -> Result<Vec<&'a str>, CertificateError> {
-    let extension = own.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
+    let extension = end_entity.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
     let Some(extension) = extension.map_err(|_| CertificateError::BadEncoding)? else {
         return Ok(Vec::new());
     };
@@ -185,47 +205,47 @@ fn name_matches_host(pattern: &str, host: &str) -> bool {
 /// Verifies a certificate of version 1, for which rustls builds no chain. One of the authorities
 /// must have signed it directly.
 fn verify_version_1(
-    own: &X509Certificate<'_>,
+    end_entity: &X509Certificate<'_>,
     authorities: &[&[u8]],
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let is_signed = authorities.iter().any(|authority| is_signed_by(own, authority));
+    let is_signed = authorities.iter().any(|authority| is_signed_by(end_entity, authority));
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if !is_signed {
         Err(CertificateError::UnknownIssuer)
-    } else if now < own.validity().not_before.timestamp() {
+    } else if now < end_entity.validity().not_before.timestamp() {
         Err(CertificateError::NotValidYet)
-    } else if now > own.validity().not_after.timestamp() {
+    } else if now > end_entity.validity().not_after.timestamp() {
         Err(CertificateError::Expired)
     } else {
         Ok(())
     }
 }
 
-fn is_signed_by(own: &X509Certificate<'_>, authority: &[u8]) -> bool {
+fn is_signed_by(end_entity: &X509Certificate<'_>, authority: &[u8]) -> bool {
     let Ok(issuer) = signature::parse(authority) else { return false };
-    issuer.subject().as_raw() == own.issuer().as_raw()
-        && signature::verify_certificate(own, &issuer).is_ok()
+    issuer.subject().as_raw() == end_entity.issuer().as_raw()
+        && signature::verify_certificate(end_entity, &issuer).is_ok()
 }
 
 impl ServerCertVerifier for TlsaVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // Neither the name nor the dates in the certificate count (RFC 7672 §3.1.1).
-        if self.of_usage(DANE_EE).any(|record| matches_record(record, own)) {
+        if self.usable_records(DANE_EE).any(|record| matches_record(record, end_entity)) {
             return Ok(ServerCertVerified::assertion());
         }
         let authorities = self.authorities(chain);
         if authorities.is_empty() {
             return Err(NO_MATCH.into());
         }
-        let parsed = signature::parse(own)?;
+        let parsed = signature::parse(end_entity)?;
         if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
             verify_version_1(&parsed, &authorities, now)?;
         } else {

@@ -69,6 +69,7 @@ impl HttpsFetcher {
         })
     }
 
+    /// Returns all ways to a server, in the order in which they are tried.
     async fn routes(&self, url: &Url, deadline: Instant) -> Result<Vec<Route<'_>>, FetchError> {
         let Some(proxy) = self.proxy.as_deref().filter(|proxy| proxy.is_used_for(url)) else {
             let addresses = self.allowed_addresses(url, deadline).await?;
@@ -92,6 +93,7 @@ impl HttpsFetcher {
         Ok(routes)
     }
 
+    /// Opens the stream of a route, still without TLS.
     async fn open(
         &self,
         url: &Url,
@@ -125,6 +127,7 @@ impl HttpsFetcher {
         })
     }
 
+    /// Starts TLS on a stream, and HTTP/1.1 on top of that.
     async fn tls_handshake(
         &self,
         stream: Box<dyn Stream>,
@@ -150,6 +153,7 @@ impl HttpsFetcher {
         Ok(Connection { sender, _task: task })
     }
 
+    /// Returns the addresses that this fetcher may connect to, with the IP families interleaved.
     async fn allowed_addresses(
         &self,
         url: &Url,

@@ -1,6 +1,9 @@
 //! MTA-STS (RFC 8461): domains publish by which names and certificates their servers are recognized, so
 //! that nobody can read or redirect mail on its way.
 //!
+//! A domain announces the *id* of its current policy in a TXT record. If the cache lacks a valid
+//! policy with that id, its file is fetched over HTTPS, one fetch at a time for each domain.
+//!
 //! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes tell
 //! each other about them.
 
@@ -188,16 +191,18 @@ impl StsPolicies {
         let records = self.0.dns.texts(&["_mta-sts.", domain].concat()).await;
         let id = records.as_deref().ok().and_then(policy::id);
         if let Some(id) = &id
-            && self.is_new(domain, id)
+            && self.needs_fetch(domain, id)
         {
             let fetching = self.update_entry(domain, |known| Arc::clone(&known.fetch_lock));
-            let _one = fetching.lock().await;
-            if self.is_new(domain, id)
+            let _fetch_guard = fetching.lock().await;
+            // Another task may have fetched it while this one waited for the lock.
+            if self.needs_fetch(domain, id)
                 && let Err(why) = Box::pin(self.fetch(domain, id)).await
             {
                 tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
             }
         }
+
         let now = self.now();
         let mut known = self.lock();
         let Some(known) = known.get_mut(domain) else {
@@ -248,7 +253,7 @@ impl StsPolicies {
     }
 
     /// Whether the policy with this id should be fetched.
-    fn is_new(&self, domain: &str, id: &str) -> bool {
+    fn needs_fetch(&self, domain: &str, id: &str) -> bool {
         let now = self.0.clock.now();
         let known = self.lock();
         let Some(known) = known.get(domain) else { return true };
