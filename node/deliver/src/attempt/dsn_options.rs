@@ -1,5 +1,9 @@
 //! How the sender's request for notifications follows a recipient through aliases (RFC 3461 §5.2.7).
-//! Pure.
+//!
+//! The sender knows a recipient by its *given* address, which may lead to several *final* ones.
+//! Reports use the given address, so that they reveal neither the members of an alias nor blind
+//! copies. A list with `errors-to` starts afresh: its owner gets the reports, and they name the
+//! members. Throughout, `number` is the index of a recipient in the queued message.
 
 use ppsw_base::Recipient;
 use ppsw_client::envelope::Rcpt;
@@ -144,6 +148,7 @@ pub(crate) fn target_for_success_report(
         return None;
     }
     let visible = targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
+    // Prefer the recipient's own address, and then one that is not a copy.
     let (index, chosen) = visible.min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
     let has_others = !is_unchanged(chosen)
         && targets.iter().any(|it| !it.is_blind && it.address != chosen.address);

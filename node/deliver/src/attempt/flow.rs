@@ -1,4 +1,8 @@
 //! Finds out what the answers of an attempt say about their next hops, for the verdict on the flow of mail.
+//!
+//! The cluster warns operators when mail to a next hop stops flowing, but one bad message must not
+//! raise that alarm. So each failure becomes an [`Obstacle`] with a [`Blame`], which says whether
+//! the message, the mailbox or the whole hop is at fault. Successes show that a hop works.
 
 use ppsw_base::{Blame, HopKind, NextHop, Obstacle, Owner, Status, TlsDemand};
 use ppsw_client::envelope::{DeliveryAnswer, RecipientResult};
@@ -85,8 +89,10 @@ impl AttemptContext<'_> {
         address: &Address,
         sent: &DeliveryAnswer,
     ) -> Option<Blame> {
+        if destination.protocol == Protocol::List {
+            return None;
+        }
         let (why, cause) = match &sent.answer {
-            _ if destination.protocol == Protocol::List => return None,
             RecipientResult::Deferred { why, cause, .. } => (why, Some(*cause)),
             RecipientResult::Failed(why) if !destination.client.is_content_filter => (why, None),
             _ => return None,
@@ -102,6 +108,7 @@ impl AttemptContext<'_> {
                 _ => Blame::Message,
             });
         };
+
         let codes @ (subject, _) = reply.status.subject_and_detail();
         let is_temporary = reply.code < 500;
         Some(match reply.step {
@@ -117,6 +124,7 @@ impl AttemptContext<'_> {
         })
     }
 
+    /// Whether an address is in our own domains, and was accepted for the account of a user.
     fn is_known_mailbox(&self, address: &Address) -> bool {
         let mut recipients = address.recipients.iter();
         let is_account = recipients.any(|number| {

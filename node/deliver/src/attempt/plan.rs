@@ -1,5 +1,13 @@
-//! Plan of one round of an attempt: the route of each address that is due, the transactions that result, and the
-//! expansions that must be recorded first.
+//! Turns the routes of the recipients that are due into the plan for one round of an attempt.
+//!
+//! A *recipient* is an entry of the queued message. Routing leads it to one or more *targets*, as
+//! with an alias. Each target has a *key*, under which the queue remembers that it is finished.
+//! [`plan`] skips the targets that are finished or not due, and sorts the others into three kinds:
+//!
+//! * Addresses with a destination are grouped into [`Delivery`]s, one for each transaction.
+//! * Addresses that routing has failed or deferred become [`UnsentAddress`]es.
+//! * *Expansions* add their members to the message as new recipients. They are recorded in the
+//!   queue before anything is sent.
 
 use std::{
     borrow::Cow,
@@ -51,6 +59,7 @@ pub(crate) struct Plan {
     pub(crate) keys_by_recipient: BTreeMap<u32, Vec<String>>,
     /// Keys that have the message through any of its recipients.
     pub(crate) delivered_keys: HashSet<String>,
+    /// The addresses that must not fail during the grace period after a change of the policy.
     pub(crate) protected: Option<ProtectedAddresses>,
 }
 
@@ -58,6 +67,7 @@ pub(crate) struct Plan {
 pub(crate) struct Routed {
     pub(crate) at: UnixMs,
     pub(crate) recipients: Vec<u32>,
+    /// The targets of each of `recipients`, in the same order.
     pub(crate) targets: Vec<Vec<Target>>,
     /// If false, slow lookups were given up, so each recipient may have further addresses.
     pub(crate) is_whole: bool,
@@ -103,6 +113,7 @@ pub(crate) struct Address {
     pub(crate) key: String,
     /// Indexes of recipients; never empty.
     pub(crate) recipients: Vec<u32>,
+    /// The addresses through which routing has reached this one, such as aliases.
     pub(crate) parents: Vec<String>,
     /// Receives bounces; empty: nobody does.
     pub(crate) return_path: String,
@@ -214,6 +225,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
     if routing.grace_rule().is_some() {
         plan.protected = routing.protected_addresses(message, &due).await;
     }
+
     let mut deliveries = DeliveryGrouper::default();
     let mut expanded = Expansions::new(message);
     let mut next_sender = NextSender::new(message, routing);
@@ -226,9 +238,10 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             let keys = targets.iter().map(Target::key).collect();
             plan.keys_by_recipient.insert(recipient_index, keys);
         }
+
         let alias_size = targets.len();
         let has_several = has_sibling_addresses(message, recipient_index, &targets);
-        let onward = NextHopDsn { message, routing, path, recipient_index, has_several };
+        let next_hop_dsn = NextHopDsn { message, routing, path, recipient_index, has_several };
         let confirming = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
             let confirmed = match confirming {
@@ -241,6 +254,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             if is_finished || schedule.due > at {
                 continue;
             }
+
+            // An expansion that is too large for the message goes on as a deferred address.
             let return_path = return_path(message, recipient_index, &target);
             let target = match target {
                 Target {
@@ -266,7 +281,9 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
                 }
                 target => target,
             };
-            let (address, result) = planned_address(onward, target, key, return_path, confirmed);
+
+            let (address, result) =
+                planned_address(next_hop_dsn, target, key, return_path, confirmed);
             let address = Address { alias_size, schedule, ..address };
             let (text, is_permanent) = match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
@@ -288,6 +305,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
                 RouteResult::Defer(text) => (text, false),
                 RouteResult::Expand(_) => continue,
             };
+
             let (status, text) = Status::split(&text);
             let decision = if is_permanent {
                 UnsentReason::Failed(status)
@@ -297,6 +315,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             plan.unsent.push(UnsentAddress { address, text: text.to_owned(), decision });
         }
     }
+
     if !is_whole {
         // Only the whole plan can tell what is really deferred.
         plan.unsent.clear();
@@ -350,6 +369,7 @@ fn has_delivered_own_address(attempt: &RecipientEntry) -> bool {
 /// Groups addresses by destination and sender, each address once.
 #[derive(Default)]
 struct DeliveryGrouper {
+    /// The addresses of each delivery.
     list: Vec<Vec<Address>>,
     /// By sender and destination: the index of the delivery.
     by_destination: BTreeMap<(String, Box<Destination>), usize>,
@@ -375,6 +395,7 @@ impl DeliveryGrouper {
             known.alias_size = known.alias_size.max(address.alias_size);
             return;
         }
+
         let place = (address.sender().to_owned(), destination);
         let delivery = *self.by_destination.entry(place).or_insert(self.list.len());
         if delivery == self.list.len() {
@@ -393,16 +414,16 @@ impl DeliveryGrouper {
         for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
             // A program gets one address at a time, as in Exim, because its environment names the
             // address.
-            let most = match destination.program {
+            let recipients_max = match destination.program {
                 Some(_) => 1,
                 None if destination.protocol == Protocol::List => 1,
                 None => destination.client.max_recipients.max(1).into(),
             };
             let mut rest = addresses.into_iter();
-            while rest.len() > most {
+            while rest.len() > recipients_max {
                 let destination = (*destination).clone();
                 let return_path = return_path.clone();
-                let addresses = rest.by_ref().take(most).collect();
+                let addresses = rest.by_ref().take(recipients_max).collect();
                 let final_dot = FinalDot::default();
                 deliveries.push(Delivery { destination, return_path, addresses, ret, final_dot });
             }
@@ -432,15 +453,29 @@ impl<'a> Expansions<'a> {
     fn new(message: &'a QueuedMessage) -> Self {
         let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
         let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
-        let existing_addresses = HashSet::new();
-        let now = HashSet::new();
         Self {
             message,
-            existing_addresses,
-            newly_expanded: now,
+            existing_addresses: HashSet::new(),
+            newly_expanded: HashSet::new(),
             recipient_count: message.recipients.len(),
             bytes,
         }
+    }
+
+    /// Returns the keys of an expanded address and of all addresses that have led to it.
+    fn ancestor_keys(&self, from: &Expansion, parent: Option<&Recipient>) -> HashSet<String> {
+        let mut keys = HashSet::new();
+        for ancestor in self.message.ancestors(from.recipient) {
+            keys.insert(canonical_key(ancestor));
+        }
+        for address in &from.parents {
+            keys.insert(canonical_key(address));
+        }
+        keys.insert(canonical_key(&from.address));
+        if let Some(parent) = parent {
+            keys.insert(canonical_key(&parent.address));
+        }
+        keys
     }
 
     /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
@@ -464,27 +499,18 @@ impl<'a> Expansions<'a> {
                 .map(|a| canonical_key(&a.recipient.address))
                 .collect();
         }
+
         // An expansion may contain the address that it came from, or an ancestor. Keep these
         // although they are known: they still need a route.
         let number = from.recipient;
         let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
-        let mut own = HashSet::new();
-        for ancestor in self.message.ancestors(number) {
-            own.insert(canonical_key(ancestor));
-        }
-        for address in &from.parents {
-            own.insert(canonical_key(address));
-        }
-        own.insert(canonical_key(&from.address));
-        if let Some(parent) = parent {
-            own.insert(canonical_key(&parent.address));
-        }
+        let ancestors = self.ancestor_keys(&from, parent);
         let mut seen = HashSet::new();
         let mut new = Vec::new();
         for address in into {
             let key = canonical_key(&address);
             if seen.insert(key.clone())
-                && (own.contains(&key) || self.existing_addresses.insert(key))
+                && (ancestors.contains(&key) || self.existing_addresses.insert(key))
             {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
                 let inherited = if from.errors_to.is_none() { parent } else { None };
@@ -499,6 +525,7 @@ impl<'a> Expansions<'a> {
                 });
             }
         }
+
         let mut bytes = self.bytes;
         for to in &new {
             bytes += to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD;
@@ -514,6 +541,7 @@ impl<'a> Expansions<'a> {
             );
             return Err((from, why));
         }
+
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
         self.bytes = bytes;
         self.recipient_count = count;
@@ -549,23 +577,24 @@ fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String 
     }
 }
 
+/// Splits a target into its address and its route. The caller sets `alias_size` and `schedule`.
 fn planned_address(
-    onward: NextHopDsn<'_>,
+    next_hop_dsn: NextHopDsn<'_>,
     target: Target,
     key: String,
     return_path: String,
     confirmed: Option<SuccessRecipient>,
 ) -> (Address, RouteResult) {
     let address = Address {
-        rcpt: onward.rcpt_for(&target, &return_path, confirmed),
+        rcpt: next_hop_dsn.rcpt_for(&target, &return_path, confirmed),
         key,
-        recipients: vec![onward.recipient_index],
+        recipients: vec![next_hop_dsn.recipient_index],
         parents: target.parents,
         return_path,
         tagged_sender: None,
         is_blind: target.is_blind,
         success_recipients: Vec::from_iter(confirmed),
-        has_sibling_addresses: onward.has_several,
+        has_sibling_addresses: next_hop_dsn.has_several,
         alias_size: 1,
         schedule: Schedule::default(),
     };

@@ -1,4 +1,9 @@
 //! Routes the addresses that are due, records their expansions, and admits them as a round.
+//!
+//! An *expansion* adds the members of a list to the message, which must then be routed again.
+//! Once a plan has none left, it is *admitted*: it loses the addresses that other rounds are working
+//! on, and is registered with the running attempt. So that one slow lookup does not delay all
+//! addresses, a second routing with a time limit may start a round for those that it can resolve.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -102,6 +107,7 @@ impl Attempt<'_> {
             ledger.is_message_stale = false;
             return Ok(None);
         }
+
         plan.subtract(&self.busy_keys());
         context.deps.loops.fail_looping_addresses(replica, &message, &mut plan).await;
         defer_suspended(context, &mut plan);
@@ -109,6 +115,7 @@ impl Attempt<'_> {
             running.cancel(self.now());
             return Err(AttemptEnd::Done);
         }
+
         if let Some(next_due) = first_due_after(&message, plan.routed_at) {
             running.review_by(next_due);
         }
@@ -139,6 +146,7 @@ impl Attempt<'_> {
         due
     }
 
+    /// Records expansions in the queue. An error says how the attempt must end.
     async fn expand(
         &self,
         message: &Arc<QueuedMessage>,

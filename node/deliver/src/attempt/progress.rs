@@ -1,5 +1,10 @@
 //! Runs the transactions of a round and collects their answers. Results are recorded while other transactions go on, so
 //! that a crash repeats only what was in progress, and a deferred address is retried in its own time.
+//!
+//! [`transmit`] is an event loop. Each transaction that ends adds its results to a [`Progress`].
+//! After a pause for gathering more, they are written to the queue as a *partial outcome*, one at a
+//! time. Results that need a report to the sender are gathered for longer than *plain* ones, so
+//! that one bounce names them all. The caller records whatever remains at the end.
 
 use std::{
     future::pending,
@@ -82,6 +87,7 @@ impl Progress {
         (self.unrecorded, self.waiting_deliveries)
     }
 
+    /// Adds results, and starts the time of gathering for their kinds if it is not running yet.
     fn add(&mut self, attempted: &AttemptContext<'_>, results: Vec<AddressResult>, now: Instant) {
         for result in &results {
             let is_reported = needs_report(attempted, result);
@@ -100,7 +106,7 @@ impl Progress {
         }
     }
 
-    /// Takes the results for a partial outcome.
+    /// Takes the plain results for a partial outcome, and with `with_reported` also the others.
     pub(super) fn take(
         &mut self,
         attempted: &AttemptContext<'_>,
@@ -153,6 +159,7 @@ pub(super) async fn transmit(
         let attempted = context.attempt_context(message, routing);
         progress.add(&attempted, decided_results(&attempted, plan), clock.instant());
     }
+
     let mut unended = plan.deliveries.len();
     let transactions = Transactions {
         attempt,
@@ -172,6 +179,7 @@ pub(super) async fn transmit(
         progress.keep(results);
         return progress;
     }
+
     let mut turns = TransactionOrder::new(&plan.deliveries);
     let mut steps = Steps::new();
     transactions.start_next(&mut turns, &steps);
@@ -242,6 +250,7 @@ struct Transactions<'a> {
     cancellation: &'a CancellationToken,
     signatures: Signatures,
     wait_budget: WaitBudget<'a>,
+    /// The result of writing the attempt mark, which the transactions of a round do only once.
     is_marked: OnceCell<bool>,
 }
 
@@ -303,7 +312,7 @@ fn free_fenced(
 
 /// Results of the addresses that routing itself decided.
 fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressResult> {
-    let mut out = Vec::new();
+    let mut results = Vec::new();
     for decided in &plan.unsent {
         let text = decided.text.clone();
         let (answer, status) = match decided.decision {
@@ -331,11 +340,12 @@ fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressRe
         if matches!(decided.decision, UnsentReason::Deferred(_)) {
             result.obstacle = attempted.routing_obstacle(&result);
         }
-        out.push(AddressResult { began: Some(plan.routed_at), ..result });
+        results.push(AddressResult { began: Some(plan.routed_at), ..result });
     }
-    out
+    results
 }
 
+/// Applies the retry rules to the answers of a transaction, and counts the results in the metrics.
 fn sent_results(
     attempted: &AttemptContext<'_>,
     plan: &Plan,
@@ -343,8 +353,8 @@ fn sent_results(
     sent: Vec<DeliveryAnswer>,
     began: UnixMs,
 ) -> Vec<AddressResult> {
-    let mut out = Vec::with_capacity(sent.len());
-    let mut further = false;
+    let mut results = Vec::with_capacity(sent.len());
+    let mut has_earlier_delivery = false;
     for (address, sent) in delivery.addresses.iter().zip(sent) {
         let transport = match delivery.destination.protocol {
             Protocol::Smtp => "smtp",
@@ -361,6 +371,7 @@ fn sent_results(
             }
             _ => None,
         };
+
         let blame = attempted.blame(&delivery.destination, address, &sent);
         let judgement = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
         let Some(judgement) = judgement else { continue };
@@ -372,11 +383,13 @@ fn sent_results(
         {
             judgement.reason = Reason::Unreached { status };
         }
+
         count_result(&judgement.verdict, transport);
         if sent.host.is_some() || is_local {
             histogram!("ppsw_delivery_seconds", "transport" => transport)
                 .record(sent.duration.as_secs_f64());
         }
+
         let delivered = judgement.verdict == AddressStatus::Delivered;
         let mut success_report = None;
         if !sent.sends_dsn {
@@ -389,7 +402,7 @@ fn sent_results(
             host: sent.host,
             began: Some(began),
             duration: sent.duration,
-            shares_transaction: delivered && further,
+            shares_transaction: delivered && has_earlier_delivery,
             success_report,
             encryption: sent.encryption,
             program_output: sent.program_output,
@@ -398,14 +411,14 @@ fn sent_results(
         };
         result.obstacle =
             blame.map(|it| attempted.obstacle(Some(&delivery.destination), &result, it));
-        out.push(result);
-        further |= delivered;
+        results.push(result);
+        has_earlier_delivery |= delivered;
     }
-    out
+    results
 }
 
-/// Number of attempts by result since the start of this process: the same as the counter below, for
-/// the node's own status.
+/// The numbers of delivered, deferred and failed addresses since the start of this process, in this
+/// order. They mirror the counter below, for the node's own status.
 static TOTALS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 
 /// Returns the results of all attempts since this process started.

@@ -1,4 +1,9 @@
 //! Records the results of a round, while it runs and at its end.
+//!
+//! Results go into the partition's log as an *outcome*, together with the reports that they cause.
+//! All outcomes but the last of an attempt are *partial*. The last removes the *attempt mark*, which
+//! tells a new leader that a delivery may be in progress. Rounds can overlap, so each holds the
+//! lock of the [`Ledger`] while it records.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -133,6 +138,7 @@ impl Attempt<'_> {
         if moment != Moment::DuringRound {
             context.log(&attempted, results);
         }
+
         let mut outcome = outcome_of(message.id, results);
         ledger.conclude(&message, &mut outcome);
         // After a handover, the mark belongs to the attempts of the new leader.
@@ -147,11 +153,13 @@ impl Attempt<'_> {
         if is_empty && !has_mark_to_remove {
             return Ok(());
         }
+
         let reported = context.add_reports(replica, &attempted, results, &mut outcome).await;
         reported.map_err(|why| OutcomeNotRecorded::Refused(why.to_string()))?;
         let is_complete = completes(&message, &outcome);
         let created = outcome.creates.clone();
         record(replica, &*context.deps.forward, outcome).await?;
+
         if moment == Moment::DuringRound {
             context.log(&attempted, results);
         }

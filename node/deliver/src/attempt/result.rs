@@ -1,4 +1,10 @@
 //! Judges the answers of an attempt by the retry rules.
+//!
+//! An answer from a host or from routing becomes a [`RetryDecision`]: delivered, failed, or
+//! deferred until a certain time. A temporary error becomes a failure when its retry rule has run
+//! out. Conversely, a failure is postponed while soft bounce is on, while this node stands in for
+//! another, for a young bounce, and during the grace period after a change of the policy.
+//! An [`AddressResult`] adds the facts that the queue, the mail log and reports need.
 
 use std::{sync::Arc, time::Duration};
 
@@ -218,6 +224,7 @@ impl AttemptContext<'_> {
         let error = DeliveryError { cause, mx };
         let remote_status = answer.diagnostic().and_then(|why| why.status);
         let reply = answer.diagnostic().and_then(|why| why.reply.clone());
+
         let reason = match (&answer, status) {
             (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
                 Reason::Suspended { rule: *rule }
@@ -228,6 +235,7 @@ impl AttemptContext<'_> {
             }
             (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
         };
+
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
             RecipientResult::Delivered(what) => {
@@ -264,28 +272,40 @@ impl AttemptContext<'_> {
                 }
             }
         };
+
         let judged = RetryDecision { verdict, text: printable(&text), status, reason, reply };
         if judged.verdict != AddressStatus::Failed {
             return Some(judged);
         }
+        Some(self.postpone_failure(judged, address, &error))
+    }
+
+    /// Returns a deferral if the address must not fail yet, and otherwise the failure itself.
+    fn postpone_failure(
+        &self,
+        failure: RetryDecision,
+        address: &Address,
+        error: &DeliveryError,
+    ) -> RetryDecision {
         if self.soft_bounces() {
-            let wait = self.retry_wait(address, &error).unwrap_or_default();
-            return Some(self.defer_instead_of_failing(judged, wait.max(SOFTENED_RETRY)));
+            let wait = self.retry_wait(address, error).unwrap_or_default();
+            return self.defer_instead_of_failing(failure, wait.max(SOFTENED_RETRY));
         }
-        if let Some(wait) = self.retry_wait(address, &error)
+        if let Some(wait) = self.retry_wait(address, error)
             && self.is_standing_in()
         {
-            return Some(self.defer_instead_of_failing(judged, wait));
+            return self.defer_instead_of_failing(failure, wait);
         }
+
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
         if self.is_bounce() && self.known_age() < ignored_until {
             // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
             // such a bounce until `auto_thaw`, and drops it when it is too old.
             let left = ignored_until.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
-            return Some(RetryDecision { verdict: self.retry_after(wait), ..judged });
+            return RetryDecision { verdict: self.retry_after(wait), ..failure };
         }
-        Some(judged)
+        failure
     }
 
     /// Turns a failure into a suspension, if the grace period after a push protects the address.

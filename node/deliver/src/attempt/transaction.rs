@@ -1,4 +1,9 @@
 //! One transaction of an attempt, from the wait for its destination to the answers.
+//!
+//! [`run`] waits for a permit from the queue of the destination, makes the copy of the message for
+//! this delivery, and hands it to a program, a mailing list or the SMTP client. It then reports the
+//! answers to that queue, which may slow down. The *fence* breaks when this node may no longer
+//! deliver the message, and addresses that are stopped by it get the answer `Fenced`.
 
 use std::{pin::pin, sync::Mutex};
 
@@ -64,6 +69,7 @@ pub(crate) async fn run(
     if fence.cancellation.is_cancelled() || is_suspended(context, delivery) {
         return unsent_result(delivery, &RecipientResult::Fenced, clock.now());
     }
+
     let destination = &delivery.destination;
     let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
     let limits = &routing.options().destinations;
@@ -83,18 +89,19 @@ pub(crate) async fn run(
         () = fence.broken() => return unsent_result(delivery, &RecipientResult::Fenced, clock.now()),
     };
     let Some(permit) = entered else { return TransactionResult::Waiting };
+
     let _running = wait_budget.count_running();
     let began = clock.now();
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
-    let turn = (&permit, is_own);
-    let mut result = send_copy(outgoing, fence, signatures, turn).await;
+    let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
     // A message must not bounce because a banner or a disclaimer has made it too large.
     if result.as_ref().is_ok_and(|sent| sent.has_addition && sent.answers.iter().all(is_too_large))
     {
         delivery.final_dot.note_answer();
         let outgoing = Outgoing { was_too_large: true, ..outgoing };
-        result = Box::pin(send_copy(outgoing, fence, signatures, turn)).await;
+        result = Box::pin(send_copy(outgoing, fence, signatures, &permit, is_own)).await;
     }
+
     let mut sent = match result {
         Ok(sent) => sent.answers,
         Err(answer) => return unsent_result(delivery, &answer, began),
@@ -117,7 +124,8 @@ async fn send_copy(
     outgoing: Outgoing<'_>,
     fence: Lease<'_>,
     signatures: &Signatures,
-    turn: (&Permit<'_>, bool),
+    permit: &Permit<'_>,
+    is_own: bool,
 ) -> Result<SentCopy, RecipientResult> {
     let Outgoing { context, replica, message, routing, delivery, .. } = outgoing;
     let destination = &delivery.destination;
@@ -129,6 +137,7 @@ async fn send_copy(
     if !fence.holds() {
         return Err(RecipientResult::Fenced);
     }
+
     let mut copy = copy.map_err(|error| RecipientResult::Unread(error.to_string()))?;
     copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
     // The filter can return the message as long as the ticket lives.
@@ -140,6 +149,7 @@ async fn send_copy(
             context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
         copy.fields = ticket.field(&context.deps.own_hostname).into();
     }
+
     // The transports are boxed, so that a transaction that has to wait does not pay for their size.
     let answers = match &destination.program {
         Some(program) => {
@@ -161,7 +171,7 @@ async fn send_copy(
                 delivery,
                 recorded_addresses: recorded,
             };
-            Box::pin(send_to_hosts(context, &fence, turn, &copy)).await
+            Box::pin(send_to_hosts(context, &fence, permit, is_own, &copy)).await
         }
     };
     Ok(SentCopy { answers, has_addition: copy.changes_body() })
@@ -188,11 +198,12 @@ fn recipient_after_filter(message: &QueuedMessage, address: &Address) -> Recipie
     Recipient { address: address.rcpt.address.clone(), given: given.to_owned(), ..<_>::default() }
 }
 
+/// Whether all addresses are in our own domains. A run of equal domains is looked up only once.
 fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
-    let mut known = "";
+    let mut previous_domain = "";
     delivery.addresses.iter().all(|address| {
         let domain = AddrSpec::new(&address.rcpt.address).domain();
-        std::mem::replace(&mut known, domain) == domain || routing.is_own_domain(domain)
+        std::mem::replace(&mut previous_domain, domain) == domain || routing.is_own_domain(domain)
     })
 }
 
@@ -200,13 +211,15 @@ fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
 async fn send_to_hosts(
     context: &DeliveryContext,
     fence: &PartialOutcomes<'_>,
-    (permit, is_own): (&Permit<'_>, bool),
+    permit: &Permit<'_>,
+    is_own: bool,
     copy: &MessageCopy,
 ) -> Vec<DeliveryAnswer> {
     let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
     let envelope = &message.envelope;
     // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
-    let keeps = delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
+    let keeps_dsn_options =
+        delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
     let mut xforward = None;
     if delivery.destination.client.is_content_filter {
         let is_trusted = kind_of(envelope) != SenderKind::Stranger;
@@ -227,13 +240,14 @@ async fn send_to_hosts(
         },
         strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
         fold_long_lines: copy.folds_long_lines,
-        ret: if keeps { delivery.ret } else { None },
-        envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
+        ret: if keeps_dsn_options { delivery.ret } else { None },
+        envelope_id: if keeps_dsn_options { envelope.envelope_id.clone() } else { String::new() },
     };
     let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
     if let Some(editor) = Editor::for_delivery(routing, delivery) {
         editor.rewrite_envelope(&mut mail, &mut recipients);
     }
+
     let first = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
     let transmission = Transmission {
         destination: &delivery.destination,

@@ -1,5 +1,8 @@
 //! The order in which the transactions of one message begin. A message to a list can have tens of thousands, each of which
-//! needs memory while it waits. Pure.
+//! needs memory while it waits.
+//!
+//! So only a limited number begin at once. They are grouped by destination, and the groups take
+//! turns. A transaction is identified by the index of its delivery in the plan.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -25,8 +28,10 @@ pub(crate) struct TransactionOrder {
 
 #[derive(Default)]
 struct DestinationGroup {
+    /// The transactions that have not begun.
     waiting: VecDeque<usize>,
     running: usize,
+    /// It is in [`TransactionOrder::ready`].
     is_ready: bool,
     /// One of its transactions has been left to wait for its turn.
     has_waiting: bool,

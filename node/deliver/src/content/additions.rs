@@ -1,5 +1,9 @@
 //! The tags, banners, disclaimers and fields that a transport adds to its copy of a message. The
 //! provenance of the message decides which of them apply.
+//!
+//! Mail from outside can get a tag in its subject and a banner, and that of our own senders a
+//! disclaimer. Last, if a forwarded copy would fail the DMARC policy of its author, `From` may be
+//! replaced by an address of ours.
 
 use std::{fmt::Display, sync::Arc};
 

@@ -1,5 +1,9 @@
 //! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it is
 //! read once before it is sent. Everything here is decided by the provenance in the envelope.
+//!
+//! A message gets a DKIM signature if we sign for its author's domain. Otherwise it can get an ARC
+//! seal, if the transport asks for one or the message is forwarded. Posts to a mailing list are
+//! signed for the list. Unchanged copies share their signature, so it is computed only once.
 
 use std::{borrow::Cow, sync::Arc};
 

@@ -1,5 +1,9 @@
 //! Writes the bounces, delay warnings and reports of success that the results of an attempt require.
-//! Pure.
+//!
+//! This takes two steps, neither of which does I/O. [`AttemptContext::reports`] finds from the
+//! results who has asked for which report. Only if there are any does the caller read the message.
+//! [`AttemptContext::attach_reports`] then writes those that may be sent into the outcome, so that
+//! they are queued together with the results.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +70,7 @@ pub(crate) fn return_limit(options: &Options) -> usize {
 }
 
 impl ReportCollector {
+    /// Adds the result for the recipient `number` to the report of this kind for `to`.
     fn add(
         &mut self,
         kind: Kind,
@@ -141,6 +146,7 @@ impl AttemptContext<'_> {
                 // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
                 continue;
             }
+
             for confirmed in &address.success_recipients {
                 let kind = match (&result.verdict, result.success_report) {
                     (AddressStatus::Delivered, Some(_)) | (AddressStatus::Failed, _)
@@ -154,6 +160,7 @@ impl AttemptContext<'_> {
                 let number = confirmed.recipient;
                 collected.add(kind, sender, reported_name(message, number), number, result);
             }
+
             let kind = match (&result.verdict, delayed) {
                 (AddressStatus::Failed, _) => Kind::Failed,
                 (AddressStatus::Deferred { .. }, Some(delayed)) => delayed,
@@ -218,6 +225,7 @@ impl AttemptContext<'_> {
             // Mail that we have sent may have come back, and nobody else would remove our tag.
             let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
             let to = untagged.unwrap_or(to);
+
             let mut keys = keys.into_iter();
             for recipients in divide(&recipients) {
                 let id = new_id().ok_or(NoMessageId)?;

@@ -1,4 +1,9 @@
 //! Reads the DMARC and TLS reports that arrive for our domains. The messages are delivered as usual.
+//!
+//! On the first attempt of a message to one of the `report_recipients`, its attachments are unpacked
+//! and parsed: JSON as a TLS report, and anything else as DMARC's XML. Each report is reduced to
+//! counts by *source*, which is the sending address for DMARC and the reporter for TLS. Anybody can
+//! send such mail, so all sizes are limited and the texts are sanitised.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -76,6 +81,7 @@ pub(crate) async fn import_dmarc_and_tls_reports(
     if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
     }
+
     let mut body = BodyReader::new(Arc::clone(replica), message);
     let mut content = Vec::new();
     // The delivery that follows reports a message that cannot be read.
@@ -84,10 +90,11 @@ pub(crate) async fn import_dmarc_and_tls_reports(
     {
         content.extend_from_slice(&bytes);
     }
+
     let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
     let sender =
         sanitise(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
-    let reports = blocking::run(move || in_message(&content)).await;
+    let reports = blocking::run(move || parse_attachments(&content)).await;
     if reports.is_empty() {
         tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
     }
@@ -117,7 +124,8 @@ fn has_recipient_in(envelope: &Envelope, domain: &str) -> bool {
     envelope.recipients.iter().any(|to| AddrSpec::new(&to.address).canonical_domain() == domain)
 }
 
-fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
+/// Parses the attachments. If reports are missing, adds a note for the domain in the subject.
+fn parse_attachments(message: &[u8]) -> Vec<pb::ReceivedReport> {
     let (header, body) = header_and_body(message);
     let mut reports = Vec::new();
     let mut unpacked = 0;
@@ -135,9 +143,9 @@ fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
         // Parsing has a cost too, which limits the number of small files.
         unpacked += (text.len() as u64).max(UNPACKED_BYTES_MAX / FILES_MAX);
         if text.trim_start().starts_with('{') {
-            reports.extend(of_tls(&text));
+            reports.extend(parse_tls_report(&text));
         } else {
-            reports.extend(of_dmarc(&text));
+            reports.extend(parse_dmarc_report(&text));
         }
     }
     if !is_complete || !(1..=REPORTS_MAX).contains(&reports.len()) {
@@ -157,7 +165,7 @@ fn unreadable_report_note(header: &[u8]) -> Option<pb::ReceivedReport> {
     Some(received_report(kind, domain, "unread", [note].into_iter()))
 }
 
-fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
+fn parse_dmarc_report(xml: &str) -> Option<pb::ReceivedReport> {
     let report = feedback::aggregate(xml)?;
     let id = format!("{} {}", report.id, report.organization);
     Some(received_report("dmarc", &report.domain, &id, report.records.iter().map(dmarc_source)))
@@ -189,7 +197,7 @@ fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
 }
 
 /// Reads a TLS report (RFC 8460 §4), which may be about several domains.
-fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
+fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
     /// JSON takes many times its size in memory.
     const JSON_BYTES_MAX: usize = 1 << 20;
     if json.len() > JSON_BYTES_MAX {
@@ -242,6 +250,7 @@ fn elements_of(value: &Value) -> &[Value] {
     }
 }
 
+/// Builds a report in which the rows of each source are added up.
 fn received_report(
     kind: &str,
     domain: &str,
@@ -281,7 +290,7 @@ mod tests {
             message += &format!("--b\r\nContent-Type: application/octet-stream\r\n\r\n{file}\r\n");
         }
         message += "--b--\r\n";
-        let reports = in_message(message.as_bytes());
+        let reports = parse_attachments(message.as_bytes());
         assert!(reports.iter().all(|report| report.domain == "a.example"), "{reports:?}");
         reports.into_iter().flat_map(|report| report.sources).collect()
     }

@@ -1,4 +1,9 @@
 //! The exclusive right on this node to attempt a message, or to end it.
+//!
+//! The spool *lends* due messages to the scheduler. An attempt or an operator's command takes a
+//! [`Claim`] before it works on one. When the claim is dropped, the message either stays in the
+//! scheduler, to wait for a slot or the end of a backoff, or is given back to the spool.
+//! An [`OperatorLock`] keeps new attempts away while a command waits for its claim.
 
 use std::{
     collections::HashMap,
@@ -164,6 +169,7 @@ impl Drop for OperatorLock<'_> {
 }
 
 impl Claim {
+    /// Ends the loan of the message, so that the spool lends it again when it is due.
     fn give_back(&self) {
         self.replica.give_back(self.id);
         if self.replica.may_deliver() {

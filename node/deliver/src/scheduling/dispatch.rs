@@ -1,4 +1,11 @@
 //! Borrows due messages from the spool, and starts an attempt for each one that the scheduler allows.
+//!
+//! The dispatcher works in *rounds*. Each takes a [`Claim`] on every message that may start, writes
+//! them all to the crash journal, and then spawns their attempts. A [`Turn`] says whether a message
+//! is tried for the first time or again, and the scheduler says how much *room* each kind has.
+//!
+//! A message that was in the journal during a crash is a *suspect*, and waits for a *trial* that
+//! shows whether it was the cause. If so, it is a *poison message*, and is held.
 
 use std::{
     collections::BTreeMap,
@@ -45,6 +52,7 @@ pub(crate) struct Dispatcher {
 /// An attempt that may begin as soon as the crash journal has it.
 struct PendingAttempt {
     claim: Claim,
+    /// Its entry in the crash journal.
     work: Work,
 }
 
@@ -195,6 +203,7 @@ impl Dispatcher {
         self.journal_and_spawn(pending).await;
     }
 
+    /// Claims a message for which a slot is reserved. Frees the slot if the message is gone.
     fn claim_with_slot(
         &self,
         led: &[Arc<Replica>],
@@ -226,6 +235,7 @@ impl Dispatcher {
         }
     }
 
+    /// Spawns an attempt, unless the message is no longer due.
     fn spawn_attempt(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
         // Only now can no other attempt or command change the message.
         let Some(message) = claim.replica.get(claim.id) else { return };

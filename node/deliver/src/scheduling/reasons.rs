@@ -1,5 +1,9 @@
 //! Makes addresses due when the reason that the queue has recorded for them has ended: a suspension, the lock of a user, or
 //! a wrong clock. Each new leader does the same, so no ending is lost in a restart or a failover.
+//!
+//! Searching a partition is expensive. So [`follow`] polls three counters: the leader's term, the
+//! endings of suspensions and locks, and the corrections of the clock. It searches a partition
+//! only if one of them has changed since the last successful search.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,6 +46,7 @@ struct Searched {
 struct Search {
     context: Arc<DeliveryContext>,
     now: UnixMs,
+    /// The numbers of the rules that still suspend mail.
     suspending: BTreeSet<u64>,
     /// After the clock was corrected: the retry rules that tell what it has planned too late.
     retry_rules: Option<Arc<dyn Routing>>,
@@ -62,6 +67,7 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
         let mut led = context.deps.queues.partitions();
         led.retain(|replica| replica.may_deliver());
         context.outages.poll(!led.is_empty(), now);
+
         for replica in led.into_iter().filter(|replica| context.may_deliver(replica)) {
             let never = Searched { term: None, endings, clock: 0 };
             let last = searched.get(&replica.id()).copied().unwrap_or(never);
@@ -70,6 +76,7 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
             if current == last {
                 continue;
             }
+
             let now = context.deps.clock.now();
             let search = Search {
                 context: Arc::clone(context),
@@ -93,6 +100,7 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     }
 }
 
+/// Returns the numbers of the rules that suspend mail, including that of a grace period.
 fn suspending(context: &DeliveryContext, now: UnixMs) -> BTreeSet<u64> {
     let mut rules = BTreeSet::from_iter((context.deps.active_rules)().suspending(now));
     rules.extend(context.deps.router.current().grace_rule());

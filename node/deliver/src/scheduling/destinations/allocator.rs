@@ -1,7 +1,13 @@
 //! Decides which transaction starts next, for all destinations of a node. It does no I/O.
 //!
-//! A transaction that cannot start gets an *entry* in one of the fair queues of its destination. When its turn comes, a slot is *reserved* for it, and
-//! it is told: its attempt goes on if it is still there, or else the message is attempted anew.
+//! A transaction needs a *slot*, which it gets if the node's pools, the limits of its destination
+//! and all throttles allow it. Otherwise it gets an *entry* in one of the fair queues of its
+//! destination. When its turn comes, a slot is *reserved* for it, and it is told: its attempt goes
+//! on if it is still there, or else the message is attempted anew. Either way it asks again, and
+//! takes the slot. A *round* frees the reservations that nobody took, and serves all queues.
+//!
+//! Removing an entry leaves its item in the fair queue. Such an item is *void*, because no entry
+//! has its number, and is dropped when it reaches the front.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -60,17 +66,17 @@ pub(super) struct SlotRequest<'a> {
 }
 
 pub(super) enum SlotAnswer {
+    /// The transaction has this slot in the queue with this name.
     Start(Arc<str>, Slot),
     /// `notify` fires when a slot is reserved for the transaction.
-    Wait {
-        notify: Arc<Notify>,
-        is_short: bool,
-    },
+    Wait { notify: Arc<Notify>, is_short: bool },
+    /// It cannot start, and has no entry.
     NotQueued,
 }
 
 #[derive(Debug)]
 pub(super) struct QueueEntry {
+    /// Tells this entry from earlier ones of the same transaction.
     number: u64,
     partition: PartitionId,
     pub(super) queue: Arc<str>,
@@ -87,7 +93,7 @@ pub(super) struct QueueEntry {
 enum State {
     Waiting,
     Reserved(Slot),
-    /// It did not come in time. It has had its turn, so it need not wait for others again.
+    /// Its reservation has lapsed. It has had its turn, so it need not wait for others again.
     Missed,
 }
 
@@ -107,13 +113,14 @@ pub(super) struct SlotAllocator {
     last_entry_number: u64,
     /// The number of entries for which an attempt waits.
     waiting_attempts: usize,
-    /// Reservations, with the times at which they lapse.
+    /// For each reservation: the time at which it lapses, and the key and number of its entry.
     reservations: VecDeque<(Instant, TransactionKey, u64)>,
     /// The queues with waiting mail. Those that were served last are at the end.
     backlogged_queues: Vec<Arc<str>>,
     pools: Pools,
 }
 
+/// Returns the range that covers all transactions of a message.
 fn transaction_keys_of(message: MessageId) -> RangeInclusive<TransactionKey> {
     (message, 0)..=(message, u64::MAX)
 }
@@ -176,6 +183,7 @@ impl SlotAllocator {
             self.enqueue(&name, request, since);
             self.serve_queue(&name, now);
         }
+
         let Some(entry) = self.entries.get_mut(&request.key) else { return SlotAnswer::NotQueued };
         let Some(queue) = self.queues.get_mut(&name) else { return SlotAnswer::NotQueued };
         queue.limiter.configure(request.limits, now);
@@ -184,6 +192,7 @@ impl SlotAllocator {
         } else if !queue.following_transactions.is_empty() {
             queue.following_transactions.remove(&request.key.0);
         }
+
         if let State::Reserved(slot) = entry.state {
             if entry.notify.is_some() {
                 self.waiting_attempts -= 1;
@@ -191,6 +200,7 @@ impl SlotAllocator {
             self.entries.remove(&request.key);
             return SlotAnswer::Start(name, slot);
         }
+
         entry.is_requested = true;
         if entry.notify.is_none() {
             self.waiting_attempts += 1;
@@ -202,6 +212,7 @@ impl SlotAllocator {
         SlotAnswer::Wait { notify: Arc::clone(entry.notify.get_or_insert_default()), is_short }
     }
 
+    /// Takes a slot if no limit forbids it. Only with `has_had_turn` may it overtake queued mail.
     fn start_at_once(
         &mut self,
         name: &str,
@@ -278,9 +289,14 @@ impl SlotAllocator {
         }
     }
 
-    /// Ends an attempt. With `keeps`, the entries that it has asked for stay in their queues.
+    /// Ends an attempt. With `keeps_requested`, the entries that it has asked for stay in their queues.
     /// Returns whether there are any.
-    pub(super) fn end_attempt(&mut self, message: MessageId, keeps: bool, now: Instant) -> bool {
+    pub(super) fn end_attempt(
+        &mut self,
+        message: MessageId,
+        keeps_requested: bool,
+        now: Instant,
+    ) -> bool {
         let mut void = Vec::new();
         let mut waits = false;
         for (key, entry) in self.entries.range_mut(transaction_keys_of(message)) {
@@ -288,7 +304,7 @@ impl SlotAllocator {
                 self.waiting_attempts -= 1;
             }
             let was_requested = std::mem::take(&mut entry.is_requested);
-            if !was_requested || !keeps {
+            if !was_requested || !keeps_requested {
                 void.push(*key);
                 continue;
             }
@@ -324,6 +340,7 @@ impl SlotAllocator {
         self.entries.values().map(|entry| &**entry)
     }
 
+    /// Removes an entry, and frees the slot that is reserved for it, if any.
     fn remove(&mut self, key: TransactionKey, now: Instant) {
         let Some(entry) = self.entries.remove(&key) else { return };
         // Whoever waits for it must ask again.
@@ -370,10 +387,11 @@ impl SlotAllocator {
                 queue.refund(&entry.mail.unpack(), slot, now);
             }
         }
+
         self.pools.is_exhausted = false;
         let mut served = Vec::new();
         for name in std::mem::take(&mut self.backlogged_queues) {
-            let has_moved = self.serve_queue(&name, now);
+            let has_granted = self.serve_queue(&name, now);
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             queue.is_backlogged = queue.waiting > 0;
             if !queue.is_backlogged {
@@ -383,7 +401,7 @@ impl SlotAllocator {
                 for throttle in &mut queue.throttles.throttles {
                     throttle.waiting = FairQueues::default();
                 }
-            } else if has_moved {
+            } else if has_granted {
                 served.push(name);
             } else {
                 self.backlogged_queues.push(name);
@@ -394,13 +412,18 @@ impl SlotAllocator {
 
     /// Reserves slots for as many transactions of a queue as may start. Returns whether there were any.
     fn serve_queue(&mut self, name: &str, now: Instant) -> bool {
-        let mut has_moved = false;
+        let mut has_granted = false;
         while self.grant_next_slot(name, now) {
-            has_moved = true;
+            has_granted = true;
         }
-        has_moved
+        has_granted
     }
 
+    /// Reserves a slot for the next transaction of a queue, and returns whether there was one.
+    ///
+    /// There is a fair queue for each combination of fresh or retried, small or large, and
+    /// throttle. They are searched in an order that rotates with each slot, so that none starves.
+    /// If a limit holds the mail back, a round is scheduled for when it may have passed.
     fn grant_next_slot(&mut self, name: &str, now: Instant) -> bool {
         let Some(queue) = self.queues.get_mut(name) else { return false };
         if queue.waiting == 0 {
@@ -418,6 +441,7 @@ impl SlotAllocator {
             self.schedule_round(delay, now);
             return false;
         }
+
         delay = ROUND_INTERVAL_MAX;
         let retries_first = queue.total_slots_granted % RETRY_TURN == RETRY_TURN - 1
             || queue.throttles.is_on_trial() && queue.total_slots_granted % 2 == 1;
@@ -441,12 +465,14 @@ impl SlotAllocator {
                         delay = delay.min(wait);
                         continue;
                     }
+
                     let first =
                         first_unblocked(queue, &self.entries, throttle, index, is_retry, load);
                     let Some(key) = first else { continue };
                     let Some(entry) = self.entries.get_mut(&key) else { continue };
                     let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
                     let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
+
                     queue.fair_queues(throttle)[index].pop();
                     queue.waiting -= 1;
                     queue.total_slots_granted = turns.wrapping_add(1);

@@ -1,4 +1,10 @@
-//! Finds the narrowest set of mail that explains the recent refusals of a destination. Pure.
+//! Finds out from the recent refusals of a destination which mail it throttles.
+//!
+//! A reply seldom says whether it is about a sender, a recipient or all mail. So each refusal is
+//! tested against the possible *extents*, from the widest to the narrowest. An extent is the set of
+//! parts that a pattern keeps, and it leaves the others *open*. It is justified if refusals with
+//! the same codes have had [`UNRELATED_MIN`] different values in each open part. A refusal is
+//! *refuted* for an extent, and does not count, once other mail within that extent has succeeded.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -195,6 +201,7 @@ impl RecentDeferrals {
                 refuted.push(deferral);
             }
         }
+
         let open = new.mail_pattern.mask() & !extent;
         if open == 0 {
             // A single message may be refused for what it is.
@@ -202,6 +209,7 @@ impl RecentDeferrals {
                 || new.is_connection_refusal
                 || standing.iter().any(|it| it.message != new.message);
         }
+
         for part in 0..PARTS {
             if open & mask_of_part(part) == 0 {
                 continue;

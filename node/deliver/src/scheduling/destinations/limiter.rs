@@ -60,6 +60,7 @@ pub(super) struct QueueLoad {
     pub(super) now: Instant,
 }
 
+/// What a node tells the others about its use of a destination.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Announcement {
     pub(super) wanted_connections: u32,
@@ -72,6 +73,7 @@ pub(super) struct Announcement {
     pub(super) slowdown: Option<Slowdown>,
 }
 
+/// The last announcement of another node.
 #[derive(Debug)]
 struct Peer {
     wanted_connections: u32,
@@ -80,10 +82,12 @@ struct Peer {
     last_announcement: Instant,
 }
 
+/// This node's view of the limits for a destination, or for the mail under one of its throttles.
 #[derive(Debug)]
 pub(super) struct RateLimiter {
     /// The limits in the policy.
     configured: Limits,
+    /// The limits that were learned from throttling replies.
     slowdown: Option<Slowdown>,
     peers: BTreeMap<u64, Peer>,
     /// The connections that this node claimed in its last two announcements.
@@ -92,8 +96,10 @@ pub(super) struct RateLimiter {
     rate_used_until: Instant,
     /// When this node started its last message.
     last_start: Option<Instant>,
-    /// Deliveries of all nodes, each of which counts less by a factor of e every second.
+    /// Deliveries of all nodes, each of which counts less by a factor of e every second, and the
+    /// time at which that sum was computed.
     recent_deliveries: (f64, Instant),
+    /// This and `delivered` are collected for the next [`Announcement`].
     rate_time_used: Duration,
     delivered: u32,
     /// The other nodes lack something, even if this one has no demand.
@@ -116,7 +122,7 @@ impl RateLimiter {
         }
     }
 
-    /// Returns a pace for some of this mail. It knows how fast the mail has been leaving.
+    /// Returns a limiter for a part of this mail. It inherits the measured rate of deliveries.
     pub(super) fn for_throttle(&self, now: Instant) -> Self {
         Self { recent_deliveries: self.recent_deliveries, ..Self::new(now) }
     }
@@ -211,6 +217,7 @@ impl RateLimiter {
         of_cluster.max(next.saturating_duration_since(now))
     }
 
+    /// Charges one message to the rate of the cluster and to this node's share of it.
     pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
         let Some(rate) = limits.rate else { return };
         let late = now.checked_sub(SLACK).unwrap_or(now);
@@ -292,6 +299,7 @@ impl RateLimiter {
             claim = share.min(self.unclaimed_connections(limits, now));
         }
         self.claimed_connections = [self.claimed_connections[1], claim];
+
         // One more announcement follows the last demand, and gives the share back.
         let had_news = std::mem::replace(&mut self.needs_announcement, limits.is_some());
         let rate_time_used = std::mem::take(&mut self.rate_time_used);
@@ -351,6 +359,7 @@ impl RateLimiter {
         }
     }
 
+    /// Merges a slowdown that was learned elsewhere into this node's own.
     pub(super) fn adopt(&mut self, slowdown: Slowdown) {
         match &mut self.slowdown {
             Some(own) => own.merge(slowdown),
@@ -372,15 +381,18 @@ impl RateLimiter {
         }
     }
 
+    /// Returns the other nodes that have been heard from recently.
     fn peers(&self, now: Instant) -> impl Iterator<Item = (&u64, &Peer)> {
         self.peers.iter().filter(move |(_, peer)| now < peer.last_announcement + SILENCE_MAX)
     }
 
+    /// Returns the connections that the other nodes leave, or `u32::MAX` if there is no limit.
     fn unclaimed_connections(&self, limits: Limits, now: Instant) -> u32 {
         let claimed = self.peers(now).map(|(_, peer)| peer.claimed_connections).sum();
         limits.connections.map_or(u32::MAX, |limit| limit.saturating_sub(claimed))
     }
 
+    /// Returns when this node's share of the rate allows its next message, if it has started one.
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
         let mut others = 0_u32;
         for (_, peer) in self.peers(now) {

@@ -1,4 +1,7 @@
-//! Describes a set of mail by what it has in common. Pure.
+//! Describes a set of mail by what it has in common.
+//!
+//! A pattern has up to four *parts*: the host, the recipient's domain, the recipient and the sender.
+//! The fewer it has, the more mail it matches. Throttles use patterns to say which mail they slow.
 
 /// Indexes of the parts of a pattern.
 pub(super) const HOST: usize = 0;
@@ -69,6 +72,7 @@ impl<S: AsRef<str>> MailPattern<S> {
         self.parts[part].as_ref().map(AsRef::as_ref)
     }
 
+    /// Returns the set of the parts that are present.
     pub(super) fn mask(&self) -> PartMask {
         let mut mask = 0;
         for (part, value) in self.parts.iter().enumerate() {

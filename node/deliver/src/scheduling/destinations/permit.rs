@@ -1,4 +1,8 @@
 //! The right to run one transaction, and what its answers teach the queue.
+//!
+//! The answers adjust the *window* of the destination, which is the number of transactions that it
+//! gets at once. Silence or a limit on connections halves it, and ordinary answers widen it. They
+//! also go to the throttles, which learn from successes and deferrals what mail to slow down.
 
 use std::{sync::Arc, time::Instant};
 
@@ -29,6 +33,14 @@ pub(crate) struct Permit<'a> {
     queue: Arc<str>,
     slot: Slot,
     started_at: Instant,
+}
+
+/// A deferral that may concern other mail too.
+struct DeferredAnswer<'a> {
+    deferral: Deferral,
+    /// The address got the same codes in its last attempt.
+    is_repeated: bool,
+    reply: &'a str,
 }
 
 impl<'a> Permit<'a> {
@@ -72,7 +84,7 @@ impl<'a> Permit<'a> {
         let sent = &*sent;
         // The first address with a final answer, and the first deferral, speak for the transaction.
         let mut finished: Option<&Address> = None;
-        let mut deferred: Option<(Deferral, bool, &str)> = None;
+        let mut deferred: Option<DeferredAnswer<'_>> = None;
         for (address, sent) in request.delivery.addresses.iter().zip(sent) {
             let is_final =
                 matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_));
@@ -83,7 +95,7 @@ impl<'a> Permit<'a> {
                 deferred = self.deferral_of(address, sent);
             }
         }
-        if let Some((deferral, ..)) = &mut deferred {
+        if let Some(DeferredAnswer { deferral, .. }) = &mut deferred {
             for (address, sent) in request.delivery.addresses.iter().zip(sent) {
                 let reason = sent.answer.diagnostic().map(|why| why.reason());
                 if reason.and_then(ReplyCodes::from_reason) == Some(deferral.codes) {
@@ -91,17 +103,19 @@ impl<'a> Permit<'a> {
                 }
             }
         }
+
         let is_silent = sent.iter().all(DeliveryAnswer::is_unanswered);
         let is_throttled = sent.iter().any(DeliveryAnswer::is_throttled);
         if is_throttled {
             counter!("ppsw_delivery_throttled_total").increment(1);
         }
+
         self.queues.with_allocator(|allocator, now| {
             let Some(queue) = allocator.queues.get_mut(&self.queue) else { return };
             if is_silent {
                 queue.is_answering = false;
                 queue.halve_window();
-            } else if let Some((deferral, ..)) = &deferred
+            } else if let Some(DeferredAnswer { deferral, .. }) = &deferred
                 && deferral.is_connection_refusal
                 && deferral.is_limit
             {
@@ -119,19 +133,14 @@ impl<'a> Permit<'a> {
                     &mut allocator.early_retries,
                 );
             }
-            if let Some((deferral, is_repeated, reply)) = deferred {
-                self.note_deferral(queue, deferral, is_repeated, reply);
+            if let Some(deferred) = deferred {
+                self.note_deferral(queue, deferred);
             }
         });
     }
 
-    fn note_deferral(
-        &self,
-        queue: &mut DestinationQueue,
-        deferral: Deferral,
-        is_repeated: bool,
-        reply: &str,
-    ) {
+    fn note_deferral(&self, queue: &mut DestinationQueue, deferred: DeferredAnswer<'_>) {
+        let DeferredAnswer { deferral, is_repeated, reply } = deferred;
         let open = u32::try_from(queue.connections.count()).unwrap_or(0);
         if let Some(mail) =
             queue.throttles.note_deferral(deferral, is_repeated, reply, (&queue.limiter, open))
@@ -145,12 +154,12 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Returns a deferral that may concern other mail, whether the address has had it before, and its text.
+    /// Returns `None` unless a host has deferred the address in a way that may concern other mail.
     fn deferral_of<'s>(
         &self,
         address: &'a Address,
         sent: &'s DeliveryAnswer,
-    ) -> Option<(Deferral, bool, &'s str)> {
+    ) -> Option<DeferredAnswer<'s>> {
         let RecipientResult::Deferred { why, cause, .. } = &sent.answer else { return None };
         if !matches!(cause, Cause::Reply { .. } | Cause::Throttled { .. }) {
             return None;
@@ -168,7 +177,7 @@ impl<'a> Permit<'a> {
         deferral.awaits_retry =
             attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
         let is_repeated = ReplyCodes::from_reason(last) == Some(deferral.codes);
-        Some((deferral, is_repeated, &why.text))
+        Some(DeferredAnswer { deferral, is_repeated, reply: &why.text })
     }
 }
 

@@ -1,8 +1,13 @@
-//! The slowdowns of one destination, each for the mail that it concerns. Pure.
+//! The slowdowns of one destination, each for the mail that it concerns. This module does no I/O.
+//!
+//! A [`Throttle`] applies a slowdown to the mail that matches a pattern, such as that of one sender.
+//! Deferrals create or tighten throttles. Each throttle remembers the messages that were deferred,
+//! so that they can be retried ahead of their schedule when similar mail succeeds.
 //!
 //! A slowdown is *tentative* unless its reply is known to be a limit. Fresh mail then still leaves slowly, and the
 //! first that succeeds ends the slowdown. But if a message succeeds that was refused a moment ago, the reply was about the
 //! rate, and is treated as such from then on.
+//! To find that out, the first success begins a short *trial*, in which refused mail is retried.
 
 use std::{
     collections::BTreeSet,
@@ -58,6 +63,7 @@ struct DeferredMessage {
     addresses: BTreeSet<FinalAddress>,
     codes: ReplyCodes,
     at: Instant,
+    /// It may still get an early retry.
     awaits_retry: bool,
     /// Its success would say nothing about the rate: it is outside the pattern, or may have outlasted greylisting.
     is_unrelated: bool,
@@ -87,6 +93,7 @@ impl Throttle {
         delay.min((self.last_start + PROBE_INTERVAL / senders).saturating_duration_since(load.now))
     }
 
+    /// Counts a transaction that starts under this throttle.
     pub(super) fn start(&mut self, load: QueueLoad) {
         self.last_start = load.now;
         // A probe comes on top of the rate.
@@ -107,6 +114,7 @@ impl Throttle {
         self.limiter.slowdown(now)?.cause.codes
     }
 
+    /// Remembers a deferred message, merged with its earlier deferrals.
     fn remember_deferral(&mut self, deferral: &Deferral, is_unrelated: bool) {
         let mut deferred = DeferredMessage { is_unrelated, ..deferral.into() };
         // The other transactions of a list may have been deferred too.
@@ -149,7 +157,8 @@ pub(super) struct Throttles {
 }
 
 impl Throttles {
-    /// Learns from a refusal. `overall` is the pace of the whole queue, and `open` counts its connections. Returns the
+    /// Learns from a refusal. `is_repeated` says that the address got the same reply last time.
+    /// `overall` is the limiter of the whole queue, and `open` counts its connections. Returns the
     /// mail for which a slowdown begins.
     pub(super) fn note_deferral(
         &mut self,
@@ -167,6 +176,7 @@ impl Throttles {
             self.throttles[known?].remember_deferral(&deferral, true);
             return None;
         }
+
         let is_limit = deferral.is_limit || is_learned;
         let known_mask = known.map(|number| self.throttles[number].pattern.mask());
         let new = self
@@ -180,6 +190,7 @@ impl Throttles {
             alike?.remember_deferral(&deferral, true);
             return None;
         };
+
         let throttle = &mut self.throttles[number];
         throttle.remember_deferral(&deferral, false);
         throttle.trial_ends = throttle.trial_ends.filter(|ends| now < *ends);
@@ -190,6 +201,8 @@ impl Throttles {
         if !throttle.limiter.slow_down((reply, origin), deferral.is_connection_refusal, open, now) {
             return None;
         }
+
+        // The slowdown is new, so it takes over all recent deferrals with the same reply.
         throttle.limiter.set_tentative(!is_limit);
         let all = deferral.mail_pattern.keeping_only_parts(0);
         let mut deferred_messages = Vec::new();
@@ -212,6 +225,7 @@ impl Throttles {
                 continue;
             }
             let mask = throttle.pattern.mask();
+            // A pattern for one recipient is the narrowest. Otherwise, more parts are narrower.
             let rank = (mask & mask_of_part(RECIPIENT), mask.count_ones());
             if rank >= best_rank {
                 best_rank = rank;
@@ -238,6 +252,7 @@ impl Throttles {
                 && now < deferred.at + SOON
                 && !deferred.is_unrelated
             {
+                // This very message was refused a moment ago, so the reply was about the rate.
                 let codes = deferred.codes;
                 if throttle.pattern.part(RECIPIENT).is_none() {
                     self.rate_limit_replies.retain(|(known, _)| *known != codes);

@@ -1,4 +1,12 @@
 //! Sends one message to one destination: tries the hosts until each recipient has an answer.
+//!
+//! The work has three layers. [`paths`] chooses whether to connect directly or through a peer.
+//! On one path, [`Transmitter::try_hosts`] goes through the addresses of the hosts, and offers each
+//! the recipients that another host may still take. For one address, [`Transmitter::transact`] runs
+//! a transaction over an idle session from the pool, or else over a new one.
+//!
+//! Recipients are identified by their indexes in the [`Transmission`]. A host that cannot be
+//! reached directly is marked as down, so that later mail skips it for a while.
 
 mod borrowed;
 mod checks;
@@ -63,7 +71,7 @@ const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 struct HostReplies {
     /// One for each recipient.
     answers: Vec<RecipientResult>,
-    /// See [`transaction::Outcome`].
+    /// See [`transaction::TransactionOutcome`].
     next_transaction: Option<NextTransaction>,
     /// Whether the host sends notifications (DSN).
     sends_dsn: bool,
@@ -110,6 +118,7 @@ impl HostReplies {
     }
 }
 
+/// The SMTP and LMTP client of a node, with its idle sessions and what it has learned about hosts.
 pub(crate) struct Transmitter {
     connector: Arc<dyn Connector>,
     clock: Arc<dyn Clock>,
@@ -117,6 +126,7 @@ pub(crate) struct Transmitter {
     own_hostname: String,
     pool: SessionPool,
     down_hosts: DownHosts,
+    /// The hosts that currently get their mail through a peer.
     detours: Mutex<Detours<Arc<checks::DetourConnections>>>,
     host_permits: HostPermits,
     /// The word by which the greeting of this cluster is recognised.
@@ -132,7 +142,7 @@ pub(crate) struct Transmission<'a> {
     pub(crate) destination: &'a Destination,
     /// The mail is for our own domains.
     pub(crate) is_own: bool,
-    /// The message and the address of each recipient, which follow when a host that is down returns.
+    /// The message and the address of each recipient, to be retried when a host is back up.
     pub(crate) message: Option<(MessageKey, &'a [Address])>,
     /// Returns what counts a new connection against the limit of its destination.
     pub(crate) connection_counter: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
@@ -144,6 +154,7 @@ pub(crate) struct Transmission<'a> {
     pub(crate) recipients: &'a [Rcpt],
     /// Opens the content of the message, again for each host.
     pub(crate) body: &'a (dyn Fn() -> Box<dyn BodySource> + Send + Sync),
+    /// Stops the transmission when this node may no longer deliver the message.
     pub(crate) fence: &'a dyn Fence,
 }
 
@@ -230,28 +241,31 @@ impl Transmitter {
         if path == Path::Direct {
             self.stop_waiting(transmission, hosts, wanted);
         }
+
         let why = "no host to deliver to".into();
         let untried = DeliveryAnswer::new(RecipientResult::Deferred {
             why,
             elsewhere: true,
             cause: Cause::Other,
         });
-        let mut sent = vec![untried; transmission.recipients.len()];
-        let mut tries = AddressPicker::new(hosts.to_vec());
-        // The hosts that this message could not have used anyway begin here.
+        let mut results = vec![untried; transmission.recipients.len()];
+        let mut picker = AddressPicker::new(hosts.to_vec());
+        // The MX preference of this cluster, if it turns out to be one of the hosts. Only better
+        // hosts may then get the mail.
         let mut own_preference = None;
+
         loop {
             let mut asked: Vec<usize> =
-                wanted.iter().copied().filter(|index| sent[*index].is_open()).collect();
+                wanted.iter().copied().filter(|index| results[*index].is_open()).collect();
             if asked.is_empty() {
                 break;
             }
             let next = tokio::select! {
                 biased;
-                next = self.next_host(transmission, path, &mut tries) => next,
+                next = self.next_host(transmission, path, &mut picker) => next,
                 () = transmission.fence.broken() => {
                     for index in &asked {
-                        sent[*index].answer = RecipientResult::Fenced;
+                        results[*index].answer = RecipientResult::Fenced;
                     }
                     break;
                 }
@@ -259,11 +273,12 @@ impl Transmitter {
             let Some((candidate, raced, _permit)) = next else { break };
             let connector =
                 raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
+
             // A host that accepts fewer recipients at once gets the message again for the others.
-            let mut room = asked.len();
+            let mut batch_size = asked.len();
             while !asked.is_empty() {
-                let later = asked.split_off(asked.len().min(room));
-                transmission.fence.settled(&sent).await;
+                let later = asked.split_off(asked.len().min(batch_size));
+                transmission.fence.settled(&results).await;
                 let HostReplies {
                     answers,
                     next_transaction: further,
@@ -272,6 +287,7 @@ impl Transmitter {
                     is_us,
                     failure,
                 } = self.transact(transmission, &candidate, connector, path, &asked).await;
+
                 let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
                 if path == Path::Direct
                     && let Some(failure) = failure
@@ -279,12 +295,13 @@ impl Transmitter {
                     self.note_failure(transmission, &candidate, *failure);
                 }
                 if is_us {
-                    tries.end_at(&candidate);
+                    picker.end_at(&candidate);
                     own_preference = Some(candidate.preference);
                 }
                 if answers.iter().any(is_without_route) {
-                    tries.give_back(&candidate);
+                    picker.give_back(&candidate);
                 }
+
                 let duration = self.clock.instant().saturating_duration_since(begin);
                 for (index, answer) in asked.iter().zip(answers) {
                     let host = Some(candidate.clone());
@@ -292,7 +309,7 @@ impl Transmitter {
                     let encryption = encryption.clone();
                     let sends_dsn =
                         sends_dsn && asks(&transmission.recipients[*index].notify, Event::Success);
-                    sent[*index].merge(DeliveryAnswer {
+                    results[*index].merge(DeliveryAnswer {
                         host,
                         is_mx,
                         is_unreached,
@@ -302,38 +319,41 @@ impl Transmitter {
                         ..DeliveryAnswer::new(answer)
                     });
                 }
+
                 let Some(further) = further else { break };
-                room = further.recipient_limit.unwrap_or(room);
+                batch_size = further.recipient_limit.unwrap_or(batch_size);
                 let surplus = further.recipients.iter().filter_map(|at| asked.get(*at).copied());
                 asked = surplus.chain(later).collect();
             }
         }
+
         if path == Path::Direct {
             for host in hosts {
                 if own_preference.is_none_or(|own| host.preference < own) {
-                    self.note_down(transmission, host, wanted, &mut sent);
+                    self.wait_for_down_host(transmission, host, wanted, &mut results);
                 }
             }
         }
-        for answer in &mut sent {
+        for answer in &mut results {
             answer.finalise();
         }
-        sent
+        results
     }
 
-    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its
-    /// connection.
+    /// Chooses the next address, and waits for its permit. If there is a rival in the other IP
+    /// family, an idle session decides between the two, or else a race of connections does. After
+    /// a race, the winner comes with its connection.
     async fn next_host(
         &self,
         transmission: &Transmission<'_>,
         path: Path,
-        tries: &mut AddressPicker,
+        picker: &mut AddressPicker,
     ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
-        let first = tries.next(|host| self.may_try(transmission, path, host))?;
+        let first = picker.next(|host| self.may_try(transmission, path, host))?;
         let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
         let client = &transmission.destination.client;
         let rival =
-            tries.other_family_address(&first, |host| self.may_try(transmission, path, host));
+            picker.other_family_address(&first, |host| self.may_try(transmission, path, host));
         let Some(rival) = rival else { return Some((first, None, permit)) };
         if client.via.is_some() || self.pool.has_idle_session(first.address) || path != Path::Direct
         {
@@ -345,6 +365,7 @@ impl Transmitter {
         let Some(rival_ends) = self.connection_addresses(transmission, &rival) else {
             return Some((first, None, permit));
         };
+
         let raced = if self.pool.has_idle_session(rival.address) {
             None
         } else {
@@ -353,8 +374,9 @@ impl Transmitter {
         if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
             return Some((first, raced, permit));
         }
+
         drop(permit);
-        tries.swap_with(first, &rival);
+        picker.swap_with(first, &rival);
         let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
         Some((rival, raced, permit))
     }
@@ -394,17 +416,17 @@ impl Transmitter {
         }
     }
 
-    /// Has deferred mail follow when a host is back, and explains why the host was left out, if
-    /// nothing tells more.
-    fn note_down(
+    /// If a host is down, registers the deferred recipients for a retry when it is back. Those
+    /// without a more informative answer are told that the host was skipped.
+    fn wait_for_down_host(
         &self,
         transmission: &Transmission<'_>,
         host: &HostAddress,
         wanted: &[usize],
-        sent: &mut [DeliveryAnswer],
+        results: &mut [DeliveryAnswer],
     ) {
         let deferred = wanted.iter().filter(|index| {
-            matches!(sent[**index].answer, RecipientResult::Deferred { elsewhere: true, .. })
+            matches!(results[**index].answer, RecipientResult::Deferred { elsewhere: true, .. })
         });
         let mut deferred = deferred.peekable();
         if deferred.peek().is_none() {
@@ -414,6 +436,7 @@ impl Transmitter {
             let deferred = deferred.flat_map(|index| addresses[*index].in_queue());
             self.down_hosts.add_waiting(host.address, message, deferred);
         }
+
         let Some((cause, _)) = self.down_hosts.is_down(host.address) else { return };
         let text = format!(
             "retry time not reached for host {} [{}]: {cause}",
@@ -422,9 +445,9 @@ impl Transmitter {
         );
         let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
         for index in wanted {
-            if sent[*index].is_open() {
+            if results[*index].is_open() {
                 let skipped = DeliveryAnswer::new(answer.clone());
-                sent[*index].merge(DeliveryAnswer {
+                results[*index].merge(DeliveryAnswer {
                     is_mx: Some(host.is_mx),
                     is_unreached: true,
                     ..skipped
@@ -474,6 +497,7 @@ impl Transmitter {
         self.connection_for(destination, candidate, personality, sender, exit)
     }
 
+    /// Describes a connection, with the source address and the EHLO name that the transport uses.
     fn connection_for(
         &self,
         destination: &Destination,
@@ -545,6 +569,7 @@ impl Transmitter {
             Ok(connection) => connection,
             Err(error) => return HostReplies::without_session(&error, recipients.len()),
         };
+
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
@@ -566,6 +591,8 @@ impl Transmitter {
                 }
             }
         }
+
+        // A new session is needed. Idle ones make room if the destination has too many.
         let counted = (transmission.connection_counter)();
         while let Some(counter) = &counted
             && let Some(session) = self.pool.take_surplus(counter)
@@ -576,6 +603,7 @@ impl Transmitter {
             opened = self.open_session(transmission, candidate, connector, &connection) => opened,
             () = transmission.fence.broken() => Err(SessionError::Fenced),
         };
+
         match opened {
             Ok(session) if self.is_us(candidate, &session) => {
                 session.quit().await;
@@ -611,8 +639,8 @@ impl Transmitter {
         }
     }
 
-    /// On other ports, a route may lead back here on purpose, or to a filter that passes our
-    /// greeting on.
+    /// Whether an MX host, or a host on port 25, greets as this cluster. On other ports, a route
+    /// may lead back here on purpose, or to a filter that passes our greeting on.
     fn is_us(&self, host: &HostAddress, session: &Session) -> bool {
         if !host.is_mx && host.address.port() != SMTP_PORT {
             return false;
@@ -630,9 +658,10 @@ impl Transmitter {
         let sends_dsn = session.extensions.dsn;
         let encryption = session.encryption.clone();
         let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
-        let most = transmission.destination.client.connection_max_messages.min(announced);
+        let transactions_max =
+            transmission.destination.client.connection_max_messages.min(announced);
         let ended = match outcome.session_state {
-            SessionState::Reusable => self.pool.put(session, most),
+            SessionState::Reusable => self.pool.put(session, transactions_max),
             SessionState::Spent => Some(session),
             SessionState::Over | SessionState::Stale => None,
         };
@@ -697,6 +726,7 @@ impl Transmitter {
         }
     }
 
+    /// Opens a new session, and records what that shows about the host's TLS and reachability.
     async fn open_session(
         &self,
         transmission: &Transmission<'_>,
@@ -718,7 +748,8 @@ impl Transmitter {
         opened
     }
 
-    /// Marks a host as down, if that is why no path has led to a session.
+    /// Marks a host as down after a direct connection has failed, unless the host has answered or
+    /// the fault is ours.
     fn note_failure(
         &self,
         transmission: &Transmission<'_>,

@@ -4,6 +4,10 @@
 //!
 //! The peer only carries the bytes. This node speaks SMTP and TLS, so its lease and attempt mark
 //! apply as always.
+//!
+//! The direct path comes first, unless a detour shows that it is unreachable. If a recipient meets
+//! an obstacle there, a [`Search`] names the further paths to try and is told each outcome. In the
+//! end, it chooses for each recipient the path whose answer counts.
 
 use std::time::Instant;
 
@@ -224,6 +228,7 @@ impl Transmitter {
         wanted
     }
 
+    /// Lets a peer rest from a host and domain if it was unable to connect, blocked or throttled.
     fn note_peer_backoff(
         &self,
         domain: &str,
@@ -338,6 +343,7 @@ fn is_final(result: &DeliveryAnswer) -> bool {
     matches!(outcome(result, Path::Direct), PathOutcome::Accepted | PathOutcome::Uncertain)
 }
 
+/// Reduces an answer to what the search for a path needs to know.
 fn outcome(result: &DeliveryAnswer, path: Path) -> PathOutcome {
     let is_through_peer = path != Path::Direct;
     match &result.answer {
