@@ -1,4 +1,7 @@
 //! The parameters of `main.cf`, with their defaults and the overrides of `master.cf`.
+//!
+//! A value comes from the `-o` option of a service, else from `main.cf`, else from the defaults.
+//! Each setting remembers whether it was read, so that the import can report all that it ignored.
 
 use std::{cell::Cell, collections::BTreeMap};
 

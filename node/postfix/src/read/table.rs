@@ -1,4 +1,8 @@
 //! Reads lookup tables from their source files.
+//!
+//! A table is named as `type:name`, where the name is a path or the content itself in braces. Its
+//! type decides whether the keys are texts, patterns or networks. The result keeps the order and
+//! the comments of the source. Lines that Postfix would skip or never reach are reported.
 
 use std::collections::{HashMap, HashSet};
 

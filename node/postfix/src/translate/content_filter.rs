@@ -1,4 +1,11 @@
 //! Translates `content_filter`, and the service to which the filter returns its mail.
+//!
+//! With a filter such as amavisd-new, mail passes Postfix twice: it is accepted, sent to the filter,
+//! and *reinjected* through a second SMTP server. The first pass becomes a router with
+//! `content-filter`, and the second a personality with `reinjection`. Only the filter's own
+//! configuration names that second server, so it is guessed from its address, port and options.
+//!
+//! The `review_` functions report the ways in which the result differs from Postfix.
 
 use super::{
     labels::Filter,
@@ -210,6 +217,7 @@ impl<'a> Site<'a> {
         let is_mapped_in_other_pass = match (self.filter_of(parameters), self.reinjection()) {
             _ if self.spamc_of(parameters).is_some() => !skips_aliases(self.pickup()),
             (Some(_), Some(back)) => !skips_aliases(back.parameters),
+            // The service for reinjection may skip them, if the option is its own.
             (None, Some(back)) => {
                 let origin = parameters.origin(OVERRIDES);
                 origin == back.parameters.origin(OVERRIDES) && origin != self.main.origin(OVERRIDES)
@@ -233,6 +241,7 @@ impl<'a> Site<'a> {
         self.route_to_filter(&value, &parameters.origin(name))
     }
 
+    /// Like [`Self::filter_route`], for a target. `None` unless that is another SMTP or LMTP server.
     fn route_to_filter(&mut self, target: &str, origin: &Origin) -> Option<String> {
         let value = self.with_default_hop(target);
         if self.own_server(&value).is_some() {

@@ -1,4 +1,8 @@
 //! Finds out whether a parameter without an equivalent can take effect in this configuration.
+//!
+//! Many parameters belong to a feature that the site does not use, such as those of postscreen when
+//! no service runs it. Leaving them out changes nothing, so they need no attention. In case of
+//! doubt, a parameter counts as effective.
 
 use super::site::Site;
 use crate::read::{

@@ -1,4 +1,8 @@
 //! Reports the parameters that no part of the translation has read.
+//!
+//! Reading a parameter marks its setting, so those without a mark at the end are *leftovers*. The
+//! catalogue has a *review* of each parameter of Postfix, which says whether leaving it out needs
+//! attention or only a note. A note is also enough if the setting has no effect at this site.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,9 @@
 //! Translates lists of hosts and domains, and the address classes.
+//!
+//! A list of Postfix has names, networks and tables. The first item that matches decides, and one
+//! with `!` is an *exception*. Each list becomes a named list of the policy, which other statements
+//! refer to as `+NAME`. Items that Postfix never matches are reported and left out, so that they do
+//! not begin to take effect.
 
 use std::net::IpAddr;
 
@@ -150,6 +155,7 @@ impl Site<'_> {
     ) -> Option<String> {
         let text = parameters.text(name);
         let origin = parameters.origin(name);
+        // Each member comes with whether it is an exception.
         let mut members: Vec<(bool, Member)> = Vec::new();
         let items = list::items(&text, &origin, self.directory, self.report);
         let has_exceptions = items.iter().any(|item| item.negated);
@@ -181,6 +187,7 @@ impl Site<'_> {
         Some(format!("+{}", self.out.define(kind, name, &cite(parameters, name), &body)))
     }
 
+    /// Translates an item that is a table. An unreadable one is reported and left out.
     fn table_member(
         &mut self,
         item: &Item,
@@ -222,26 +229,7 @@ impl Site<'_> {
         if kind == Kind::Hosts
             && let Some(net) = cidr::network(&text)
         {
-            if name == "mynetworks" && !item.negated && self.admits_strangers(net) {
-                let what =
-                    format!("mynetworks contains {text}, which lets a part of the Internet relay");
-                self.report.attention(
-                    &item.origin,
-                    &what,
-                    "It was left out. List your own networks instead.",
-                );
-                return Vec::new();
-            }
-            if is_ipv4_mapped(net) {
-                let what = format!("{name}: Postfix never matches {text}");
-                self.report.note(
-                    &item.origin,
-                    &what,
-                    "It was left out. Clients with IPv4 have their plain addresses.",
-                );
-                return Vec::new();
-            }
-            return vec![Member::Text(cidr::to_text(net))];
+            return Vec::from_iter(self.network_member(item, name, &text, net));
         }
 
         let is_literal = kind == Kind::Domains && text.starts_with('[') && text.ends_with(']');
@@ -267,6 +255,24 @@ impl Site<'_> {
             return vec![Member::Text(text), wildcard];
         }
         vec![Member::Text(text)]
+    }
+
+    /// Translates a network, unless it would let strangers relay or never matches in Postfix.
+    fn network_member(&self, item: &Item, name: &str, text: &str, net: IpNet) -> Option<Member> {
+        if name == "mynetworks" && !item.negated && self.admits_strangers(net) {
+            let what =
+                format!("mynetworks contains {text}, which lets a part of the Internet relay");
+            let advice = "It was left out. List your own networks instead.";
+            self.report.attention(&item.origin, &what, advice);
+            return None;
+        }
+        if is_ipv4_mapped(net) {
+            let what = format!("{name}: Postfix never matches {text}");
+            let advice = "It was left out. Clients with IPv4 have their plain addresses.";
+            self.report.note(&item.origin, &what, advice);
+            return None;
+        }
+        Some(Member::Text(cidr::to_text(net)))
     }
 
     fn report_invalid_item(&self, item: &Item, kind: Kind, name: &str, text: &str) {

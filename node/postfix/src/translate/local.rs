@@ -1,4 +1,9 @@
 //! Translates the local delivery agent: the aliases and the other recipients of `mydestination`.
+//!
+//! Postfix checks a local recipient twice. Its SMTP server refuses those that `local_recipient_maps`
+//! does not list. Later its delivery agent tries the aliases, the Unix accounts, and a *fallback*
+//! such as `luser_relay`. The first check becomes routers with `verify-only`, and the second
+//! ordinary ones. ppswitch writes to no mailboxes, so the mail of accounts is deferred.
 
 use super::{
     accounts::{ALWAYS_LISTED, Mailboxes},
@@ -49,7 +54,7 @@ impl Site<'_> {
             AddressClass { name: "local", conditions: &conditions, parameter: "local_transport" };
         let transport = self.main.text("local_transport");
         let agent = self.agent(transport.split(':').next().unwrap_or_default());
-        let is_local = agent.is_some_and(|agent| agent.program == "local");
+        let uses_local_agent = agent.is_some_and(|agent| agent.program == "local");
 
         let (aliases, has_all_aliases) = self.local_tables("alias_maps", Role::LocalAliases);
         let (mut listed, has_all_listed) = self.local_tables("local_recipient_maps", Role::Members);
@@ -59,12 +64,12 @@ impl Site<'_> {
             self.out.routers.push(commented(comment, &router));
         }
 
-        let fallback = if is_local {
+        let fallback = if uses_local_agent {
             FALLBACKS.into_iter().find(|name| !self.main.text(name).is_empty())
         } else {
             None
         };
-        let has_mailboxes = is_local && fallback != Some("mailbox_transport");
+        let has_mailboxes = uses_local_agent && fallback != Some("mailbox_transport");
         let lists_only_aliases = listed.iter().all(|table| aliases.contains(table));
         let accounts = self.accounts_table(Mailboxes {
             exist: has_mailboxes,
@@ -74,7 +79,7 @@ impl Site<'_> {
 
         let checks_recipients = !self.main.text("local_recipient_maps").is_empty();
         // Whether the routers for deliveries know exactly the recipients that Postfix accepts.
-        let is_exact = is_local
+        let is_exact = uses_local_agent
             && checks_recipients
             && lists_only_aliases
             && aliases.iter().all(|table| listed.contains(table))
@@ -91,12 +96,12 @@ impl Site<'_> {
             self.refuse_unlisted_local_users(class, &listed, &message);
         }
 
-        if !is_local || fallback.is_some() {
+        if !uses_local_agent || fallback.is_some() {
             let router =
                 format!("discard \"double_bounce\"{conditions} local-parts=\"double-bounce\"");
             self.add_router("double_bounce_sender", &router);
         }
-        if !is_local {
+        if !uses_local_agent {
             self.report_unused(&FALLBACKS, "local_transport is not the local delivery agent");
             return self.add_delivery_routers(class);
         }
@@ -107,6 +112,19 @@ impl Site<'_> {
             self.defer_accounts(&conditions, &accounts);
         }
 
+        self.add_fallback_routers(class, fallback, is_exact, &message);
+    }
+
+    /// Adds the routers for the users that have neither an alias nor an account. `fallback` is one
+    /// of the [`FALLBACKS`]. With `is_exact`, Postfix refuses all these users during the session.
+    fn add_fallback_routers(
+        &mut self,
+        class: AddressClass<'_>,
+        fallback: Option<&str>,
+        is_exact: bool,
+        message: &str,
+    ) {
+        let conditions = class.conditions;
         if let Some(parameter) = fallback.filter(|name| *name != "luser_relay") {
             self.report_unused(&["luser_relay"], "all other mail goes to a transport");
             return self.add_delivery_routers(AddressClass {
@@ -121,9 +139,9 @@ impl Site<'_> {
             self.out.routers.push(commented(comment, &router));
         }
         if fallback.is_some() {
-            self.translate_luser_relay(&conditions);
+            self.translate_luser_relay(conditions);
         } else {
-            self.discard_unaliased_roles(&conditions, is_exact);
+            self.discard_unaliased_roles(conditions, is_exact);
         }
         self.out.routers.push(format!("fail \"unknown_user\"{conditions}{message}"));
     }
@@ -172,6 +190,7 @@ impl Site<'_> {
             }
             match self.translate_table(&spec, role, name, &origin) {
                 Ok(table) => tables.push(table),
+                // Unix accounts get a table of their own.
                 Err(TableError::Type(kind)) if kind == "unix" => {}
                 // The default of `alias_maps` names NIS, which few sites have.
                 Err(TableError::Type(kind)) if kind == "nis" && !self.main.is_set("alias_maps") => {
@@ -210,6 +229,7 @@ impl Site<'_> {
         if extension.is_empty() { extension } else { extension + " affix-optional=#true" }
     }
 
+    /// Adds the router for `alias_maps`, after those for the aliases that have an owner.
     fn add_alias_routers(&mut self, conditions: &str, tables: &[String]) {
         if tables.is_empty() {
             return;
@@ -251,6 +271,7 @@ impl Site<'_> {
         self.out.routers.push(commented("As in Postfix.", &router));
     }
 
+    /// Adds the routers that redirect the mail of unknown users to `luser_relay`.
     fn translate_luser_relay(&mut self, conditions: &str) {
         let name = "luser_relay";
         // The macros of this parameter are not those of main.cf.

@@ -1,4 +1,8 @@
 //! The text of the policy and its tables.
+//!
+//! [`Output`] collects statements by section while the translation runs, and assembles the files at
+//! the end. The free functions write pieces of KDL, the syntax of the policy. A property or a block
+//! begins with a space, and an absent property is empty, so pieces can simply be concatenated.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +53,7 @@ impl Kind {
     }
 }
 
+/// A named statement, which is written as `KEYWORD "name"` and its body.
 #[derive(Debug)]
 struct Definition {
     kind: Kind,
@@ -74,7 +79,9 @@ pub(crate) struct Output {
     pub(super) filter_routers: Vec<String>,
     pub(super) routers: Vec<String>,
     pub(super) retry: Vec<String>,
+    /// The files that stay outside the policy, such as keys, by their names.
     pub(crate) node_files: BTreeMap<String, Vec<u8>>,
+    /// The tables, by their paths.
     pub(super) tables: BTreeMap<String, TableLines>,
 }
 

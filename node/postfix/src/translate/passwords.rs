@@ -1,4 +1,8 @@
 //! Translates the logins at next hops. No finding and no file of the policy contains a password.
+//!
+//! The tables of `smtp_sasl_password_maps` are joined into one file that each node keeps outside
+//! the policy. If they or the mechanism cannot be imported, the transport names a file that the
+//! postmaster has yet to write, so its mail waits.
 
 use super::{output::property, site::Site};
 use crate::{

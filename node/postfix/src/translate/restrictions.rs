@@ -1,4 +1,13 @@
 //! Translates lists of restrictions into the rules of an ACL.
+//!
+//! Postfix tries the restrictions of a list such as `smtpd_recipient_restrictions` in order, until
+//! one permits or refuses. An ACL works alike, so each restriction becomes zero or more rules, in
+//! the same order. It is either a *lookup* in a table, DNS list or policy service, a *test* of the
+//! session or envelope, or a *restriction class*: a named list, which becomes an ACL of its own.
+//! Anything else is reported, and normally replaced by a rule that defers the mail.
+//!
+//! Rules are handled as text in the policy language. The tables of restrictions below end with the
+//! first [`Step`] at which each can work.
 
 use super::{
     effects::is_about_absent_certificates,
@@ -59,7 +68,8 @@ const BUILT_IN: [(&str, &str, Step); 17] = [
     ("reject_unknown_recipient_domain", "unknown_address_reject_code", Step::Rcpt),
 ];
 
-/// The restrictions that ask a DNS list, with the name that they look up.
+/// The restrictions that ask a DNS list, with the name that they look up. If that is empty, they
+/// look up the address of the client.
 const DNS_LISTS: [(&str, &str, Step); 9] = [
     ("reject_rbl", "", Step::Connect),
     ("reject_rbl_client", "", Step::Connect),
@@ -88,6 +98,7 @@ const UNSUPPORTED_PERMITS: [&str; 3] =
 /// The local parts that name another destination, such as `user%elsewhere.example`.
 const ROUTED: [&str; 3] = ["*%*", "*!*", "*@*"];
 
+/// The restrictions that compare the sender with the login, with their option `mismatch`.
 const LOGIN_MISMATCHES: [(&str, &str); 4] = [
     ("reject_sender_login_mismatch", "any"),
     ("reject_known_sender_login_mismatch", "known"),
@@ -113,12 +124,13 @@ pub(super) struct Context<'c> {
     pub(super) origin: &'c Origin,
     /// The step at which Postfix applies it.
     pub(super) step: Step,
-    /// The restriction that a table without one stands for.
+    /// The restriction that a bare table stands for. Empty if the list allows no bare tables.
     pub(super) implied: &'c str,
 }
 
 impl Context<'_> {
-    /// Whether a restriction that needs the facts of `step` can do anything.
+    /// Whether a restriction that needs the facts of `step` can do anything. Facts remain known in
+    /// later steps, except for the recipient, of which a message may have several.
     fn knows(self, step: Step) -> bool {
         step <= self.step && (step != Step::Rcpt || self.step == Step::Rcpt)
     }
@@ -187,7 +199,7 @@ impl Site<'_> {
             }
 
             for rule in self.translate_restriction(word, &name, argument, context) {
-                rules.push(if warns { warning(&rule) } else { rule });
+                rules.push(if warns { as_warning(&rule) } else { rule });
             }
         }
         rules
@@ -251,18 +263,7 @@ impl Site<'_> {
             if !context.knows(*step) {
                 return Some(self.skip_too_early(name, context));
             }
-            let list = property("dnslists", &(literal(argument) + subject));
-            if name.starts_with("reject") {
-                return Some(vec![self.listed_refusal(parameters, argument, &list)]);
-            }
-            // Postfix does not let a DNS list permit relaying.
-            let destination = if context.step == Step::Rcpt {
-                self.own_destination()
-            } else {
-                Some(String::new())
-            };
-            let rule = destination.map(|destination| format!("accept{destination}{list}"));
-            return Some(Vec::from_iter(rule));
+            return Some(Vec::from_iter(self.dns_list_rule(name, argument, subject, context)));
         }
 
         if name != "check_policy_service" {
@@ -273,6 +274,27 @@ impl Site<'_> {
             Some(service) => Some(vec![self.spf_rule(service)]),
             None => Some(vec![self.policy_service(argument, context)]),
         }
+    }
+
+    /// Returns the rule that looks up `subject` in the DNS list `zone`, unless it can never apply.
+    fn dns_list_rule(
+        &self,
+        name: &str,
+        zone: &str,
+        subject: &str,
+        context: Context<'_>,
+    ) -> Option<String> {
+        let list = property("dnslists", &(literal(zone) + subject));
+        if name.starts_with("reject") {
+            return Some(self.listed_refusal(context.parameters, zone, &list));
+        }
+        // Postfix does not let a DNS list permit relaying.
+        let destination = if context.step == Step::Rcpt {
+            self.own_destination_conditions()?
+        } else {
+            String::new()
+        };
+        Some(format!("accept{destination}{list}"))
     }
 
     /// Returns the rule that searches the access table `spec` for the restriction `name`.
@@ -345,7 +367,10 @@ impl Site<'_> {
             }
             "permit_auth_destination" => {
                 return Some(
-                    self.own_destination().map(|own| format!("accept{own}")).into_iter().collect(),
+                    self.own_destination_conditions()
+                        .map(|own| format!("accept{own}"))
+                        .into_iter()
+                        .collect(),
                 );
             }
             "reject_unauth_destination" => {
@@ -439,6 +464,7 @@ impl Site<'_> {
         }
     }
 
+    /// Returns the rule for `check_policy_service`. Its argument may have settings in braces.
     fn policy_service(&mut self, argument: &str, context: Context<'_>) -> String {
         self.has_policy_service = true;
         let parameters = context.parameters;
@@ -480,7 +506,12 @@ impl Site<'_> {
             }
         }
         for answer in SERVICE_ANSWERS {
-            self.open_acl(answer, "A policy service may answer with this name.", answer, context);
+            self.define_open_acl(
+                answer,
+                "A policy service may answer with this name.",
+                answer,
+                context,
+            );
         }
     }
 
@@ -499,7 +530,7 @@ impl Site<'_> {
         let origin = main.origin(name);
         let inner =
             Context { parameters: main, name, origin: &origin, step: Step::Rcpt, ..context };
-        let acl = self.open_acl(
+        let acl = self.define_open_acl(
             name,
             &format!("The restriction class {}", cite(main, name)),
             &main.text(name),
@@ -520,12 +551,18 @@ impl Site<'_> {
         };
         self.restriction_class(text, context).unwrap_or_else(|| {
             let name = format!("do_{}", words(text).first().unwrap_or(&""));
-            self.open_acl(&name, &format!("In access tables: {text}"), text, context)
+            self.define_open_acl(&name, &format!("In access tables: {text}"), text, context)
         })
     }
 
     /// Defines an ACL whose caller goes on if no rule decides.
-    fn open_acl(&mut self, name: &str, comment: &str, text: &str, context: Context<'_>) -> String {
+    fn define_open_acl(
+        &mut self,
+        name: &str,
+        comment: &str,
+        text: &str,
+        context: Context<'_>,
+    ) -> String {
         let mut rules = self.translate_restrictions(text, context);
         if rules.iter().all(|rule| is_comment(rule)) {
             rules.push(r#"check action="DUNNO""#.to_owned());
@@ -534,7 +571,7 @@ impl Site<'_> {
     }
 
     /// Returns the conditions for recipients that anybody may send to, if there are any.
-    fn own_destination(&self) -> Option<String> {
+    fn own_destination_conditions(&self) -> Option<String> {
         let domains = property("domains", self.classes.all.as_ref()?);
         Some(domains + &property("local-parts", &ROUTED.map(|item| format!("!{item}")).join(" ")))
     }
@@ -556,7 +593,8 @@ impl Site<'_> {
             let advice = "Add their addresses to mynetworks, write reject_unauth_destination instead, and import again.";
             self.report.attention(context.origin, what, advice);
         }
-        let mut rules = Vec::from_iter(self.own_destination().map(|own| format!("accept{own}")));
+        let mut rules =
+            Vec::from_iter(self.own_destination_conditions().map(|own| format!("accept{own}")));
         let code = context.parameters.number("relay_domains_reject_code");
         rules.push(relay_refusal(code, ""));
         rules
@@ -661,13 +699,14 @@ pub(super) fn unfinished(what: &str) -> String {
 }
 
 /// Makes a rule log its refusal instead, for `warn_if_reject`.
-fn warning(rule: &str) -> String {
+fn as_warning(rule: &str) -> String {
     let (verb, rest) = rule.split_once(' ').unwrap_or((rule, ""));
     match (verb, rest.rsplit_once("code=")) {
         ("deny" | "defer", Some((conditions, reply))) => {
             let text = reply.split_once("message=").map_or(reply, |(_, text)| text);
             format!("warn {conditions}log={text}")
         }
+        // Negates the condition, so that the rule logs what `require` would have refused.
         ("require", _) => format!("warn {} log=\"{{reason}}\"", rest.replacen('"', "\"!", 1)),
         // The rules that refuse must not see the variable of an SPF check.
         ("warn", _) if rest.contains("{ set ") => {

@@ -1,4 +1,10 @@
 //! Translates canonical maps, masquerading and generic maps.
+//!
+//! Postfix rewrites arriving mail in its `cleanup` service: it completes addresses, applies the
+//! canonical maps, and then masquerades. By default it changes the header only for *local* clients.
+//! So the same parameters are translated for several [`Scope`]s: the main block of rules serves all
+//! recipients and remote clients, and an ACL rule chooses another block for local clients.
+//! Generic maps apply when mail leaves, and become a block that a transport names.
 
 use super::{
     effects::is_about_absent_certificates,
@@ -12,7 +18,8 @@ use crate::read::{parameters::Parameters, table::type_and_name};
 const LOCAL_CLIENTS: &str = "local_header_rewrite_clients";
 const REMOTE_DOMAIN: &str = "remote_header_rewrite_domain";
 
-/// The classes of addresses, with the flags of a rewriting rule for each.
+/// The classes of addresses, with the flags of a rewriting rule for each. Capitals stand for the
+/// envelope, and small letters for `From`, `Sender`, `Reply-To`, `To`, `Cc` and `Bcc`.
 const CLASSES: [(&str, &str); 4] = [
     ("envelope_sender", "F"),
     ("envelope_recipient", "T"),
@@ -188,6 +195,7 @@ impl Site<'_> {
                         "Add a rule with `control=\"client-rewriting\"` for these clients.";
                     self.report.attention(&origin, &what, advice);
                 }
+                // A static table matches every client, so no condition is needed.
                 _ if type_and_name(&word).0 == "static" => return vec![String::new()],
                 _ => match self.translate_table(&word, Role::Hosts, LOCAL_CLIENTS, &origin) {
                     Ok(table) => conditions
@@ -203,6 +211,7 @@ impl Site<'_> {
         conditions
     }
 
+    /// Returns all rules of a `cleanup` service for a scope, in the order of Postfix.
     fn rewriting_rules(&mut self, cleanup: Parameters<'_>, scope: Scope) -> Vec<String> {
         let mut rules = self.standard_form(scope);
         rules.extend(self.canonical_rules(cleanup, scope));
@@ -226,6 +235,8 @@ impl Site<'_> {
             let domain = if is_remote { main.text(REMOTE_DOMAIN) } else { self.myorigin.clone() };
             rules.push(format!("qualify {}", quoted(&domain)));
         }
+
+        // The header of a remote client is completed with another domain than all other addresses.
         for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
             let flags =
                 scope.flags(|class| (is_remote && class.starts_with("header")) == for_remote);
@@ -235,6 +246,7 @@ impl Site<'_> {
                 rules.push(commented(&cite(main, "append_dot_mydomain"), &rule));
             }
         }
+
         // The relay restrictions see the original address, and refuse it from strangers.
         for (name, route, to) in
             [("allow_percent_hack", '%', "{1}@{2}"), ("swap_bangpath", '!', "{2}@{1}")]

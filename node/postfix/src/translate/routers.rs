@@ -1,4 +1,12 @@
 //! Translates copies, aliases and routes, in the order in which Postfix applies them.
+//!
+//! The policy tries its routers in order. Those for blind copies, virtual aliases and relocated
+//! users come first. Then follow Postfix's *address classes*: local, virtual alias, virtual mailbox
+//! and relay domains, and the default for all others. A class typically gets one router that
+//! refuses its unknown recipients, and one that sends the rest to its transport.
+//!
+//! `transport_maps` overrides the transport of a class. A `nexthop` router searches those tables
+//! itself, and a class without one gets a separate router for these *exceptions*.
 
 use super::{
     output::{Kind, commented, literal, property, quoted},
@@ -184,6 +192,7 @@ impl Site<'_> {
             }
             other => other,
         };
+        // The mailboxes are a part of the local class, which has its exceptions already.
         if name != "mailboxes" {
             self.add_exceptions_router(class);
         }
@@ -219,8 +228,10 @@ impl Site<'_> {
         let options = property("transport", transport)
             + &property("relayhost", hop)
             + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels));
-        let own = self.own_host_action(false);
-        format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\"")
+        let self_action = self.own_host_action(false);
+        format!(
+            "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
+        )
     }
 
     /// Adds a router for the addresses of a class to which a table gives another transport.
@@ -240,14 +251,16 @@ impl Site<'_> {
 
         let options = self.plain_smtp() + &self.tables_of_next_hops(class) + " tables-only=#true";
         // Only in the local class does the next router deliver locally if this one passes.
-        let own = self.own_host_action(class.name == "local");
+        let self_action = self.own_host_action(class.name == "local");
         let AddressClass { name, conditions, .. } = class;
         let statement = format!(
-            "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
+            "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
         );
         self.out.routers.push(commented(&cited.join(", "), &statement));
     }
 
+    /// Adds the router that sends a class to a transport. If `hop` is empty, `relayhost` applies
+    /// to the default and relay classes.
     fn add_next_hop_router(&mut self, class: AddressClass<'_>, transport: &str, hop: &str) {
         let main = self.main;
         let mut options = property("transport", transport);
@@ -270,12 +283,12 @@ impl Site<'_> {
         options += &self.tables_of_next_hops(class);
 
         let AddressClass { name, conditions, .. } = class;
-        let own = self.own_host_action(true);
+        let self_action = self.own_host_action(true);
         let statement = format!(
-            "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
+            "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
         );
         self.out.routers.push(commented(&comment, &statement));
-        if own == "pass" {
+        if self_action == "pass" {
             let to =
                 property("to", &format!("{{local_part}}@{}", literal(&main.text("myhostname"))));
             self.add_router(
@@ -304,6 +317,7 @@ impl Site<'_> {
         "defer"
     }
 
+    /// Returns the options with the tables that override the transport and the level of TLS.
     fn tables_of_next_hops(&mut self, class: AddressClass<'_>) -> String {
         let routes = self.translate_tables(self.main, "transport_maps", Role::Transports);
         let levels = self.tls_tables();
@@ -330,6 +344,7 @@ impl Site<'_> {
         format!("+{parameter}")
     }
 
+    /// Returns the tables that choose a transport by sender. Only the default class has them.
     fn sender_transports(&mut self, class: AddressClass<'_>) -> String {
         if class.name != "default" {
             return String::new();

@@ -1,4 +1,11 @@
 //! Translates the SMTP servers of `master.cf` into personalities and their ACLs.
+//!
+//! Each `inet` service that runs `smtpd` or `postscreen` is a [`Server`]. Its checks become an ACL
+//! with one block for each stage of a session. A *personality* applies that ACL to the sessions
+//! that match its *selectors*, which are conditions on the port and the address.
+//!
+//! All servers are translated before their ACLs are written, because any of them may find a
+//! *blocker*: something essential that is missing. Every server then defers all mail.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +45,7 @@ const RELAY_CONTROLS: [&str; 6] = [
 /// One of the parameters `smtpd_SUBJECT_restrictions`.
 struct RestrictionList {
     subject: &'static str,
-    /// The restriction that a bare table in this list stands for.
+    /// The restriction that a bare table in this list stands for. Empty if it allows none.
     implied: &'static str,
     /// The stage of the ACL that applies the list.
     stage: &'static str,
@@ -130,7 +137,8 @@ impl Server<'_> {
 impl<'a> Site<'a> {
     pub(super) fn translate_services(&mut self) {
         let servers = self.servers();
-        let translated: Vec<Stages> = servers.iter().map(|server| self.stages(server)).collect();
+        let translated: Vec<Stages> =
+            servers.iter().map(|server| self.translate_checks(server)).collect();
         self.report_server_needs(&servers);
         let unfiltered = self.add_label_routers();
         for server in &servers {
@@ -167,6 +175,7 @@ impl<'a> Site<'a> {
         }
     }
 
+    /// Reports the listeners and certificates that each node needs.
     fn report_server_needs(&self, servers: &[Server<'_>]) {
         let ports: BTreeSet<u16> = servers.iter().map(|server| server.port).collect();
         let ports: Vec<_> = ports.iter().map(u16::to_string).collect();
@@ -334,7 +343,7 @@ impl<'a> Site<'a> {
     }
 
     /// Translates everything that a server checks.
-    fn stages(&mut self, server: &Server<'a>) -> Stages {
+    fn translate_checks(&mut self, server: &Server<'a>) -> Stages {
         let parameters = server.parameters;
         self.labels.port = server.port;
         let mut stages = Stages::default();
@@ -360,6 +369,18 @@ impl<'a> Site<'a> {
             stages.add("data", rule);
         }
 
+        self.add_recipient_check(parameters, may_defer, &mut stages);
+        stages
+    }
+
+    /// Ends the stage `rcpt` by refusing unknown recipients, if the server does. `may_defer` says
+    /// that a `defer_if_permit` may be pending.
+    fn add_recipient_check(
+        &mut self,
+        parameters: Parameters<'_>,
+        may_defer: bool,
+        stages: &mut Stages,
+    ) {
         let skips = parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
         let last = if parameters.is_yes("smtpd_reject_unlisted_recipient") && !skips {
             if may_defer {
@@ -376,7 +397,6 @@ impl<'a> Site<'a> {
             )
         };
         stages.add("rcpt", last);
-        stages
     }
 
     /// Adds the lists of restrictions. Returns whether they can leave a `defer_if_permit` pending.
@@ -397,7 +417,7 @@ impl<'a> Site<'a> {
             may_defer |= step != Step::Data && rules.iter().any(|rule| rule.starts_with("check"));
 
             let acl_name = format!("{subject}_restrictions");
-            if let Some(acl) = self.closed_acl(&acl_name, &cite(parameters, &name), rules) {
+            if let Some(acl) = self.define_closed_acl(&acl_name, &cite(parameters, &name), rules) {
                 stages.add(stage, require_acl(&acl));
             }
             if subject == "sender" && parameters.is_yes("smtpd_reject_unlisted_sender") {
@@ -409,7 +429,12 @@ impl<'a> Site<'a> {
     }
 
     /// Defines an ACL that accepts what no rule refuses, unless it would accept everything.
-    fn closed_acl(&mut self, name: &str, comment: &str, mut rules: Vec<String>) -> Option<String> {
+    fn define_closed_acl(
+        &mut self,
+        name: &str,
+        comment: &str,
+        mut rules: Vec<String>,
+    ) -> Option<String> {
         if rules.iter().all(|rule| is_comment(rule) || rule.starts_with("accept")) {
             return None;
         }
@@ -435,7 +460,7 @@ impl<'a> Site<'a> {
             RELAY_GUARD,
             Context { parameters, name, origin: &origin, step: Step::Rcpt, implied: "" },
         );
-        self.closed_acl(
+        self.define_closed_acl(
             "relay_guard",
             "TODO: without this ACL, the restrictions would make an open relay.",
             rules,

@@ -1,4 +1,12 @@
 //! Translates lookup tables line by line.
+//!
+//! A *spec* such as `hash:/etc/postfix/access` names the source of a table, and its [`Role`] says
+//! what the keys and values mean. Each source becomes one file of the policy, which all its roles
+//! share unless they need different lines. A table of which only the keys count is written last,
+//! because a later parameter may still need its values.
+//!
+//! The whole import is repeated if the check of the policy *refuses* a line. The next round then
+//! turns that entry into a comment, and where possible adds a substitute that makes its mail wait.
 
 use super::{
     directories,
@@ -86,6 +94,7 @@ impl Site<'_> {
     ) -> Result<String, TableError> {
         let (kind, source) = type_and_name(spec);
         let is_file = kind != "static" && !source.starts_with('{');
+        // All indexed types read the same source file, so they count as one.
         let identity = if is_file && INDEXED.contains(&kind) {
             format!("hash:{}", self.directory.normalized(source))
         } else {
@@ -138,7 +147,7 @@ impl Site<'_> {
                 self.unwritten.insert(path, (table, role));
             }
         } else if is_new || self.unwritten.remove(&path).is_some() {
-            self.write(&path, &table, role);
+            self.write_entries(&path, &table, role);
         }
         Ok(name)
     }
@@ -153,7 +162,8 @@ impl Site<'_> {
         roles.iter().find_map(|role| self.tables.get(&(identity.to_owned(), *role)))
     }
 
-    /// Finds an earlier translation of the same source that can also serve in this role.
+    /// Finds an earlier translation of the same source that can also serve in this role. `others`
+    /// has the path and the role of each.
     fn shared_file(
         &mut self,
         table: &Table,
@@ -192,11 +202,11 @@ impl Site<'_> {
     /// Writes the tables whose values no parameter has asked for.
     pub(super) fn write_key_tables(&mut self) {
         for (path, (table, role)) in std::mem::take(&mut self.unwritten) {
-            self.write(&path, &table, role);
+            self.write_entries(&path, &table, role);
         }
     }
 
-    fn write(&mut self, path: &str, table: &Table, role: Role) {
+    fn write_entries(&mut self, path: &str, table: &Table, role: Role) {
         if matches!(role, Role::Access | Role::HeaderChecks) {
             self.labels.add_table(table_name(path), table);
         }
@@ -251,9 +261,9 @@ impl Site<'_> {
             return vec![row];
         };
 
+        let what = format!("the entry {key} was not translated: {reason}");
         let suspects_value = refusals.len() == 1 && !is_condition;
         let is_pattern = is_condition || matches!(entry.key, Key::Pattern(_));
-        let what = format!("the entry {key} was not translated: {reason}");
         let mut rows = vec![original];
         let may_match = is_pattern && (form != Form::Posix || may_match_in_postfix(&key));
         let substitute = if suspects_value || may_match { self.substitute(role) } else { None };

@@ -1,4 +1,11 @@
 //! Translates the demands on TLS. Where one has no equivalent, its mail waits.
+//!
+//! Postfix has a security *level* for each delivery agent, which `smtp_tls_policy_maps` can change
+//! for a next hop. The former becomes options of a transport, and the latter a table for routers.
+//! To make mail wait, the policy demands a certificate for [`NO_NAME`], which no server has.
+//!
+//! `protocol` is the prefix of an agent's parameters: `smtp` or `lmtp`. The `review_` functions
+//! only add findings to the report.
 
 use super::{
     output::property,
@@ -39,6 +46,7 @@ const PUBLIC_CAS: [&str; 14] = [
 
 /// The demands on a certificate.
 struct Verification {
+    /// The certificate must match one of these.
     names: Vec<String>,
     /// Empty for the public CAs.
     ca_file: String,
@@ -78,6 +86,7 @@ impl CertificateFiles {
             [] => {}
         }
 
+        // The parameters for RSA have no prefix.
         for algorithm in ["", "ec"] {
             let parameter = format!("{protocol}_tls_{algorithm}cert_file");
             let key = parameters.text(&format!("{protocol}_tls_{algorithm}key_file"));
@@ -191,6 +200,7 @@ impl Site<'_> {
         Verification { names, ca_file }
     }
 
+    /// Returns the options for the client certificate, or nothing if there is none.
     fn client_certificate(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
         let Some(files) = CertificateFiles::find(parameters, protocol) else {
             return String::new();
@@ -243,6 +253,7 @@ impl Site<'_> {
         }
     }
 
+    /// Reports DANE for a next hop in brackets, for which no MX records are looked up.
     fn review_dane(&self, next_hop: &str, origin: &Origin) {
         if next_hop.starts_with('[') {
             let what = format!("DANE applies only to hosts from MX records, and not to {next_hop}");

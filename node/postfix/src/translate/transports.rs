@@ -1,4 +1,8 @@
 //! Translates the delivery agents of `master.cf`, and the values that name them.
+//!
+//! Postfix writes a route as `transport:nexthop`, where the transport is a service of `master.cf`.
+//! The program of that service decides the [`Target`]. An agent becomes a transport of the policy
+//! when a route first names it, so unused ones are left out.
 
 use ppsw_mail::AddrSpec;
 
@@ -89,15 +93,18 @@ impl<'a> Site<'a> {
             None => "",
         };
 
+        if let Some(server) = self.own_server(value) {
+            let what = format!(
+                "{value} leads to Postfix's own service {}, but a node sends no mail to itself",
+                server.name
+            );
+            let advice = "Apply the checks of that service when mail first arrives, name the real next hop, and import again.";
+            return self.report_unfinished_target(origin, &what, advice);
+        }
+
+        // For the agents that refuse mail, the next hop is the text of the reply.
         let reply = if hop.is_empty() { "Address is undeliverable" } else { hop };
         let (what, advice) = match program {
-            _ if let Some(server) = self.own_server(value) => (
-                format!(
-                    "{value} leads to Postfix's own service {}, but a node sends no mail to itself",
-                    server.name
-                ),
-                "Apply the checks of that service when mail first arrives, name the real next hop, and import again.",
-            ),
             "error" if name == "retry" => return Target::Defer(reply.to_owned()),
             "error" => return Target::Fail(reply.to_owned()),
             "retry" => return Target::Defer(reply.to_owned()),
@@ -122,7 +129,11 @@ impl<'a> Site<'a> {
                 "Correct the name, and import again.",
             ),
         };
-        self.report.attention(origin, &what, &format!("Its mail waits. {advice}"));
+        self.report_unfinished_target(origin, &what, advice)
+    }
+
+    fn report_unfinished_target(&self, origin: &Origin, what: &str, advice: &str) -> Target {
+        self.report.attention(origin, what, &format!("Its mail waits. {advice}"));
         Target::unfinished()
     }
 
@@ -136,7 +147,8 @@ impl<'a> Site<'a> {
         self.define_client_at(kind, name, service, "")
     }
 
-    /// Like [`Self::define_client`]. Each Unix socket gets a transport of its own.
+    /// Like [`Self::define_client`]. `socket` is empty for TCP. Each Unix socket gets a transport
+    /// of its own.
     fn define_client_at(
         &mut self,
         kind: Kind,

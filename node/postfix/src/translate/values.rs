@@ -1,4 +1,8 @@
 //! Translates the values of table entries.
+//!
+//! The role of a table says whether its values are actions, targets of aliases, routes or levels of
+//! TLS. An alias can only lead to addresses here. So `/dev/null`, programs and files are replaced by
+//! addresses in *reserved domains*, whose routers discard or defer the mail.
 
 use ppsw_mail::AddrSpec;
 
