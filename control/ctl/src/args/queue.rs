@@ -34,7 +34,7 @@ pub(crate) enum QueueCommand {
     },
     /// Retry delivery now. Held messages stay held.
     Retry(Selection),
-    /// Hold messages: start no delivery attempts until `release`. Running attempts continue.
+    /// Hold messages: start no delivery attempts until `release`. Running attempts stop unless they have sent the final dot.
     Hold(Selection),
     /// Release held messages, and retry them now.
     Release(Selection),
