@@ -14,8 +14,8 @@ pub(super) struct SubmittedMessage {
     pub(super) content: Vec<u8>,
 }
 
-/// Longest line of a command or of a message.
-const LINE_BYTES_MAX: u64 = 1 << 20;
+/// Longest line of a command. Lines of a message are limited only by the size of the message.
+const COMMAND_BYTES_MAX: u64 = 1 << 20;
 
 /// Serves a client until it sends QUIT. `accept` returns the reply to a message.
 ///
@@ -32,7 +32,7 @@ pub(super) fn speak(
 
     let mut sender = None;
     let mut recipients = Vec::new();
-    while let Some(line) = read_line(&mut input)? {
+    while let Some(line) = read_command(&mut input)? {
         // This domain stands for the users of this machine.
         let reply = match parse_qualifying(&line, true, Some("localhost")) {
             Ok(Command::Ehlo(_)) => format!("250-{name}\r\n250-8BITMIME\r\n250 PIPELINING"),
@@ -88,31 +88,48 @@ fn address(path: Path) -> String {
     }
 }
 
-/// Reads a line without its end. `None` at the end of the input.
-fn read_line(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
+/// Reads a command without its line end. `None` at the end of the input.
+fn read_command(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    if io::Read::take(&mut *input, LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+    if io::Read::take(&mut *input, COMMAND_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
         return Ok(None);
     }
+    trim_line_end(&mut line);
+    Ok(Some(line))
+}
+
+fn trim_line_end(line: &mut Vec<u8>) {
     while line.ends_with(b"\n") || line.ends_with(b"\r") {
         line.pop();
     }
-    Ok(Some(line))
 }
 
 /// Reads a message up to its final dot. Returns `None` if it is too large.
 fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
+    // A line may fill the whole message, and also have a stuffed dot and a line end.
+    let line_bytes_max = bytes_max.saturating_add(b".\r\n".len());
     let mut content = Vec::new();
+    let mut is_too_large = false;
     loop {
-        let Some(line) = read_line(input)? else {
+        let mut line = Vec::new();
+        if io::Read::take(&mut *input, line_bytes_max as u64).read_until(b'\n', &mut line)? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "message without an end"));
-        };
-        if line == b"." {
-            return Ok(if content.len() <= bytes_max { Some(content) } else { None });
         }
-        if content.len() <= bytes_max {
+        if line.len() == line_bytes_max && !line.ends_with(b"\n") {
+            // The rest of the line must not be mistaken for the final dot.
+            input.skip_until(b'\n')?;
+            is_too_large = true;
+            continue;
+        }
+
+        trim_line_end(&mut line);
+        if line == b"." {
+            return Ok(if is_too_large { None } else { Some(content) });
+        }
+        if !is_too_large {
             content.extend_from_slice(line.strip_prefix(b".").unwrap_or(&line));
             content.extend_from_slice(b"\r\n");
+            is_too_large = content.len() > bytes_max;
         }
     }
 }
@@ -120,6 +137,24 @@ fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_content_line_is_kept_whole() {
+        let message = "x".repeat(COMMAND_BYTES_MAX as usize) + ".\r\nmore\r\n";
+        let input = format!("{message}.\r\n");
+        let content = read_content(&mut input.as_bytes(), message.len()).unwrap();
+        assert_eq!(content, Some(message.into_bytes()));
+    }
+
+    #[test]
+    fn line_over_the_size_limit_does_not_end_the_message() {
+        for length in 8..40 {
+            let text = "x".repeat(length) + ".\r\n.\r\nQUIT\r\n";
+            let mut input = text.as_bytes();
+            assert_eq!(read_content(&mut input, 10).unwrap(), None, "{length}");
+            assert_eq!(input, b"QUIT\r\n", "{length}");
+        }
+    }
 
     #[test]
     fn client_hands_over_its_mail() {
