@@ -105,12 +105,31 @@ pub(super) struct LockedMessage {
     pub(super) state: State,
     /// The reason why an attempt has failed, or empty before the first.
     pub(super) deferred: String,
-    _lock: File,
+    /// The open file, which holds the lock.
+    file: File,
 }
 
 impl LockedMessage {
-    /// Writes a new message. It survives a power failure when this returns.
+    /// Writes a message that is derived from another one, such as a bounce or a held copy. It
+    /// survives a power failure when this returns. After an error, the caller must keep the
+    /// original.
     pub(super) fn create(
+        dir: &Path,
+        message: Message,
+        since: u64,
+        state: State,
+    ) -> io::Result<Self> {
+        let created = Self::create_unsynced(dir, message, since, state)?;
+        if let Err(error) = created.sync_name() {
+            // Otherwise each retry of the original would leave another copy behind.
+            _ = created.remove();
+            return Err(error);
+        }
+        Ok(created)
+    }
+
+    /// Writes a new message. It survives a power failure only after [`Self::sync_name`].
+    pub(super) fn create_unsynced(
         dir: &Path,
         message: Message,
         since: u64,
@@ -120,8 +139,21 @@ impl LockedMessage {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let extension = if state == State::Waiting { WAITING } else { HELD };
         let path = dir.join(format!("{since}-{}-{count}.{extension}", std::process::id()));
-        let lock = write(&path, &message, since, &state, "")?;
-        Ok(Self { path, message, since, state, deferred: String::new(), _lock: lock })
+        let file = write(&path, &message, since, &state, "")?;
+        Ok(Self { path, message, since, state, deferred: String::new(), file })
+    }
+
+    /// Makes the directory entry of the message durable. An error leaves the file in place.
+    pub(super) fn sync_name(&self) -> io::Result<()> {
+        let dir = self.path.with_file_name(".");
+        let Err(error) = File::open(dir).and_then(|dir| dir.sync_all()) else { return Ok(()) };
+        match error.kind() {
+            // Most users may not open the directory, and some file systems cannot sync one.
+            io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput => {
+                Ok(rustix::fs::syncfs(&self.file)?)
+            }
+            _ => Err(error),
+        }
     }
 
     /// Opens and locks a message. Returns `None` if it is gone, or another process is sending it.
@@ -135,18 +167,20 @@ impl LockedMessage {
             return Ok(None);
         }
         let Stored { message, since, state, deferred } = Stored::read(&file)?;
-        Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, _lock: file }))
+        Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, file }))
     }
 
     /// Keeps the message for these recipients only, which were deferred for this reason.
     pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
         if recipients != self.message.recipients {
             self.message.recipients = recipients;
-            return write(&self.path, &self.message, self.since, &self.state, why).map(drop);
+            self.file = write(&self.path, &self.message, self.since, &self.state, why)?;
+            return self.sync_name();
         }
         let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
         if why != self.deferred && (is_small || self.deferred.is_empty()) {
-            // If this fails, the message is still queued, and `mailq` shows the earlier reason.
+            // If this fails or is lost in a power failure, the message is still queued, and `mailq`
+            // shows the earlier reason.
             _ = write(&self.path, &self.message, self.since, &self.state, why);
         }
         Ok(())
@@ -207,7 +241,8 @@ fn open_plain(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Creates or replaces a message atomically, and returns the open file that holds its lock.
+/// Creates or replaces a message atomically, and returns the open file that holds its lock. The
+/// content is synced, but the directory entry is not.
 fn write(
     path: &Path,
     message: &Message,
@@ -225,10 +260,6 @@ fn write(
         _ = fs::remove_file(&new);
         return Err(error);
     }
-
-    // Syncing the directory fails for users who may not list it. The file system then writes the
-    // name within seconds.
-    _ = path.parent().map(|dir| File::open(dir).and_then(|dir| dir.sync_all()));
     Ok(file)
 }
 
@@ -297,6 +328,24 @@ pub(super) fn is_served(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_is_synced_in_a_directory_that_cannot_be_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o300)).unwrap();
+        let created = LockedMessage::create(dir.path(), Message::default(), 7, State::Waiting);
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
+        assert_eq!(list(dir.path()).unwrap(), [created.unwrap().path]);
+    }
+
+    #[test]
+    fn failed_sync_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let created =
+            LockedMessage::create(dir.path(), Message::default(), 7, State::Waiting).unwrap();
+        dir.close().unwrap();
+        assert_eq!(created.sync_name().unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
 
     #[test]
     fn files_of_earlier_releases_are_read() {
