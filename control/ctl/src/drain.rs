@@ -1,4 +1,9 @@
-//! `drain` and `undrain`: start them, and show their progress until they finish.
+//! `drain` and `undrain`: takes a node out of service, and puts it back.
+//!
+//! A draining node finishes its SMTP transactions, and hands the partitions that it leads to other
+//! nodes. It is then *idle*. Stopping it is *safe* if the cluster can also do without it, which
+//! [`Survival`] decides. The cluster does the work: these commands only request it, and poll the
+//! status to show the progress.
 
 use std::{fmt, time::Duration};
 
@@ -94,8 +99,10 @@ pub(crate) async fn drain_and_wait(
                     }
                     return Ok(None);
                 }
+                // Some destination needs this node's address, and waiting would not change that.
                 Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return Ok(Some(why)),
                 Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe = Instant::now(),
+                // Give the cluster time to settle, even with `force`.
                 Err(UnsafeStop::Unsettled(_)) if !is_late => {}
                 Err(why) if force && is_idle => return Ok(Some(why)),
                 Err(why) if !force && is_late => return Err(why),
@@ -195,6 +202,8 @@ fn is_witness(status: &StatusReply, node: u64) -> bool {
     status.nodes.iter().any(|n| n.member.as_ref().is_some_and(|m| m.id == node && m.witness))
 }
 
+/// Whether a node is up and leads its own partition, which has the node's number. A witness only
+/// has to be up.
 async fn is_in_service(cluster: &Cluster, node: u64) -> bool {
     let Some(status) = poll_status(cluster).await else { return false };
     let up = names::node_status(&status, node).is_some_and(|node| node.state == "up");
@@ -234,6 +243,7 @@ fn describe(progress: &DrainProgress) -> String {
         }
         Phase::Safe => "leads no partition".to_owned(),
     };
+
     if progress.unanswered_count > 0 {
         let named = progress
             .unanswered
@@ -258,6 +268,7 @@ struct Drained {
     safe_to_stop: bool,
     #[serde(skip)]
     name: String,
+    /// Why stopping the node is unsafe, if it is.
     #[serde(skip)]
     danger: Option<UnsafeStop>,
 }

@@ -1,4 +1,8 @@
 //! `session`: simulates an SMTP session, and explains the replies.
+//!
+//! SMTP commands from standard input go to a node, or to the simulator in [`offline`]. Each comes
+//! back as a [`Step`] with its reply and an explanation: the stages of the ACL that ran, the rules
+//! tried in each stage, and the conditions evaluated for each rule.
 
 mod offline;
 
@@ -26,6 +30,7 @@ const INPUTS_AHEAD: usize = 16;
 /// Size of the parts in which a message is sent.
 const PART_BYTES: usize = 64 * 1024;
 
+/// Runs the session. Text is printed step by step, and JSON as one array at the end.
 pub(crate) async fn session(
     explainer: Explainer,
     options: &Session,
@@ -41,16 +46,21 @@ pub(crate) async fn session(
     let simulator;
     let mut steps = match explainer {
         Explainer::Node(mut admin, directory) => {
-            let first = stream::iter([Input::Open(open(options, directory))]);
-            let inputs =
-                first.chain(inputs(message)).map(|input| SessionInput { input: Some(input) });
+            let first = stream::iter([Input::Open(opening_request(options, directory))]);
+            let inputs = first
+                .chain(spawn_input_reader(message))
+                .map(|input| SessionInput { input: Some(input) });
             admin.session(inputs).await?.into_inner().map_err(Failure::from).boxed_local()
         }
         Explainer::Offline(offline) => {
             simulator = offline;
-            offline::steps(&simulator, options, inputs(message)).await?.map(Ok).boxed_local()
+            offline::steps(&simulator, options, spawn_input_reader(message))
+                .await?
+                .map(Ok)
+                .boxed_local()
         }
     };
+
     let mut all = Vec::new();
     let mut awaits_content = false;
     while let Some(step) = steps.try_next().await? {
@@ -61,6 +71,8 @@ pub(crate) async fn session(
             crate::print(&Step::new(&step), false);
         }
     }
+
+    // An older node ignores the file, and still waits for the content.
     if has_message && awaits_content {
         return Err(Failure::Refused(
             "this node cannot check a file: update ppswd there".to_owned(),
@@ -70,7 +82,7 @@ pub(crate) async fn session(
     Ok(())
 }
 
-fn open(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
+fn opening_request(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
     SessionOpen {
         client: options.client.to_string(),
         server: options.server.to_string(),
@@ -90,7 +102,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 }
 
 /// Lines of standard input, and the message after DATA.
-fn inputs(message: Option<File>) -> ReceiverStream<Input> {
+fn spawn_input_reader(message: Option<File>) -> ReceiverStream<Input> {
     let (sender, receiver) = mpsc::channel(INPUTS_AHEAD);
     // This needs its own thread, because a read from a terminal may outlast the session.
     std::thread::spawn(move || {
@@ -100,6 +112,8 @@ fn inputs(message: Option<File>) -> ReceiverStream<Input> {
     ReceiverStream::new(receiver)
 }
 
+/// Sends the lines of standard input, with `message` after each DATA. If there is a message but no
+/// DATA, that command is added at the end.
 fn read_inputs(
     mut message: Option<File>,
     send: impl Fn(Input) -> io::Result<()>,
@@ -273,6 +287,7 @@ fn write_rules(f: &mut fmt::Formatter<'_>, rules: &[Rule<'_>], indent: usize) ->
     Ok(())
 }
 
+/// Writes each condition below the nested conditions and rules that have led to its answer.
 fn write_conditions(
     f: &mut fmt::Formatter<'_>,
     conditions: &[Condition<'_>],

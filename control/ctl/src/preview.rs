@@ -1,4 +1,8 @@
 //! Counts the messages that a command would change, and asks the user to confirm.
+//!
+//! Mail keeps arriving while the user reads the question, and the command must leave that alone.
+//! So the leaders remember what matches now ([`limit_to_present_matches`]), and the filter's ages
+//! are shifted by the time that the answer took ([`Preview::exclude_newer`]).
 
 use std::{
     collections::HashSet,
@@ -51,6 +55,7 @@ pub(crate) async fn ask(text: &str) -> Result<(), Failure> {
 /// Asks the leaders to remember the recipients that match now, so that the command affects no
 /// others once it is confirmed.
 pub(crate) async fn limit_to_present_matches(admin: &mut Admin, filter: &mut QueueFilter) {
+    // A random number identifies the remembered selection.
     let remember_as = Some(RandomState::new().hash_one(std::process::id()));
     let request = BrowseRequest { filter: Some(filter.clone()), remember_as, ..<_>::default() };
     // A cluster before 0.5.0 lacks this call, and with a very long queue it may time out. The

@@ -1,4 +1,10 @@
 //! `queue summary|groups|list|show|cat`: the commands that read the queue without changing it.
+//!
+//! The queue is split into partitions, and the leader of each reports its messages. The commands
+//! note the leaders before a request and compare them afterwards, to find the [`Gaps`] in the
+//! answer. They print what they have got, and then fail if there are gaps.
+//!
+//! A message is *unconfirmed* if its partition has no majority. It may have been delivered already.
 
 use std::fmt;
 
@@ -29,6 +35,7 @@ use crate::{
 /// How often a request is made in all if partitions change their leaders while it runs.
 const TRIES: u32 = 3;
 
+/// Prints the totals by domain, and the destinations to which delivery is slowed down.
 pub(crate) async fn summary(
     admin: &mut Admin,
     filter: Filter,
@@ -54,8 +61,10 @@ pub(crate) async fn summary(
     gaps.check()
 }
 
+/// Says how and why a destination is slowed down, and when its queue will be empty.
 fn slowed_lines(slowed: &Slowed) -> String {
-    let queue = match (slowed.0.waiting, slowed.empty_in()) {
+    let Slowed(destination) = slowed;
+    let queue = match (destination.waiting, slowed.empty_in()) {
         (0, _) => "Nothing is waiting".to_owned(),
         (waiting, None) => format!("Its queue of {} is not moving", counted(waiting, "message")),
         (waiting, Some(time)) => format!(
@@ -64,7 +73,7 @@ fn slowed_lines(slowed: &Slowed) -> String {
             span(time.as_secs().max(1).saturating_mul(1_000))
         ),
     };
-    let name = &slowed.0.name;
+    let name = &destination.name;
     let limits = slowed.limits();
     let reason = slowed.reason();
     format!("\n{name} is slowed to {limits}. {queue}.\n    Reason: {reason}")
@@ -152,6 +161,7 @@ impl<'a> Slowdown<'a> {
     }
 }
 
+/// Prints the queue grouped by destination, sender or reason.
 pub(crate) async fn groups(
     admin: &mut Admin,
     by: Grouping,
@@ -244,6 +254,7 @@ impl fmt::Display for Message<'_> {
         if !reason.is_empty() {
             writeln!(f, "  held       {reason}")?;
         }
+
         writeln!(f, "  sender     <{}>", item.sender)?;
         if !item.sent_by.is_empty() {
             writeln!(f, "  sent by    {}", item.sent_by)?;
@@ -274,6 +285,7 @@ impl fmt::Display for Message<'_> {
             origin.client,
             origin.personality
         )?;
+
         if let Some(state) = scheduler_state(item) {
             writeln!(f, "  scheduler  {state}")?;
         }
@@ -337,6 +349,7 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
     }
 }
 
+/// Builds a request that includes unconfirmed messages.
 pub(crate) fn request(filter: QueueFilter) -> QueueRequest {
     QueueRequest { filter: Some(filter), unconfirmed: true, ..QueueRequest::default() }
 }
@@ -354,6 +367,7 @@ pub(crate) async fn prepare(
     let status = status::ask(admin).await?;
     let node = match &filter.node {
         Some(given) => status::find_node(&status, given)?,
+        // The number 0 selects all nodes.
         None => 0,
     };
     let (older_than_ms, younger_than_ms) = match filter.age {
@@ -396,6 +410,7 @@ pub(crate) struct Totals<'a> {
     deferred: Option<u64>,
     bounces: u64,
     ages: Vec<AgeGroup>,
+    /// The nodes that did not answer.
     silent: &'a [u64],
     missing_partitions: Vec<u32>,
     unconfirmed: u64,

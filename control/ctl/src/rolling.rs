@@ -1,4 +1,7 @@
 //! `rolling-restart`: drains, restarts and undrains each node, and stops at the first problem.
+//!
+//! The restart itself is done by the operator's shell command, and is recognized by a later start
+//! time in the node's status. The cluster must be healthy before and after each node's turn.
 
 mod health;
 
@@ -36,6 +39,7 @@ pub(crate) struct Options {
     pub(crate) step_timeout: Duration,
 }
 
+/// Restarts the nodes one by one. An error tells the operator how to continue.
 pub(crate) async fn restart(
     cluster: &Cluster,
     options: &Options,
@@ -54,7 +58,7 @@ pub(crate) async fn restart(
 
     if options.exec.contains(HOST_NAME) {
         for node in &nodes {
-            let member = find(&status, *node)?.member.as_ref();
+            let member = require_node(&status, *node)?.member.as_ref();
             if member.is_none_or(|member| member.host_name.is_empty()) {
                 return Err(Failure::Refused(format!(
                     "--exec needs the name of node {node}, which the cluster does not know yet: use {{host}}, or update ppswd on all nodes"
@@ -67,7 +71,7 @@ pub(crate) async fn restart(
     for (done, node) in nodes.iter().enumerate() {
         if let Err(failure) = restart_node(cluster, *node, options, &excused, as_json).await {
             let status = poll_status(cluster).await;
-            let steps = steps(status.as_ref(), &nodes[done..], &options.exec);
+            let steps = recovery_steps(status.as_ref(), &nodes[done..], &options.exec);
             let all = nodes.len();
             let text = format!(
                 "{failure}\nstopped at node {node}; {done} of {all} nodes restarted. {steps}"
@@ -84,7 +88,7 @@ pub(crate) async fn restart(
 }
 
 /// Lists what an operator has to do to continue. The first node in `left` is the one that failed.
-fn steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
+fn recovery_steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
     let mut steps = vec!["fix the problem".to_owned()];
     let nodes = status.iter().flat_map(|status| &status.nodes);
     let drained = nodes.filter(|node| node.drain.is_some()).filter_map(|node| node.member.as_ref());
@@ -104,6 +108,8 @@ fn steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
     format!("To continue:{}", numbered.collect::<String>())
 }
 
+/// Drains, restarts and undrains one node. The `excused` nodes already lacked a policy or a
+/// personality before the first restart, so that does not count against the cluster's health.
 async fn restart_node(
     cluster: &Cluster,
     node: u64,
@@ -116,9 +122,9 @@ async fn restart_node(
     let status = status.ok_or_else(|| Failure::Unreachable("no node answered".to_owned()))?;
     let name = names::label_of(&status, node);
     let printer = StepPrinter { node_name: &name, as_json };
-    let node_status = find(&status, node)?;
-    let old_start_ms = started(node_status);
-    let command = command(&options.exec, node_status);
+    let node_status = require_node(&status, node)?;
+    let old_start_ms = start_time_ms(node_status);
+    let command = restart_command(&options.exec, node_status);
 
     // Waiting would not help a cluster of two nodes, which must be upgraded all the same.
     let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
@@ -159,7 +165,7 @@ async fn wait_for_restart(cluster: &Cluster, node: u64, old_start_ms: u64) {
     loop {
         if let Some(status) = poll_status(cluster).await
             && let Some(node_status) = names::node_status(&status, node)
-            && started(node_status) > old_start_ms
+            && start_time_ms(node_status) > old_start_ms
         {
             return;
         }
@@ -179,14 +185,13 @@ async fn wait_until_healthy(
         let mut since = Instant::now();
         let mut is_reported = false;
         loop {
-            match poll_status(cluster).await.map(|status| first_problem(&status, excused)) {
-                Some(None) => return,
-                Some(Some(problem)) if problem != last => {
+            if let Some(status) = poll_status(cluster).await {
+                let Some(problem) = first_problem(&status, excused) else { return };
+                if problem != last {
                     last = problem;
                     since = Instant::now();
                     is_reported = false;
                 }
-                _ => {}
             }
             if !is_reported && since.elapsed() >= REPORT_AFTER {
                 is_reported = true;
@@ -201,16 +206,18 @@ async fn wait_until_healthy(
     waited.map_err(|_| Failure::TimedOut(format!("the cluster is not healthy: {last}")))
 }
 
-fn find(status: &StatusReply, node: u64) -> Result<&NodeStatus, Failure> {
+fn require_node(status: &StatusReply, node: u64) -> Result<&NodeStatus, Failure> {
     let found = names::node_status(status, node);
     found.ok_or_else(|| Failure::Refused(format!("node {node} is not in the cluster any more")))
 }
 
-fn started(node: &NodeStatus) -> u64 {
+/// Returns when a node's process started, or 0 if it does not answer.
+fn start_time_ms(node: &NodeStatus) -> u64 {
     node.report.as_ref().map_or(0, |report| report.started_ms)
 }
 
-fn command(exec: &str, node: &NodeStatus) -> String {
+/// Fills in the placeholders of `--exec` for a node.
+fn restart_command(exec: &str, node: &NodeStatus) -> String {
     let member = node.member.clone().unwrap_or_default();
     let host = member.control.rsplit_once(':').map_or(member.control.as_str(), |(host, _)| host);
     exec.replace("{host}", host)
@@ -246,7 +253,7 @@ mod tests {
 
     #[test]
     fn placeholders_are_replaced() {
-        let text = command("ssh {host} restart {name} ({id}) on {host_name}", &node(7));
+        let text = restart_command("ssh {host} restart {name} ({id}) on {host_name}", &node(7));
         assert_eq!(text, "ssh 192.0.2.7 restart node-7 (7) on ppsw-7.example.edu");
     }
 
@@ -254,7 +261,7 @@ mod tests {
     fn steps_undrain_and_repeat_the_command() {
         let mut status = StatusReply { nodes: vec![node(1), node(2)], ..StatusReply::default() };
         let last = r"ppswctl rolling-restart --nodes 1,2 --exec 'echo '\''a b'\'''";
-        let list = |status: Option<&StatusReply>| steps(status, &[1, 2], "echo 'a b'");
+        let list = |status: Option<&StatusReply>| recovery_steps(status, &[1, 2], "echo 'a b'");
         let text = list(Some(&status));
         assert_eq!(text, format!("To continue:\n  1. fix the problem\n  2. {last}"));
         status.nodes[0].drain = Some(Drain::default());

@@ -1,5 +1,8 @@
 //! `status`, `traffic` and `node list`: prints the state of the cluster's nodes and Raft groups.
 //!
+//! The *control group* (number 0) replicates the cluster's settings and membership. Each other
+//! group is a *partition* of the queue. In a reply, the leader 0 means that a group has none.
+//!
 //! The structs in this file define the JSON output, and their `Display` defines the text.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
@@ -26,6 +29,7 @@ use crate::{
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
 
+/// Prints the cluster's status, and then fails if the state of any partition is unknown.
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
     let unknown = unknown_partitions(&status);
@@ -162,6 +166,7 @@ impl fmt::Display for Placement {
 #[derive(Serialize)]
 struct Status<'a> {
     cluster: &'a str,
+    /// The node that has answered the request.
     asked: u64,
     flow: Option<Flow>,
     nodes: NodeList<'a>,
@@ -216,7 +221,7 @@ impl fmt::Display for Status<'_> {
         if let Some(grace) = &self.push_grace {
             write!(f, "{grace}")?;
         }
-        for text in warnings(&self.reply.certificates) {
+        for text in certificate_warnings(&self.reply.certificates) {
             writeln!(f, "{text}")?;
         }
         for text in &self.open_relays {
@@ -279,6 +284,7 @@ impl Survives {
 struct Site {
     site: Option<String>,
     survives: bool,
+    /// The groups that would stop if this site were lost.
     stops: Vec<u32>,
 }
 
@@ -348,12 +354,14 @@ struct Node<'a> {
     certificates: Option<Vec<Certificate<'a>>>,
     clock_offset_seconds: Option<f64>,
     may_stop: bool,
+    /// Why the node must not be stopped now.
     needed: Option<String>,
     defects: Vec<String>,
     faults: Option<Vec<NodeFault<'a>>>,
     stands_aside: Option<bool>,
     returns_at: Option<Time>,
     feature_level: Option<u32>,
+    /// The paths of old copies of its log that the node has kept.
     kept: Option<Vec<&'a str>>,
     damaged: Option<Vec<Damaged<'a>>>,
     obstacle: Option<&'a str>,
@@ -444,6 +452,7 @@ struct Removing<'a> {
     by: &'a str,
     reason: &'a str,
     forced: bool,
+    /// The groups that still have a replica on the node.
     left: &'a [u32],
 }
 
@@ -466,10 +475,12 @@ struct Group<'a> {
     unknown: bool,
     voters: &'a [u64],
     learners: &'a [u64],
+    /// The old and the new voters during a membership change.
     joint: Vec<&'a [u64]>,
     wanted: &'a [u64],
     term: u64,
     messages: u64,
+    /// Whether the node to which this partition belonged has been removed.
     orphaned: bool,
 }
 
@@ -491,7 +502,7 @@ impl<'a> Group<'a> {
 }
 
 /// Returns the present and coming problems of certificates.
-fn warnings(all: &[CertificateInfo]) -> impl Iterator<Item = String> {
+fn certificate_warnings(all: &[CertificateInfo]) -> impl Iterator<Item = String> {
     let now = SystemClock.now();
     all.iter().filter_map(move |info| expiry::warning(info, now))
 }
@@ -540,19 +551,27 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
         );
     }
     notes.extend(survival.notes(node));
-    notes.extend(node.report.iter().flat_map(|report| &report.kept).map(kept::describe));
-    notes.extend(node.report.iter().flat_map(|report| report.not_ready.iter().cloned()));
-    let offset = node.report.as_ref().and_then(|report| report.clock_offset_ms);
-    if let Some(ms) = offset.filter(|ms| ms.unsigned_abs() > CLOCK_OFFSET_SHOWN_MS) {
+    if let Some(report) = &node.report {
+        notes.extend(reported_problems(report));
+    }
+    notes.join("; ")
+}
+
+/// Describes a node's kept logs, readiness, clock, load shedding and certificates.
+fn reported_problems(report: &pb::NodeReport) -> Vec<String> {
+    let mut notes: Vec<String> = report.kept.iter().map(kept::describe).collect();
+    notes.extend(report.not_ready.iter().cloned());
+    if let Some(ms) = report.clock_offset_ms
+        && ms.unsigned_abs() > CLOCK_OFFSET_SHOWN_MS
+    {
         let side = if ms > 0 { "ahead" } else { "behind" };
         notes.push(format!("its clock is {} s {side}", ms.unsigned_abs() / 1000));
     }
-    if let Some(shedding) = node.report.as_ref().and_then(|report| report.shedding.as_ref()) {
-        let pb::Shedding { signal, percent, .. } = shedding;
+    if let Some(pb::Shedding { signal, percent, .. }) = &report.shedding {
         notes.push(format!("sheds {percent} % of the sessions of mx ({signal})"));
     }
-    notes.extend(node.report.iter().flat_map(|report| warnings(&report.certificates)));
-    notes.join("; ")
+    notes.extend(certificate_warnings(&report.certificates));
+    notes
 }
 
 /// Lists the replicas that are still on a node.
@@ -582,8 +601,8 @@ fn group_table(status: &StatusReply) -> Table {
         table.add_row([
             name,
             leader,
-            voters(group),
-            numbers(&group.wanted),
+            format_voters(group),
+            join_numbers(&group.wanted),
             group.term.to_string(),
             format!("{}{unconfirmed}", group.messages),
         ]);
@@ -592,19 +611,19 @@ fn group_table(status: &StatusReply) -> Table {
 }
 
 /// Voters and learners. During a membership change, the old and the new voters.
-fn voters(group: &GroupStatus) -> String {
-    let sets: Vec<String> = group.joint.iter().map(|set| numbers(&set.nodes)).collect();
+fn format_voters(group: &GroupStatus) -> String {
+    let sets: Vec<String> = group.joint.iter().map(|set| join_numbers(&set.nodes)).collect();
     let voters = match sets.as_slice() {
-        [] => numbers(&group.voters),
+        [] => join_numbers(&group.voters),
         sets => format!("changing: {}", sets.join(" → ")),
     };
     match group.learners.as_slice() {
         [] => voters,
-        learners => format!("{voters} + {}", numbers(learners)),
+        learners => format!("{voters} + {}", join_numbers(learners)),
     }
 }
 
-fn numbers(all: &[u64]) -> String {
+fn join_numbers(all: &[u64]) -> String {
     all.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
@@ -650,8 +669,8 @@ mod tests {
         let settled = GroupStatus { id: 1, voters: vec![1, 2, 3], ..GroupStatus::default() };
         let joint = vec![set(&[1, 2]), set(&[1, 2, 3])];
         let changing = GroupStatus { joint, learners: vec![4], ..settled.clone() };
-        assert_eq!(voters(&settled), "1 2 3");
-        assert_eq!(voters(&changing), "changing: 1 2 → 1 2 3 + 4");
+        assert_eq!(format_voters(&settled), "1 2 3");
+        assert_eq!(format_voters(&changing), "changing: 1 2 → 1 2 3 + 4");
         assert_eq!(json!(Group::new(&settled))["joint"], json!([]));
         assert_eq!(json!(Group::new(&changing))["joint"], json!([[1, 2], [1, 2, 3]]));
         assert_eq!(json!(Group::new(&changing))["voters"], json!([1, 2, 3]));

@@ -3,6 +3,9 @@
 //!
 //! A push creates a *version* of the policy and all tables. Single tables can also be set on top of
 //! it. Each push, rollback or such change starts a new *generation*.
+//!
+//! A table's *place* is its directory, such as `tables` or `lists/NAME`. The structs in this file
+//! define the JSON output, and their `Display` defines the text.
 
 use std::{fmt, path::PathBuf};
 
@@ -28,9 +31,13 @@ use crate::{
     unpushed::{self, Side, normalize},
 };
 
-/// Tables that a push names because it has not replaced them.
+/// How many separately set tables a push names when it has left them as they are.
 const KEPT_SHOWN: usize = 10;
 
+/// In a request for a diff, this version number stands for the live tables.
+const LIVE_TABLES: u64 = 0;
+
+/// Uploads a directory, and activates it as a new version on all nodes.
 pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Result<(), Failure> {
     let Push { dir, reason, author, force, allow_open_relay } = options;
     let files = unpushed::read(&dir)?;
@@ -47,9 +54,11 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     if !as_json && pushed.sent_files > 0 {
         say!("sent {}, {}", counted(pushed.sent_files, "file"), counted(pushed.sent_bytes, "byte"));
     }
-    report(pushed.done, Some(sent), as_json)
+    print_activation(pushed.done, Some(sent), as_json)
 }
 
+/// Activates an older version. If the node wants a confirmation because that would restore
+/// somebody's access, this asks the user and repeats the request.
 pub(crate) async fn roll_back(
     admin: &mut Admin,
     mut request: pb::RollbackRequest,
@@ -63,7 +72,7 @@ pub(crate) async fn roll_back(
         request.asks_first = false;
         done = request_rollback(admin, request).await?;
     }
-    report(done, None, as_json)
+    print_activation(done, None, as_json)
 }
 
 async fn request_rollback(
@@ -126,7 +135,11 @@ pub(crate) async fn set(
     }
     check_name(place)?;
     let reason = reason.unwrap_or_else(|| format!("{place} set"));
-    report(client::change(admin, contents, String::new(), reason, force).await?, None, as_json)
+    print_activation(
+        client::change(admin, contents, String::new(), reason, force).await?,
+        None,
+        as_json,
+    )
 }
 
 /// Removes separately set tables, so that those of the pushed version apply again.
@@ -140,7 +153,13 @@ pub(crate) async fn reset(
     check_name(place)?;
     let paths = tables.iter().map(|table| (table_path(place, table), None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
-    report(client::change(admin, paths, String::new(), reason, true).await?, None, as_json)
+    // The pushed tables may be much smaller than the live ones.
+    let force = true;
+    print_activation(
+        client::change(admin, paths, String::new(), reason, force).await?,
+        None,
+        as_json,
+    )
 }
 
 fn table_path(place: &str, table: &str) -> String {
@@ -149,7 +168,7 @@ fn table_path(place: &str, table: &str) -> String {
 
 /// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure,
 /// because they catch up by themselves.
-fn report(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> {
+fn print_activation(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> {
     let done = match done {
         Done::Refused(pb::Refusal { lines, forcible, open_relay }) => {
             let more = if open_relay {
@@ -177,6 +196,7 @@ fn report(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> 
     Ok(())
 }
 
+/// What a push has had to upload.
 #[derive(Serialize)]
 struct Sent {
     files: usize,
@@ -203,6 +223,7 @@ struct Activated<'a> {
     generation: u64,
     nodes: &'a [u64],
     behind: Vec<Behind<'a>>,
+    /// The separately set tables that still override the pushed ones.
     kept: &'a [String],
     entries: u64,
     prepared_ms: u64,
@@ -371,6 +392,7 @@ impl Version {
     }
 }
 
+/// A table that has been set on top of the active version.
 #[derive(Serialize)]
 struct Change<'a> {
     path: &'a str,
@@ -444,6 +466,7 @@ impl Credit {
     }
 }
 
+/// Prints how `b` differs from the version `a`, with at most `limit` entries for each file.
 pub(crate) async fn diff(
     admin: &mut Admin,
     (a, b): (String, Side),
@@ -451,9 +474,9 @@ pub(crate) async fn diff(
     limit: u32,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let a = number(admin, &a).await?;
+    let a = resolve_version(admin, &a).await?;
     let (b, directory) = match b {
-        Side::Version(b) => (number(admin, &b).await?, Vec::new()),
+        Side::Version(b) => (resolve_version(admin, &b).await?, Vec::new()),
         Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
     };
     let path = table.map(path_of).unwrap_or_default();
@@ -515,7 +538,7 @@ impl<'a> FileDiff<'a> {
     fn new(file: &'a pb::FileDiff) -> Self {
         Self {
             path: &file.path,
-            kind: kind(file),
+            kind: kind_name(file),
             added: file.added,
             removed: file.removed,
             changed: file.changed,
@@ -537,7 +560,7 @@ impl<'a> EntryDiff<'a> {
     }
 }
 
-fn kind(file: &pb::FileDiff) -> &'static str {
+fn kind_name(file: &pb::FileDiff) -> &'static str {
     match file.kind() {
         FileKind::Added => "added",
         FileKind::Removed => "removed",
@@ -545,10 +568,10 @@ fn kind(file: &pb::FileDiff) -> &'static str {
     }
 }
 
-/// Parses a version number. 0 stands for the active configuration.
-async fn number(admin: &mut Admin, text: &str) -> Result<u64, Failure> {
+/// Resolves `active`, `pushed` or a number to the version number for a request.
+async fn resolve_version(admin: &mut Admin, text: &str) -> Result<u64, Failure> {
     match text {
-        "active" => Ok(0),
+        "active" => Ok(LIVE_TABLES),
         "pushed" => {
             let reply = admin.list_versions(pb::ListVersionsRequest {}).await?.into_inner();
             Ok(reply.versions.unwrap_or_default().active)
@@ -601,6 +624,7 @@ impl fmt::Display for Exported<'_> {
     }
 }
 
+/// Prints the version and the generation that each node runs.
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.tables_status(pb::TablesStatusRequest {}).await?.into_inner();
     let active = reply.versions.unwrap_or_default();

@@ -1,4 +1,7 @@
 //! `log`: what became of messages, according to the mail logs of all nodes.
+//!
+//! The connected node searches the cluster, and streams the matching log lines back. They are
+//! assembled into one history for each accepted message, and merged with the refusals by time.
 
 mod rejected;
 mod text;
@@ -140,8 +143,10 @@ struct SearchResults {
     /// By time of reception.
     histories: Vec<MessageHistory>,
     rejections: Vec<Event>,
+    /// Whether the limit has cut off older matches.
     more: bool,
     problems: BTreeSet<String>,
+    /// The nodes whose logs were not searched.
     silent: BTreeSet<u64>,
 }
 
@@ -178,6 +183,7 @@ fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     };
 
     MailLogQuery {
+        // A search by id is only for accepted messages.
         rejected: !filter.accepted && filter.id.is_empty() && filter.message_id.is_none(),
         not_accepted: filter.rejected,
         sender: filter.sender.map(|pattern| pattern.text().to_owned()),
@@ -267,6 +273,7 @@ impl<'a> Message<'a> {
 struct Recipient<'a> {
     #[serde(flatten)]
     delivery: DeliveryState<'a>,
+    /// The addresses to which the recipient was expanded, for example by an alias.
     led_to: Vec<DeliveryState<'a>>,
 }
 

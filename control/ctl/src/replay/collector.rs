@@ -2,6 +2,12 @@
 //!
 //! A message is *open* from its first line until it is complete, until the logs end, or until its
 //! memory is needed. Its *key* is its queue id, which for Postfix is preceded by the host name.
+//!
+//! The parsers call [`Collector`] for each line. A refusal fits on one line, and becomes a record
+//! at once. An accepted message gathers its arrival and its deliveries until it is closed.
+//!
+//! Postfix delivers to the remote targets of a local alias by queueing a *copy* with a new id. The
+//! original stays open until its copies are closed, and takes over their deliveries.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -45,6 +51,14 @@ pub(super) struct Tally {
     pub(super) instances: BTreeSet<String>,
 }
 
+/// Links a forwarded copy to the message from which it was made.
+#[derive(Clone, Debug, Default)]
+struct Original {
+    key: String,
+    /// The recipient whose alias has caused the copy.
+    recipient: String,
+}
+
 /// A message whose lines are being read.
 #[derive(Debug, Default)]
 pub(super) struct OpenMessage {
@@ -60,13 +74,16 @@ pub(super) struct OpenMessage {
     pub(super) unseen: Option<Unknown>,
     /// Some of its final addresses cannot be known.
     pub(super) has_gaps: bool,
-    /// For a copy that a local alias has caused: the key of the original, and its recipient.
-    original: Option<(String, String)>,
+    /// Set if this message is a copy that a local alias has caused.
+    original: Option<Original>,
     /// The keys of such copies that are still open. A copy of a copy counts for the original.
     copies: BTreeSet<String>,
+    /// The position of its first line.
     place: Place,
+    /// Its key in [`Collector::by_age`].
     number: u64,
     lines: u64,
+    /// Its estimated memory.
     bytes: usize,
 }
 
@@ -98,7 +115,7 @@ impl OpenMessage {
 
     /// Takes over the deliveries of a forwarded copy.
     fn absorb(&mut self, copy: Self) {
-        let (_, recipient) = copy.original.unwrap_or_default();
+        let recipient = copy.original.unwrap_or_default().recipient;
         self.lines += copy.lines;
         self.bytes += copy.bytes;
         self.has_gaps |= copy.has_gaps;
@@ -132,12 +149,15 @@ pub(super) struct Collector<'a> {
     pub(super) place: Place,
     pub(super) line_bytes: usize,
     server: Option<IpAddr>,
+    /// Receives each finished record.
     each: &'a mut dyn FnMut(Record),
     tally: Tally,
     open: HashMap<String, Box<OpenMessage>>,
     /// The keys of the open messages, the oldest first.
     by_age: BTreeMap<u64, String>,
+    /// The number of messages that have been opened so far.
     count: u64,
+    /// The estimated memory of all open messages.
     bytes: usize,
 }
 
@@ -157,10 +177,12 @@ impl<'a> Collector<'a> {
         }
     }
 
+    /// Counts a line that says nothing about an envelope.
     pub(super) fn unrelated(&mut self) {
         self.tally.unrelated += 1;
     }
 
+    /// Counts a line that its parser has not understood.
     pub(super) fn unreadable(&mut self) {
         self.tally.unreadable += 1;
         self.tally.first_unreadable.get_or_insert(self.place);
@@ -196,7 +218,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Returns a message, and counts the current line for it.
+    /// Returns a message, opening it if necessary, and counts the current line for it. If memory is
+    /// short, the oldest messages are closed first.
     pub(super) fn message(&mut self, key: &str) -> &mut OpenMessage {
         while self.bytes > OPEN_BYTES_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
@@ -257,10 +280,15 @@ impl<'a> Collector<'a> {
         let is_new = open.envelope.is_none() && open.original.is_none() && open.copies.is_empty();
         let Some(open) = self.open.get_mut(key) else { return };
         if !is_new || key == copy {
+            // The id belongs to another message, so the final addresses remain unknown.
             return open.add(recipient, None, End::Local);
         }
-        let link = open.original.clone().unwrap_or_else(|| (key.to_owned(), recipient.to_owned()));
-        if let Some(original) = self.open.get_mut(&link.0) {
+
+        let link = match &open.original {
+            Some(original) => original.clone(),
+            None => Original { key: key.to_owned(), recipient: recipient.to_owned() },
+        };
+        if let Some(original) = self.open.get_mut(&link.key) {
             original.copies.insert(copy.to_owned());
         }
         if let Some(copy) = self.open.get_mut(copy) {
@@ -278,7 +306,7 @@ impl<'a> Collector<'a> {
     /// Emits what is known about a message. A forwarded copy is merged into its original instead.
     pub(super) fn close(&mut self, key: &str) {
         let Some(mut open) = self.remove(key) else { return };
-        if let Some((original_key, _)) = open.original.clone()
+        if let Some(Original { key: original_key, .. }) = open.original.clone()
             && let Some(original) = self.open.get_mut(&original_key)
         {
             self.bytes += open.bytes;
@@ -289,15 +317,18 @@ impl<'a> Collector<'a> {
             }
             return;
         }
+
         for key in std::mem::take(&mut open.copies) {
             if let Some(copy) = self.remove(&key) {
                 open.absorb(*copy);
             }
         }
-        self.pass_on(*open);
+        self.emit_message(*open);
     }
 
-    fn pass_on(&mut self, open: OpenMessage) {
+    /// Emits a closed message with its envelope as the client gave it. If the logs lack its client,
+    /// sender or recipients, its lines are only counted as incomplete.
+    fn emit_message(&mut self, open: OpenMessage) {
         self.tally.deliveries += open.accepted.deliveries.len();
         let OpenMessage { envelope, unknown, mut accepted, place, lines, unseen, .. } = open;
         let mut envelope = match (envelope, unseen) {

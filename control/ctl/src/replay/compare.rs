@@ -2,6 +2,10 @@
 //!
 //! A recipient leads to one or more *final addresses*, for example through aliases. For each of
 //! them, the log gives an [`End`] and the policy gives a [`Target`].
+//!
+//! Only the first difference of each recipient is reported. The comparison goes in this order:
+//! whether the mail is refused, discarded or held; where each logged delivery would go; whether the
+//! policy adds final addresses; and whether it rewrites the sender differently.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,9 +69,12 @@ pub(super) struct Change {
     /// The same text for all changes with one cause.
     pub(super) cause: String,
     pub(super) recipient: String,
+    /// What the log shows, in words.
     pub(super) was: String,
+    /// What the policy would do, in words.
     pub(super) now: String,
-    /// The cause is the router that decides about this address, and is still to be found.
+    /// Set if routing this address has caused the change. The caller then finds the responsible
+    /// router, and names it in `cause`.
     pub(super) routed: Option<String>,
 }
 
@@ -81,10 +88,12 @@ pub(super) struct ByMx {
     pub(super) recipient: String,
 }
 
+/// The differences between the log and the policy for one message.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
     /// At most one for each recipient.
     pub(super) changes: Vec<Change>,
+    /// Deliveries that are unchanged only if the MX records lead to the logged host.
     pub(super) by_mx: Vec<ByMx>,
 }
 
@@ -103,7 +112,7 @@ impl Comparison {
 /// A kind of change, and its cause. Without one, the routers are the cause.
 type Difference = (Kind, Option<String>);
 
-/// The deliveries of one recipient in the log.
+/// The logged deliveries of one recipient, each with its final address if the log names that.
 type Ends<'a> = Vec<(Option<&'a str>, &'a End)>;
 
 /// Both sides of a message. Final addresses are compared for the message as a whole, because a
@@ -156,11 +165,11 @@ pub(super) fn compare(
             routed: if cause.is_none() { Some(recipient.address.clone()) } else { None },
             cause: cause.unwrap_or_else(|| "no router takes the address".to_owned()),
             recipient: address.clone(),
-            was: was(logged, ends, kind),
+            was: describe_logged(logged, ends, kind),
             now: if kind == Kind::Sender {
                 format!("from <{}>", outcome.sender)
             } else {
-                now(recipient, outcome)
+                describe_simulated(recipient, outcome)
             },
         });
     }
@@ -168,6 +177,7 @@ pub(super) fn compare(
 }
 
 impl Sides<'_> {
+    /// Finds the first difference for a recipient, whose logged deliveries are `ends`.
     fn difference(
         &self,
         recipient: &Recipient,
@@ -190,8 +200,10 @@ impl Sides<'_> {
             _ => {}
         }
 
-        if let Some(difference) = self.delivery_difference(recipient, ends, by_mx) {
-            return Some(difference);
+        for (address, end) in ends {
+            if let Some(difference) = self.delivery_difference(recipient, *address, end, by_mx) {
+                return Some(difference);
+            }
         }
 
         let added = self.outcome.added.iter().flat_map(Recipient::targets);
@@ -211,44 +223,30 @@ impl Sides<'_> {
         None
     }
 
-    /// Finds the first logged delivery of a recipient that the policy would not repeat.
+    /// Checks whether the policy would repeat one logged delivery of a recipient.
     fn delivery_difference(
         &self,
         recipient: &Recipient,
-        ends: &[(Option<&str>, &End)],
+        address: Option<&str>,
+        end: &End,
         by_mx: &mut Vec<ByMx>,
     ) -> Option<Difference> {
-        for (address, end) in ends {
-            let found = match address {
-                Some(address) => self.targets.get(&AddrSpec::new(address).key()).map(Vec::as_slice),
-                // The log does not say which of the final addresses it was.
-                None if **end == End::Local
-                    && !own_targets(recipient).any(|to| is_delivered(to) || is_discarded(to)) =>
-                {
-                    return Some((Kind::Undeliverable, None));
-                }
-                None => continue,
-            };
-            let mut all =
-                found.unwrap_or_default().iter().map(|target| end_difference(end, target, by_mx));
-            match all.next() {
-                // Servers differ in the address that they name for mail that goes nowhere.
-                None if is_lost(end)
-                    && own_targets(recipient).any(|target| !is_delivered(target)) => {}
-                None if own_targets(recipient).all(is_discarded) => {
-                    return Some((Kind::Discarded, None));
-                }
-                None if !own_targets(recipient).any(is_delivered) => {
-                    return Some((Kind::Undeliverable, None));
-                }
-                None => return Some((Kind::Addresses, None)),
-                Some(Some(difference)) if all.all(|other| other.is_some()) => {
-                    return Some(difference);
-                }
-                Some(_) => {}
+        let Some(address) = address else {
+            // The log does not say which of the final addresses it was, so any of them will do.
+            let is_routed = own_targets(recipient).any(|to| is_delivered(to) || is_discarded(to));
+            if *end == End::Local && !is_routed {
+                return Some((Kind::Undeliverable, None));
             }
-        }
-        None
+            return None;
+        };
+        let Some([first, others @ ..]) = self.targets.get(&key(address)).map(Vec::as_slice) else {
+            return missing_target_difference(recipient, end);
+        };
+
+        // If several targets have this address, it is enough that one of them matches the log.
+        let difference = end_difference(end, first, by_mx)?;
+        let all_differ = others.iter().all(|other| end_difference(end, other, by_mx).is_some());
+        if all_differ { Some(difference) } else { None }
     }
 
     /// Whether the policy leads to a final address that the log does not account for.
@@ -257,6 +255,22 @@ impl Sides<'_> {
             && !is_discarded(target)
             && (is_delivered(target) || !ends.iter().any(|(_, end)| is_lost(end)))
     }
+}
+
+/// Classifies a logged delivery to an address that the policy does not lead to.
+fn missing_target_difference(recipient: &Recipient, end: &End) -> Option<Difference> {
+    // Servers differ in the address that they name for mail that goes nowhere.
+    if is_lost(end) && own_targets(recipient).any(|target| !is_delivered(target)) {
+        return None;
+    }
+    let kind = if own_targets(recipient).all(is_discarded) {
+        Kind::Discarded
+    } else if own_targets(recipient).any(is_delivered) {
+        Kind::Addresses
+    } else {
+        Kind::Undeliverable
+    };
+    Some((kind, None))
 }
 
 /// Returns a difference whose cause is the ACL rule that decided about the recipient.
@@ -285,6 +299,7 @@ fn is_lost(end: &End) -> bool {
 /// Compares the logged end of a final address with its target. If the answer depends on MX records,
 /// the delivery is added to `by_mx` for a later check.
 fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<Difference> {
+    // First compare whether the mail is delivered at all, and then the next hop.
     let to = match (&target.result, end) {
         (_, End::Discarded | End::Local) if is_discarded(target) => return None,
         _ if is_discarded(target) => return Some((Kind::Discarded, None)),
@@ -336,7 +351,7 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
 }
 
 /// Says what the log shows for a recipient.
-fn was(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
+fn describe_logged(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
     let each = ends.iter().map(|(address, end)| format!("{} {end}", address.unwrap_or("it")));
     match logged.handling {
         _ if kind == Kind::Sender => {
@@ -344,12 +359,12 @@ fn was(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
         }
         Handling::Held => "held".to_owned(),
         Handling::Discarded => "discarded".to_owned(),
-        Handling::Queued => listed(each),
+        Handling::Queued => join_deliveries(each),
     }
 }
 
 /// Says what the policy does with a recipient.
-pub(super) fn now(recipient: &Recipient, outcome: &SimulationResult) -> String {
+pub(super) fn describe_simulated(recipient: &Recipient, outcome: &SimulationResult) -> String {
     let targets =
         recipient.targets().iter().chain(outcome.added.iter().flat_map(Recipient::targets));
     match (&recipient.fate, &recipient.held) {
@@ -359,13 +374,14 @@ pub(super) fn now(recipient: &Recipient, outcome: &SimulationResult) -> String {
         (Fate::Refused(_, reply), _) => format!("deferred: {}", reply.summary()),
         (Fate::Discarded, _) => "discarded".to_owned(),
         (_, Some(reason)) => format!("held: {reason}"),
-        (_, None) => {
-            listed(targets.map(|target| format!("{} {}", target.address, describe(target))))
-        }
+        (_, None) => join_deliveries(
+            targets.map(|target| format!("{} {}", target.address, describe(target))),
+        ),
     }
 }
 
-fn listed(mut all: impl Iterator<Item = String>) -> String {
+/// Joins the first few deliveries, and counts the rest.
+fn join_deliveries(mut all: impl Iterator<Item = String>) -> String {
     let shown = all.by_ref().take(SHOWN_MAX).collect::<Vec<_>>().join("; ");
     match all.count() {
         _ if shown.is_empty() => "accepted".to_owned(),

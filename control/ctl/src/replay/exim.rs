@@ -1,4 +1,13 @@
 //! Reads the main log of Exim, and that of ppswitch, which has the same format.
+//!
+//! After the time, a line about an accepted message has its id and a *flag*:
+//!
+//! - `<=` is the arrival.
+//! - `=>`, `->`, `>>` and `*>` are kinds of deliveries.
+//! - `==` is a deferral, and `**` a failure.
+//!
+//! Fields follow, such as `H=` for the other host and `T=` for the transport. A refusal has no
+//! flag, and begins with `H=`. The parsers return `None` if they do not understand a line.
 
 use std::iter::from_fn;
 
@@ -15,6 +24,9 @@ use super::{
 
 /// The form of the time that begins a line. Each `0` stands for any digit.
 const TIME_PATTERN: &str = "0000-00-00 00:00:00";
+
+/// The key for a recipient that was discarded before its message had an id. It is not a valid id.
+const DISCARDED_KEY: &str = "discarded";
 
 /// Returns the rest of a line that begins with a time, and perhaps with a zone and a process id.
 pub(super) fn after_time(line: &str) -> Option<&str> {
@@ -36,18 +48,21 @@ pub(super) fn after_time(line: &str) -> Option<&str> {
     Some(rest)
 }
 
-/// Returns `None` if the line is not understood.
+/// Passes the facts of a line, given without its time, to `collector`.
 pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
+    // The id is empty if the line has none.
     let (id, text) = line.split_once(' ').filter(|(id, _)| is_id(id)).unwrap_or(("", line));
     let (first, rest) = text.split_once(' ').unwrap_or((text, ""));
     match first {
-        _ if first.starts_with("H=") => return refusal(id, text, collector),
+        _ if first.starts_with("H=") => return parse_refusal(id, text, collector),
         _ if id.is_empty() => collector.unrelated(),
-        "<=" => return arrival(id, rest, collector),
+        "<=" => return parse_arrival(id, rest, collector),
         "=>" if rest.starts_with("blackhole (") => {
             collector.message(id).accepted.set_unexplained(Handling::Discarded);
         }
-        "=>" | "->" | ">>" | "*>" | "==" | "**" => return attempt(id, first, rest, collector),
+        "=>" | "->" | ">>" | "*>" | "==" | "**" => {
+            return parse_attempt(id, first, rest, collector);
+        }
         "Completed" => collector.complete(id),
         _ if text.starts_with("held by policy") || text.starts_with("frozen by ACL") => {
             collector.message(id).accepted.set_unexplained(Handling::Held);
@@ -56,7 +71,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         "redirected" | "dropped" | "bounced" | "removed" | "cancelled" => {
             collector.message(id).unseen = Some(Unknown::Trouble);
         }
-        _ => match rewriting(text) {
+        _ => match parse_rewriting(text) {
             Some(Rewriting { place, old, new, rule }) => {
                 collector.message(id).rewritten(place, old, new, rule)
             }
@@ -67,10 +82,10 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
 }
 
 /// Reads `SENDER H=… P=… for RECIPIENTS`.
-fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
+fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
     let (text, is_discarded) =
         text.strip_suffix(" (discarded)").map_or((text, false), |text| (text, true));
-    let mut words = words(text).peekable();
+    let mut words = split_words(text).peekable();
     let sender = words.next().map(|sender| if sender == "<>" { "" } else { sender })?;
     words.next_if(|word| word.starts_with("R=") || word.starts_with("O="));
     if !words.peek()?.starts_with("H=") {
@@ -79,9 +94,9 @@ fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
         return Some(());
     }
 
-    let mut envelope = peer(&mut words)?;
+    let mut envelope = parse_peer(&mut words)?;
     for word in words.by_ref().take_while(|word| *word != "for") {
-        field(word, &mut envelope);
+        apply_field(word, &mut envelope);
     }
     envelope.recipients = words.map(str::to_owned).collect();
     let client = &mut envelope.client;
@@ -90,7 +105,7 @@ fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
         client.service = Some(Service::Smtp);
     }
 
-    let unknown = unknown(&envelope);
+    let unknown = unknown_facts(&envelope);
     let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
     accepted.sender = Some(sender.to_owned());
     if is_discarded {
@@ -101,7 +116,8 @@ fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
 }
 
 /// Reads `H=… F=<…> rejected RCPT <…>: TEXT` and its relatives.
-fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
+fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
+    // The phrase that comes first in the line ends the fields.
     let found = [" temporarily rejected ", " rejected ", " RCPT <"]
         .iter()
         .filter_map(|words| line.find(words).map(|at| (at, *words)));
@@ -110,24 +126,13 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
         return Some(());
     };
 
-    let mut words = words(&line[..at]);
-    let mut envelope = peer(&mut words)?;
-    words.for_each(|word| field(word, &mut envelope));
-    let unknown = unknown(&envelope).with(Unknown::Callout, true);
+    let mut words = split_words(&line[..at]);
+    let mut envelope = parse_peer(&mut words)?;
+    words.for_each(|word| apply_field(word, &mut envelope));
+    let unknown = unknown_facts(&envelope).with(Unknown::Callout, true);
     let what = &line[at + verb.len()..];
     if verb == " RCPT <" {
-        let (recipient, why) = what.rsplit_once(">: ")?;
-        if !why.starts_with("discarded by") {
-            collector.unrelated();
-            return Some(());
-        }
-        let sender = Some(envelope.sender.clone());
-        envelope.recipients.push(recipient.to_owned());
-        let accepted = &mut collector.arrival(verb, envelope, unknown).accepted;
-        accepted.sender = sender;
-        accepted.handling = Handling::Discarded;
-        collector.close(verb);
-        return Some(());
+        return parse_discard(what, envelope, unknown, collector);
     }
 
     let (stage, text) = if let Some((recipient, text)) = bracketed(what, "RCPT ") {
@@ -159,11 +164,33 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
     Some(())
 }
 
+/// Reads the rest of `RCPT <ADDRESS>: discarded by …`, and records it as a message of its own.
+fn parse_discard(
+    text: &str,
+    mut envelope: Envelope,
+    unknown: Unknowns,
+    collector: &mut Collector<'_>,
+) -> Option<()> {
+    let (recipient, why) = text.rsplit_once(">: ")?;
+    if !why.starts_with("discarded by") {
+        collector.unrelated();
+        return Some(());
+    }
+
+    let sender = Some(envelope.sender.clone());
+    envelope.recipients.push(recipient.to_owned());
+    let accepted = &mut collector.arrival(DISCARDED_KEY, envelope, unknown).accepted;
+    accepted.sender = sender;
+    accepted.handling = Handling::Discarded;
+    collector.close(DISCARDED_KEY);
+    Some(())
+}
+
 /// Reads `ADDRESS (PARENT) <RECIPIENT> R=… T=… H=name [address]:port`.
-fn attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
+fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
     // The reason follows the fields, and may look like them. Only a deferral names its host there.
     let (fields, _) = text.split_once(": ").filter(|_| flag == "**").unwrap_or((text, ""));
-    let mut words = words(fields);
+    let mut words = split_words(fields);
     let address = words.next()?;
 
     let mut recipient = address;
@@ -206,7 +233,7 @@ struct Rewriting<'a> {
 }
 
 /// Reads `"OLD" from PLACE rewritten as "NEW" by rule NUMBER`.
-fn rewriting(text: &str) -> Option<Rewriting<'_>> {
+fn parse_rewriting(text: &str) -> Option<Rewriting<'_>> {
     let (old, rest) = text.strip_prefix('"')?.split_once("\" from ")?;
     let (place, rest) = rest.split_once(" rewritten as \"")?;
     let (new, rule) = rest.rsplit_once("\" by rule ")?;
@@ -214,7 +241,7 @@ fn rewriting(text: &str) -> Option<Rewriting<'_>> {
 }
 
 /// Reads `H=name (helo) [address]:port`. The HELO name is missing if it is the verified name.
-fn peer<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Envelope> {
+fn parse_peer<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Envelope> {
     let mut name = None;
     let mut helo = None;
     let mut word = words.next()?.strip_prefix("H=")?;
@@ -232,7 +259,7 @@ fn peer<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Envelope> {
 }
 
 /// Applies a field such as `X=TLS1.3`.
-fn field(word: &str, envelope: &mut Envelope) {
+fn apply_field(word: &str, envelope: &mut Envelope) {
     let client = &mut envelope.client;
     match word.split_once('=') {
         Some(("I", server)) => {
@@ -242,6 +269,7 @@ fn field(word: &str, envelope: &mut Envelope) {
             }
         }
         Some(("X", _)) => client.tls = true,
+        // In a protocol such as `esmtpsa`, the `s` stands for TLS and the `a` for a login.
         Some(("P", protocol)) => client.tls |= protocol.trim_end_matches('a').ends_with("smtps"),
         // The name of the authenticator comes first, and the sender of `AUTH=` may follow.
         Some(("A", login)) => {
@@ -249,7 +277,8 @@ fn field(word: &str, envelope: &mut Envelope) {
         }
         Some(("S", size)) => envelope.size = size.parse().ok(),
         Some(("F", sender)) => {
-            bracketed(sender, "").unwrap_or_default().0.clone_into(&mut envelope.sender)
+            let (sender, _) = bracketed(sender, "").unwrap_or_default();
+            sender.clone_into(&mut envelope.sender);
         }
         _ => {}
     }
@@ -257,7 +286,7 @@ fn field(word: &str, envelope: &mut Envelope) {
 
 /// Returns the facts that the log leaves open. Exim looks up a client's name only if it needs it,
 /// and does not log the names in a certificate.
-fn unknown(envelope: &Envelope) -> Unknowns {
+fn unknown_facts(envelope: &Envelope) -> Unknowns {
     let client = &envelope.client;
     Unknowns::default()
         .with(Unknown::ClientName, client.name.is_none())
@@ -265,7 +294,7 @@ fn unknown(envelope: &Envelope) -> Unknowns {
 }
 
 /// Splits a text at the spaces outside quotes.
-fn words(text: &str) -> impl Iterator<Item = &str> {
+fn split_words(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
     from_fn(move || {
         let (word, after) = split_unquoted(rest?, b' ');

@@ -1,7 +1,9 @@
 //! Decides whether a policy would change the result of a record.
 //!
-//! The first evaluation uses harmless defaults for all that the log does not say. If its result
-//! differs, other guesses are tried. Only a difference that none of them removes is a change.
+//! A log omits many *facts* that rules can ask about, such as the answer of a DNS list, so the
+//! simulator has to *guess* them. The first evaluation uses harmless defaults. If its result
+//! differs from the log, other combinations of guesses are tried. If one of them reproduces the
+//! log, the record is said to depend on that fact. Only a difference that remains is a change.
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
@@ -32,7 +34,18 @@ const ANY_SENDER: &str = "sender@assumed.example";
 const REPLY_BYTES_MIN: usize = 8;
 
 /// Facts that decide which rules apply to a client.
-const PATHS: [Unknown; 4] = [Unknown::User, Unknown::Tls, Unknown::Helo, Unknown::ClientName];
+const CLIENT_FACTS: [Unknown; 4] =
+    [Unknown::User, Unknown::Tls, Unknown::Helo, Unknown::ClientName];
+
+/// Facts that may be guessed for every record.
+const ALWAYS_UNKNOWN: [Unknown; 6] = [
+    Unknown::History,
+    Unknown::DnsList,
+    Unknown::PolicyService,
+    Unknown::Server,
+    Unknown::Service,
+    Unknown::Dns,
+];
 
 /// The result for the recipients of a record.
 #[derive(Debug, Default)]
@@ -47,6 +60,7 @@ pub(super) struct Judgement {
     pub(super) depends_on: Option<Unknown>,
 }
 
+/// Runs a logged message or refusal through the simulator's policy, and compares the results.
 pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     let Logged { mut envelope, unknown, result } = match record.body {
         Body::Seen(logged) => *logged,
@@ -54,16 +68,9 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
             return Judgement { recipients: 1, depends_on: Some(fact), ..Judgement::default() };
         }
     };
-    let always = [
-        Unknown::History,
-        Unknown::DnsList,
-        Unknown::PolicyService,
-        Unknown::Server,
-        Unknown::Service,
-        Unknown::Dns,
-    ];
+
     let unknown = unknown
-        .and(Unknowns::of(&always))
+        .and(Unknowns::of(&ALWAYS_UNKNOWN))
         .with(Unknown::Helo, envelope.helo.is_none())
         .with(Unknown::Size, envelope.size.is_none());
     let (comparison, depends_on) = match &result {
@@ -73,7 +80,8 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
         }
         Err(refused) => judge_refusal(simulator, &mut envelope, unknown, refused).await,
     };
-    let origin = if comparison.is_empty() { String::new() } else { origin(&envelope) };
+
+    let origin = if comparison.is_empty() { String::new() } else { describe_origin(&envelope) };
     let logged = result.iter().flat_map(|accepted| accepted.deliveries.keys());
     let deliveries =
         logged.filter(|(_, address)| address.is_some() && depends_on.is_none()).count();
@@ -101,6 +109,7 @@ async fn judge_message(
         return (best, None);
     }
 
+    // Try other guesses, and remember the result that comes closest to the log.
     let mut reached = guesses.facts_asked();
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
@@ -117,28 +126,16 @@ async fn judge_message(
                 .changed()
                 .iter()
                 .any(|fact| matches!(fact, Unknown::Server | Unknown::Service));
-        if comparison.weight() < best.weight() + usize::from(is_further) {
+        let is_tie = comparison.weight() == best.weight();
+        if comparison.weight() < best.weight() || (is_tie && is_further) {
             best = comparison;
             outcome = other;
             reached = guesses.facts_asked();
         }
     }
 
-    let by_content =
-        logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
-    if by_content
-        && best.changes.iter().all(|change| matches!(change.kind, Kind::Released | Kind::Kept))
-    {
-        return (Comparison::default(), Some(Unknown::Content));
-    }
-
-    // Postfix logs a sender that SRS has replaced by an address of its own domain.
-    let local = AddrSpec::new(&envelope.sender).local();
-    let is_srs = ["SRS0=", "SRS1="].iter().any(|tag| local.starts_with(tag));
-    if is_srs
-        && best.changes.iter().all(|change| matches!(change.kind, Kind::Refused | Kind::Sender))
-    {
-        return (Comparison::default(), Some(Unknown::Envelope));
+    if let Some(fact) = explaining_fact(&best.changes, envelope, logged, &outcome) {
+        return (Comparison::default(), Some(fact));
     }
 
     for change in &mut best.changes {
@@ -149,6 +146,30 @@ async fn judge_message(
         }
     }
     (best, None)
+}
+
+/// Returns a fact that no guess can reproduce, but that would explain all the `changes`.
+fn explaining_fact(
+    changes: &[Change],
+    envelope: &Envelope,
+    logged: &Accepted,
+    outcome: &SimulationResult,
+) -> Option<Unknown> {
+    // The message may have been held or discarded because of its content.
+    let by_content =
+        logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
+    if by_content && changes.iter().all(|change| matches!(change.kind, Kind::Released | Kind::Kept))
+    {
+        return Some(Unknown::Content);
+    }
+
+    // Postfix logs a sender that SRS has replaced by an address of its own domain.
+    let local = AddrSpec::new(&envelope.sender).local();
+    let is_srs = ["SRS0=", "SRS1="].iter().any(|tag| local.starts_with(tag));
+    if is_srs && changes.iter().all(|change| matches!(change.kind, Kind::Refused | Kind::Sender)) {
+        return Some(Unknown::Envelope);
+    }
+    None
 }
 
 /// Like [`remove_copies`], but also finds the copies of a message that is refused after RCPT.
@@ -211,6 +232,21 @@ const fn is_same_class(code: u16, logged: &Refused) -> bool {
     (code >= 500) == logged.is_permanent
 }
 
+/// Invents the addresses that a refused client never got to send, because the policy may refuse
+/// the same client in a later stage.
+fn complete_envelope(envelope: &mut Envelope, refused_at: Stage, qualify_domain: &str) {
+    if refused_at < Stage::Mail {
+        ANY_SENDER.clone_into(&mut envelope.sender);
+    }
+    if envelope.recipients.is_empty() {
+        envelope.recipients.push(format!("postmaster@{qualify_domain}"));
+    }
+    // An empty name means that the refused address had no domain of its own.
+    if let Some(name) = envelope.faulty_name.as_mut().filter(|name| name.is_empty()) {
+        qualify_domain.clone_into(name);
+    }
+}
+
 /// Replays a refusal. The result has the same meaning as that of [`judge_message`].
 async fn judge_refusal(
     simulator: &Simulator,
@@ -218,24 +254,13 @@ async fn judge_refusal(
     unknown: Unknowns,
     logged: &Refused,
 ) -> (Comparison, Option<Unknown>) {
-    // A policy may refuse the same client in a later stage.
-    if logged.stage < Stage::Mail {
-        ANY_SENDER.clone_into(&mut envelope.sender);
-    }
-    if envelope.recipients.is_empty() {
-        envelope
-            .recipients
-            .push(format!("postmaster@{}", simulator.configuration().options().qualify_domain));
-    }
-    // The address had no domain of its own.
-    if let Some(name) = envelope.faulty_name.as_mut().filter(|name| name.is_empty()) {
-        name.clone_from(&simulator.configuration().options().qualify_domain);
-    }
+    complete_envelope(envelope, logged.stage, &simulator.configuration().options().qualify_domain);
 
     let guesses = simulator.guesses();
     let same = Comparison::default();
     guesses.begin(unknown);
     let is_refused = match simulator.refusal(envelope).await {
+        // This later refusal may be due to the invented addresses.
         Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
             return (same, Some(Unknown::Envelope));
         }
@@ -255,13 +280,14 @@ async fn judge_refusal(
         // The default may have led to an earlier refusal than the real one.
         let status = Enhanced::find(&logged.text);
         let is_other_path = is_refused
-            && changed.iter().all(|fact| PATHS.contains(fact))
+            && changed.iter().all(|fact| CLIENT_FACTS.contains(fact))
             && (status.is_none() || status == Enhanced::find(&reply.summary()));
         if is_same_class(reply.code(), logged) && (is_named || suspect.is_some() || is_other_path) {
             return (same, suspect.or_else(|| changed.last()).copied());
         }
     }
 
+    // No guess reproduces the refusal, so describe what the policy does instead.
     let first = with_best_content(simulator, envelope).await;
     let Some(recipient) = first.recipients.first() else { return (same, None) };
     let (kind, cause) = match &recipient.fate {
@@ -280,7 +306,7 @@ async fn judge_refusal(
         cause,
         recipient: address,
         was,
-        now: compare::now(recipient, &first),
+        now: compare::describe_simulated(recipient, &first),
         routed: None,
     };
     (Comparison { changes: vec![change], ..same }, None)
@@ -301,7 +327,7 @@ async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> Simula
     outcome
 }
 
-fn origin(envelope: &Envelope) -> String {
+fn describe_origin(envelope: &Envelope) -> String {
     let user =
         envelope.client.user.as_ref().map(|user| format!(", user {user}")).unwrap_or_default();
     format!("[{}]{user}: <{}>", envelope.client.address, envelope.sender)

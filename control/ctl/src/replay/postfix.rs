@@ -1,7 +1,17 @@
 //! Reads the log of Postfix.
 //!
-//! It names the recipients of an accepted message only in the lines about deliveries, and the
-//! sender only after rewriting. The HELO name appears only if a restriction has acted.
+//! Several daemons log about one message, and its queue id ties their lines together:
+//!
+//! ```text
+//! postfix/smtpd[7]: 4F9D195432: client=host.example[192.0.2.1]
+//! postfix/qmgr[8]: 4F9D195432: from=<a@example.org>, size=310, nrcpt=1
+//! postfix/smtp[9]: 4F9D195432: to=<b@example.net>, relay=mx[192.0.2.2]:25, status=sent (ok)
+//! postfix/qmgr[8]: 4F9D195432: removed
+//! ```
+//!
+//! So recipients appear only in the lines about deliveries, and the sender only after rewriting.
+//! The HELO name appears only if a restriction has acted. If that happens before the message has an
+//! id, the line says `NOQUEUE`, and its facts are remembered in the [`Session`] of the process.
 
 use std::sync::{Arc, Mutex};
 
@@ -30,7 +40,8 @@ const LINE_BYTES_MAX: usize = 4_096;
 pub(super) struct Postfix {
     /// By host and process.
     sessions: Cache<String, Arc<Mutex<Session>>>,
-    /// The submission services log with names of their own, so all other lines are about port 25.
+    /// Whether a submission service has logged under a name of its own. If so, all other lines are
+    /// about port 25.
     names_services: bool,
 }
 
@@ -69,14 +80,18 @@ struct Command<'a> {
 }
 
 impl Postfix {
-    /// Returns `None` if the line is not understood.
+    /// Passes the facts of a line to `collector`. Returns `None` if the line is not understood.
     pub(super) fn parse(&mut self, line: &Syslog<'_>, collector: &mut Collector<'_>) -> Option<()> {
+        if line.text.len() > LINE_BYTES_MAX {
+            return None;
+        }
+
         let (service, daemon) = line.program.rsplit_once('/')?;
+        // The id is empty if the line is not about a message.
         let (id, text) =
-            line.text.split_once(": ").filter(|(id, _)| is_id(id)).unwrap_or(("", line.text));
+            line.text.split_once(": ").filter(|(id, _)| is_queue_id(id)).unwrap_or(("", line.text));
         let (first, rest) = text.split_once(": ").unwrap_or((text, ""));
         match daemon {
-            _ if line.text.len() > LINE_BYTES_MAX => return None,
             "smtpd" | "postscreen" if id.is_empty() => {
                 if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
                     self.sessions.invalidate(&session_key(line));
@@ -99,33 +114,7 @@ impl Postfix {
                 }
                 _ => collector.unrelated(),
             },
-            _ if text == "removed" && daemon == "postsuper" => {
-                let key = message_key(line, id);
-                collector.message(&key);
-                collector.close(&key);
-            }
-            _ if text == "removed" => collector.complete(&message_key(line, id)),
-            _ if text.starts_with("to=<") => {
-                let Delivery { recipient, address, end } = delivery(daemon, text)?;
-                let key = message_key(line, id);
-                match forwarded_as(text) {
-                    Some(copy) if daemon == "local" => {
-                        collector.forwarded(&key, recipient, &message_key(line, copy))
-                    }
-                    _ => collector.message(&key).add(recipient, address, end),
-                }
-            }
-            _ if text.starts_with("from=<") && daemon.ends_with("qmgr") => {
-                let (sender, rest) = bracketed(text, "from=")?;
-                let open = collector.message(&message_key(line, id));
-                open.accepted.sender = Some(sender.to_owned());
-                if let Some(envelope) = &mut open.envelope
-                    && let Some(size) = value(rest, "size=")
-                {
-                    envelope.size = size.parse().ok();
-                }
-            }
-            _ => collector.unrelated(),
+            _ => return parse_queue_line(line, daemon, id, text, collector),
         }
         Some(())
     }
@@ -157,8 +146,8 @@ impl Postfix {
         let just_added = session.just_added.take();
 
         if let Some(text) = text.strip_prefix("client=") {
-            let (client, rest) = client(text)?;
-            session.user = value(rest, "sasl_username=").map(str::to_owned);
+            let (client, rest) = parse_client(text)?;
+            session.user = field_value(rest, "sasl_username=").map(str::to_owned);
             // The submission services require a login, so other mail must have come to port 25.
             let service =
                 if session.user.is_none() { service.or(Some(Service::Smtp)) } else { service };
@@ -170,6 +159,7 @@ impl Postfix {
         }
 
         let (action, rest) = text.split_once(": ").unwrap_or((text, ""));
+        // A rejection has no handling, because it accepts nothing.
         let handling = match action {
             "hold" => Some(Handling::Held),
             "discard" => Some(Handling::Discarded),
@@ -197,6 +187,7 @@ impl Postfix {
         let recipient = command.recipient.map(str::to_owned);
         match handling.map(|handling| Action { handling, sender, recipient }) {
             Some(action) if id == "NOQUEUE" => {
+                // Actions for another sender belong to an earlier transaction.
                 session
                     .noted
                     .retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
@@ -220,11 +211,49 @@ impl Postfix {
                 {
                     collector.withdraw(&key, &recipient);
                 }
-                return refusal(command, service, session, collector);
+                return record_refusal(command, service, session, collector);
             }
         }
         Some(())
     }
+}
+
+/// Reads a line about a queued message: its sender, a delivery, or its removal.
+fn parse_queue_line(
+    line: &Syslog<'_>,
+    daemon: &str,
+    id: &str,
+    text: &str,
+    collector: &mut Collector<'_>,
+) -> Option<()> {
+    let key = message_key(line, id);
+    if text == "removed" && daemon == "postsuper" {
+        // An operator has deleted the message, so its deliveries are incomplete.
+        collector.message(&key);
+        collector.close(&key);
+    } else if text == "removed" {
+        collector.complete(&key);
+    } else if text.starts_with("to=<") {
+        let Delivery { recipient, address, end } = parse_delivery(daemon, text)?;
+        match forwarded_as(text) {
+            Some(copy) if daemon == "local" => {
+                collector.forwarded(&key, recipient, &message_key(line, copy))
+            }
+            _ => collector.message(&key).add(recipient, address, end),
+        }
+    } else if text.starts_with("from=<") && daemon.ends_with("qmgr") {
+        let (sender, rest) = bracketed(text, "from=")?;
+        let open = collector.message(&key);
+        open.accepted.sender = Some(sender.to_owned());
+        if let Some(envelope) = &mut open.envelope
+            && let Some(size) = field_value(rest, "size=")
+        {
+            envelope.size = size.parse().ok();
+        }
+    } else {
+        collector.unrelated();
+    }
+    Some(())
 }
 
 /// Queue ids are unique only on one host, and a log may cover several.
@@ -237,6 +266,7 @@ fn session_key(line: &Syslog<'_>) -> String {
 }
 
 impl Action {
+    /// Marks a message as held or discarded. A discard wins over a hold.
     fn apply(self, open: &mut OpenMessage) {
         let Some(envelope) = &mut open.envelope else { return };
         if open.accepted.handling != Handling::Discarded {
@@ -250,7 +280,8 @@ impl Action {
     }
 }
 
-fn refusal(
+/// Passes a rejected command to `collector`. Returns `None` if it lacks a 4xx or 5xx reply.
+fn record_refusal(
     command: Command<'_>,
     service: Option<Service>,
     session: &Session,
@@ -290,7 +321,7 @@ fn refusal(
 impl<'a> Command<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (verb, rest) = line.split_once(" from ")?;
-        let (mut client, rest) = client(rest)?;
+        let (mut client, rest) = parse_client(rest)?;
         let rest = rest.strip_prefix(": ")?;
         let end = ["; from=<", "; to=<", "; proto="].iter().find_map(|field| rest.rfind(field));
         let (text, mut fields) = end.map_or((rest, ""), |end| (&rest[..end], &rest[end + 1..]));
@@ -305,7 +336,7 @@ impl<'a> Command<'a> {
 
         let helo = fields.split_once(" helo=<").and_then(|(_, rest)| rest.rsplit_once('>'));
         let last = helo.map_or(fields, |(_, rest)| rest);
-        client.user = value(last, "sasl_username=").map(str::to_owned);
+        client.user = field_value(last, "sasl_username=").map(str::to_owned);
         Some(Self { verb, client, text, sender, recipient, helo: helo.map(|(helo, _)| helo) })
     }
 }
@@ -325,10 +356,10 @@ struct Delivery<'a> {
 }
 
 /// Reads `to=<…>, orig_to=<…>, relay=…, status=…`.
-fn delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
+fn parse_delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
     let (address, rest) = bracketed(text, "to=")?;
     let (recipient, rest) = bracketed(rest, ", orig_to=").unwrap_or((address, rest));
-    let relay = value(rest, "relay=")?;
+    let relay = field_value(rest, "relay=")?;
     let (status, why) = rest.split_once(", status=")?.1.split_once(' ').unwrap_or_default();
 
     // If the connection has failed, only the reason names the host.
@@ -356,10 +387,11 @@ fn delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
 /// Returns the id of the message that local(8) has made for the remote targets of an alias.
 fn forwarded_as(text: &str) -> Option<&str> {
     let (_, id) = text.strip_suffix(')')?.rsplit_once(", status=sent (forwarded as ")?;
-    if is_id(id) { Some(id) } else { None }
+    if is_queue_id(id) { Some(id) } else { None }
 }
 
-fn client(text: &str) -> Option<(Client, &str)> {
+/// Splits `name[address]` off the start of a text.
+fn parse_client(text: &str) -> Option<(Client, &str)> {
     let (Host { name, address, .. }, rest) = Host::split(text)?;
     let name = match name {
         "" | "unknown" => None,
@@ -369,12 +401,12 @@ fn client(text: &str) -> Option<(Client, &str)> {
 }
 
 /// Returns the value of a field, which ends at a comma.
-fn value<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
+fn field_value<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
     fields.split_once(name)?.1.split(',').next()
 }
 
 /// Whether a word is a short or long queue id, or `NOQUEUE`.
-fn is_id(word: &str) -> bool {
+fn is_queue_id(word: &str) -> bool {
     // Words such as `warning` and `statistics` are in lower case.
     (6..=32).contains(&word.len())
         && word.bytes().all(|byte| byte.is_ascii_alphanumeric())

@@ -1,4 +1,7 @@
 //! Adds up the changes by their causes, and prints them.
+//!
+//! The worker threads add each [`Judgement`] to one [`Report`], which keeps a count and a few
+//! examples for each cause. At the end, a [`Summary`] of it is printed as text or JSON.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
@@ -31,7 +34,9 @@ pub(super) struct Report {
     examples_max: usize,
     recipients: usize,
     deliveries: usize,
+    /// The changes by their kind and cause.
     groups: BTreeMap<(Kind, String), Group>,
+    /// The number of recipients whose result depends on each fact that the logs omit.
     not_compared: BTreeMap<Unknown, usize>,
     /// By domain and logged host.
     pub(super) by_mx: BTreeMap<(String, String), MxUse>,
@@ -132,7 +137,7 @@ impl Report {
     /// Says how many lines were used, and why the others were not.
     pub(super) fn lines(&self) -> String {
         let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
-        let first = first_unreadable.map(|place| format!(" (first: {})", self.shown(place)));
+        let first = first_unreadable.map(|place| format!(" (first: {})", self.format_place(place)));
         format!(
             "{}: {used} used, {unrelated} without an envelope, {incomplete} of local or incomplete messages, {unreadable} not understood{}.",
             counted(used + unrelated + incomplete + unreadable, "line"),
@@ -141,16 +146,19 @@ impl Report {
     }
 
     pub(super) fn summary(&self) -> Summary<'_> {
-        let changes = self.sorted().into_iter().map(|((kind, cause), group)| {
+        let changes = self.sorted_groups().into_iter().map(|((kind, cause), group)| {
             let (kind, effect) = kind.words();
             let examples = group.examples.iter().map(|((place, recipient), example)| {
-                PlacedExample { place: self.shown(*place), recipient, example }
+                PlacedExample { place: self.format_place(*place), recipient, example }
             });
             Cause { kind, cause, recipients: group.count, examples: examples.collect(), effect }
         });
         let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
-        let first_unreadable = first_unreadable.map(|place| self.shown(place));
-        let not_compared = self.not_compared.iter().map(|(fact, count)| (words(*fact).0, *count));
+        let first_unreadable = first_unreadable.map(|place| self.format_place(place));
+        let not_compared = self.not_compared.iter().map(|(fact, count)| {
+            let (name, _) = name_and_description(*fact);
+            (name, *count)
+        });
         Summary {
             recipients: self.recipients,
             deliveries: Deliveries {
@@ -166,13 +174,14 @@ impl Report {
         }
     }
 
-    fn sorted(&self) -> Vec<(&(Kind, String), &Group)> {
+    /// Returns the groups by kind, and within a kind the largest first.
+    fn sorted_groups(&self) -> Vec<(&(Kind, String), &Group)> {
         let mut groups: Vec<_> = self.groups.iter().collect();
         groups.sort_by_key(|((kind, _), group)| (*kind, Reverse(group.count)));
         groups
     }
 
-    fn shown(&self, (file, line): Place) -> String {
+    fn format_place(&self, (file, line): Place) -> String {
         format!("{}:{line}", self.files.get(file).map_or("", String::as_str))
     }
 }
@@ -209,11 +218,8 @@ impl fmt::Display for Summary<'_> {
             self.deliveries.not_compared
         )?;
         for (fact, count) in &self.report.not_compared {
-            writeln!(
-                f,
-                "Not compared: {count}, because the log does not show {}.",
-                words(*fact).1
-            )?;
+            let (_, description) = name_and_description(*fact);
+            writeln!(f, "Not compared: {count}, because the log does not show {description}.")?;
         }
         if self.mx_not_compared > 0 {
             let why = if self.report.has_checked_mx {
@@ -289,7 +295,7 @@ fn printable(text: &str) -> String {
 }
 
 /// Returns the name of a fact for scripts, and for people.
-const fn words(fact: Unknown) -> (&'static str, &'static str) {
+const fn name_and_description(fact: Unknown) -> (&'static str, &'static str) {
     match fact {
         Unknown::Helo => ("helo", "the HELO name"),
         Unknown::Tls => ("tls", "TLS and client certificates"),
