@@ -1,4 +1,7 @@
-//! Checks the records by which other servers find us.
+//! Checks the MX records, by which other servers find us.
+//!
+//! Each MX host is first checked on its own, and only its first problem is reported. Then the hosts
+//! are checked together: one of them should be ours, and none should draw mail away from it.
 
 use std::net::IpAddr;
 
@@ -47,6 +50,7 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     }
 
     let mut findings = Vec::new();
+    // Set if an MX host has a node's name, but `/etc/hosts` hides its real addresses from us.
     let mut names_a_node = false;
     for Host { name, addresses, .. } in &hosts {
         let own = site.exchangers.get(name);
@@ -136,6 +140,7 @@ fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
     for Host { name, preference, addresses } in hosts {
         let others = addresses.iter().filter(|address| !site.has_address(**address));
         let others = Vec::from_iter(others.map(ToString::to_string));
+        let is_partly_ours = !others.is_empty() && others.len() < addresses.len();
         if *preference < best && !addresses.is_empty() {
             findings.push(Finding::warning(format!(
                 "Senders prefer {name} to this cluster. Remove its MX record, unless it passes the mail on."
@@ -148,7 +153,7 @@ fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
                 "{name} has the same preference as this cluster, and gets a share of the mail. \
                  Remove its MX record, unless it passes the mail on."
             )));
-        } else if site.silent.is_empty() && (1..addresses.len()).contains(&others.len()) {
+        } else if site.silent.is_empty() && is_partly_ours {
             findings.push(Finding::warning(format!(
                 "{name} also leads to {}, where no node is known. Remove that, unless a load balancer or NAT has it.",
                 others.join(", ")

@@ -1,5 +1,10 @@
 //! Checks the records by which other servers protect the mail that they send us: MTA-STS, TLS
 //! reports and DANE.
+//!
+//! MTA-STS (RFC 8461) announces a policy on a web server, which lists the MX hosts and requires
+//! certificates from a trusted CA. DANE (RFC 7672) pins the certificates in signed TLSA records.
+//! Both checks judge the certificates that the nodes have reported as a sender would. A bad one is
+//! an error if the policy is enforced or the records are validated, and otherwise a warning.
 
 use std::{path::Path, time::Duration};
 
@@ -125,18 +130,18 @@ pub(super) fn certificate_problems(
     now: UnixTime,
 ) -> Vec<Finding> {
     let Some(name) = site.exchanger(&host.name, &host.addresses) else {
-        return vec![foreign(host)];
+        return vec![foreign_host_warning(host)];
     };
     let required = format!("The policy requires a certificate for {}", host.name);
     let all = site.shown(&host.name, name);
     if all.is_empty() {
         return vec![Finding::error(format!("{required}, but the nodes have none. Install one."))];
     }
-    let mut findings = uncertified(site, host, name);
+    let mut findings = missing_certificates(site, host, name);
     for shown in all {
         let start = format!("{required}, but that of node {}", shown.node);
-        if let Err(error) = verify(shown, &host.name, authorities, now) {
-            findings.push(Finding::error(format!("{start} {}", explain(&error))));
+        if let Err(error) = verify_chain(shown, &host.name, authorities, now) {
+            findings.push(Finding::error(format!("{start} {}", explain_rejection(&error))));
         } else if expires_soon(shown, now) {
             findings.push(Finding::warning(format!("{start} expires soon. Renew it.")));
         }
@@ -144,7 +149,7 @@ pub(super) fn certificate_problems(
     findings
 }
 
-fn verify(
+fn verify_chain(
     shown: &NodeCertificate,
     host: &str,
     authorities: &dyn ServerCertVerifier,
@@ -155,7 +160,8 @@ fn verify(
     authorities.verify_server_cert(own, intermediates, &server, &[], now).map(|_| ())
 }
 
-fn explain(error: &Error) -> String {
+/// Completes the sentence "the certificate …" with the problem and its repair.
+fn explain_rejection(error: &Error) -> String {
     let text = match error {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -186,7 +192,7 @@ fn expires_soon(shown: &NodeCertificate, now: UnixTime) -> bool {
 
 /// Finds the nodes that lack the certificate which others show for an MX host. Behind a load
 /// balancer, any node may get its mail.
-fn uncertified(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
+fn missing_certificates(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
     let shown = site.shown(&host.name, name);
     let is_direct =
         site.listeners.values().flatten().any(|address| host.addresses.contains(address));
@@ -202,7 +208,7 @@ fn uncertified(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
     findings
 }
 
-fn foreign(Host { name, .. }: &Host) -> Finding {
+fn foreign_host_warning(Host { name, .. }: &Host) -> Finding {
     Finding::warning(format!(
         "{name} is not part of this cluster, so its certificate was not checked."
     ))
@@ -240,7 +246,7 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     for host in hosts(dns, domain).await? {
         let Some(name) = site.exchanger(&host.name, &host.addresses) else {
             if dns.own_tlsa(&host.name).await.is_ok_and(|(records, _)| !records.is_empty()) {
-                findings.push(foreign(&host));
+                findings.push(foreign_host_warning(&host));
             }
             continue;
         };
@@ -259,8 +265,8 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
             }
         }
 
-        let Some(compared) = compare(site, &dane, name, now()) else { continue };
-        let all = std::iter::once(compared).chain(uncertified(site, &host, name));
+        let Some(compared) = compare_tlsa(site, &dane, name, now()) else { continue };
+        let all = std::iter::once(compared).chain(missing_certificates(site, &host, name));
         findings.extend(all.map(|finding| finding.error_only_if(is_validated)));
         if !is_validated {
             findings.push(Finding::warning(format!(
@@ -277,7 +283,7 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
 }
 
 /// Compares the TLSA records of a host with the certificates for our name `name`.
-fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
+fn compare_tlsa(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
     if dane.records.is_empty() {
         return None;
     }
@@ -331,7 +337,8 @@ mod tests {
         let found = |count: usize| {
             let dane =
                 Dane { base: name.to_owned(), records: all[..count].to_vec(), domains: Vec::new() };
-            let finding = compare(&site, &dane, name, UnixTime::since_unix_epoch(Duration::ZERO));
+            let finding =
+                compare_tlsa(&site, &dane, name, UnixTime::since_unix_epoch(Duration::ZERO));
             finding.map(|finding| finding.into_proto("example.org", "tlsa"))
         };
         assert_eq!(found(0), None);

@@ -1,4 +1,8 @@
 //! Formats the records that a domain should publish as lines of a zone file.
+//!
+//! [`all`] writes the output of `ppswctl dns records`, and the checks use the functions for single
+//! records to suggest repairs. A function returns the empty string if it has nothing to suggest,
+//! and sections without records are left out.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -18,7 +22,10 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
     let (own_zone, other_zones) = address_records(site, domain);
     let sections = [
         ("THESE RECORDS ARE INCOMPLETE", missing_addresses(site)),
-        ("THESE RECORDS MOVE THE DOMAIN'S MAIL", comment(moves(site, domain, present))),
+        (
+            "THESE RECORDS MOVE THE DOMAIN'S MAIL",
+            comment_out(migration_warnings(site, domain, present)),
+        ),
         ("Incoming mail", mx(site, domain)),
         (
             "Addresses of the nodes. Behind a load balancer, the MX host has its address instead.",
@@ -30,17 +37,20 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
         tlsrpt_section(domain, present),
         (
             "MTA-STS is optional. Serve the policy before you publish this.",
-            comment(mta_sts(domain)),
+            comment_out(mta_sts(domain)),
         ),
         (
             "DANE is optional, and needs DNSSEC.",
-            comment(lines(site.exchangers.keys().map(|host| tlsa(site, host, host, &[])))),
+            comment_out(join_lines(site.exchangers.keys().map(|host| tlsa(site, host, host, &[])))),
         ),
-        ("These belong in the zones of the host names.", comment(other_zones)),
-        ("Ask the owner of the addresses for these.", comment(lines(site.sources.iter().map(ptr)))),
+        ("These belong in the zones of the host names.", comment_out(other_zones)),
+        (
+            "Ask the owner of the addresses for these.",
+            comment_out(join_lines(site.sources.iter().map(ptr))),
+        ),
     ];
     let filled = sections.into_iter().filter(|(_, records)| !records.is_empty());
-    lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
+    join_lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
 }
 
 /// Returns the A and AAAA records of our hosts: first those within `domain`, then the others.
@@ -77,7 +87,7 @@ fn dkim_records(site: &Site, domain: &str) -> String {
         Some(key) if key.domain != domain => {
             format!("; The keys of {} sign for this domain.", key.domain)
         }
-        Some(_) => lines(keys.into_iter().map(dkim)),
+        Some(_) => join_lines(keys.into_iter().map(dkim)),
     }
 }
 
@@ -100,12 +110,12 @@ fn missing_addresses(site: &Site) -> String {
     notes.join("\n")
 }
 
-fn comment(text: String) -> String {
-    lines(text.lines().map(|line| format!("; {line}")))
+fn comment_out(text: String) -> String {
+    join_lines(text.lines().map(|line| format!("; {line}")))
 }
 
 /// Names the present records that lead incoming mail to other servers.
-fn moves(site: &Site, domain: &str, present: &PresentRecords) -> String {
+fn migration_warnings(site: &Site, domain: &str, present: &PresentRecords) -> String {
     let mut notes = Vec::new();
     let mut others = present.mx.clone();
     others.retain(|host| !site.exchangers.contains_key(host));
@@ -157,7 +167,8 @@ fn tlsrpt_section(domain: &str, present: &PresentRecords) -> Section {
     ("TLS reports, as they are requested now", txt(&format!("_smtp._tls.{domain}"), record))
 }
 
-fn lines(lines: impl Iterator<Item = String>) -> String {
+/// Joins the lines that are not empty.
+fn join_lines(lines: impl Iterator<Item = String>) -> String {
     Vec::from_iter(lines.filter(|line| !line.is_empty())).join("\n")
 }
 
@@ -166,7 +177,7 @@ pub(super) fn txt(name: &str, text: &str) -> String {
 }
 
 pub(super) fn mx(site: &Site, domain: &str) -> String {
-    lines(site.exchangers.keys().map(|name| format!("{domain}. IN MX 10 {name}.")))
+    join_lines(site.exchangers.keys().map(|name| format!("{domain}. IN MX 10 {name}.")))
 }
 
 pub(super) fn address(name: &str, address: IpAddr) -> String {
@@ -204,10 +215,12 @@ pub(super) fn spf_with(domain: &str, sources: &[&Source], terms: &[&str]) -> Str
     txt(domain, &format!("v=spf1 {}", merged.join(" ")))
 }
 
+/// Whether an SPF term is the mechanism `all`, with any qualifier.
 pub(super) fn is_all(term: &str) -> bool {
     term.trim_start_matches(['+', '-', '~', '?']).eq_ignore_ascii_case("all")
 }
 
+/// Whether a word is a valid DMARC policy.
 pub(super) fn is_policy(word: &str) -> bool {
     ["none", "quarantine", "reject"].iter().any(|policy| word.eq_ignore_ascii_case(policy))
 }
@@ -273,7 +286,7 @@ pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> S
         BTreeSet::from_iter(shown.filter_map(|shown| {
             dane::record_with_published_digest(shown.chain.first()?, published)
         }));
-    lines(records.iter().map(|record| format!("_25._tcp.{host}. IN TLSA {record}")))
+    join_lines(records.iter().map(|record| format!("_25._tcp.{host}. IN TLSA {record}")))
 }
 
 pub(super) fn ptr(source: &Source) -> String {

@@ -112,6 +112,7 @@ pub(crate) async fn audit(
     Some(audit)
 }
 
+/// Routes the aliases of one domain as if mail for them had arrived.
 struct Checker<'a> {
     configuration: &'a Configuration,
     dns: &'a dyn Dns,

@@ -1,4 +1,11 @@
 //! Builds a table from LDIF (RFC 2849), as `ldapsearch -LLL` prints it.
+//!
+//! Empty lines separate the *entries*. Each has a distinguished name (`dn`) and *attributes*, with
+//! one line for each value: `name: text`, `name:: base64` or `name:< URL`. Lines are passed around
+//! as pairs that are split at the first colon.
+//!
+//! A bad value is skipped, and noted in [`Skipped`]. An answer that may lack whole keys is an
+//! error, because mail for those would bounce.
 
 use std::collections::BTreeSet;
 
@@ -54,6 +61,7 @@ pub(super) fn table(
             }
             has_keys = true;
             if has_lost_values {
+                // If no usable value is left, the key will keep its old entry.
                 skipped.keys.insert(key.to_lowercase());
             }
             match &values {
@@ -105,7 +113,7 @@ pub(super) fn for_each_entry(
     for entry in text.split("\n\n") {
         let attributes = entry.lines().filter(|line| !line.starts_with('#'));
         let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
-        if let Some(result) = failure(&attributes) {
+        if let Some(result) = search_failure(&attributes) {
             return Err(OutputError::IncompleteSearch(result.to_owned()));
         }
         let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
@@ -115,7 +123,7 @@ pub(super) fn for_each_entry(
 }
 
 /// Returns the result line of a failed search, which `ldapsearch` prints unless it is given `-L`.
-fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
+fn search_failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
     let results = attributes.iter().filter(|(name, _)| *name == "result");
     results.map(|(_, result)| result.trim()).find(|result| {
         let code = result.split(' ').next().and_then(|code| code.parse::<i32>().ok());
@@ -123,6 +131,7 @@ fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
     })
 }
 
+/// Whether a text can be written as the key of a table.
 pub(super) fn is_key(text: &str) -> bool {
     (1..=TABLE_KEY_BYTES_MAX).contains(&text.len())
         && !text.starts_with('#')
@@ -159,7 +168,7 @@ pub(super) fn usable_values(
     })
 }
 
-/// Returns all values of one attribute of an entry.
+/// Returns all values of the attribute `wanted`. `entry` names the entry in errors.
 pub(super) fn values_of(
     attributes: &[(&str, &str)],
     wanted: &str,

@@ -1,6 +1,9 @@
 //! Removes the invalid rows from a generated table, which would otherwise be refused as a whole.
 //!
 //! The key of such a row keeps the entry that it has now, because a typo must not make mail bounce.
+//!
+//! The table is checked against the running policy, the faults are traced from their lines to their
+//! rows, and those rows are replaced. This is repeated until a check finds no fault.
 
 use std::{
     borrow::Cow,
@@ -57,7 +60,7 @@ pub(super) fn usable(
         return Ok(text.to_owned());
     };
 
-    let mut sieve = Sieve { running, name, rows: rows(text, path, kind), skipped };
+    let mut sieve = Sieve { running, name, rows: split_rows(text, path, kind), skipped };
     sieve.keep_keys_without_values();
     let garbled = sieve.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
     let why = "expected text in UTF-8 without control characters";
@@ -83,7 +86,7 @@ pub(super) fn usable(
 }
 
 /// Splits a table into its entries. One that is repeated exactly counts once.
-fn rows<'a>(text: &'a str, path: &str, kind: Kind) -> Vec<Row<'a>> {
+fn split_rows<'a>(text: &'a str, path: &str, kind: Kind) -> Vec<Row<'a>> {
     let mut rows: Vec<Cow<'a, str>> = Vec::new();
     for line in text.lines().filter(|line| line::content(line, kind) != Ok("")) {
         let may_continue = path.starts_with("tables/") && line.starts_with([' ', '\t']);
@@ -121,7 +124,8 @@ impl<'a> Sieve<'a> {
         self.rows.extend(old);
     }
 
-    /// Removes the rows with these indexes. If a key has an old entry, that replaces all its rows.
+    /// Removes the `bad` rows, which are given by index with their reasons. If a key has an old
+    /// entry, that replaces all its rows.
     fn replace(&mut self, bad: &BTreeMap<usize, String>) {
         let mut old = BTreeMap::new();
         for (index, why) in bad {
@@ -143,6 +147,7 @@ impl<'a> Sieve<'a> {
         self.rows.extend(old.into_values());
     }
 
+    /// Returns the entry that a key has in the active table.
     fn old_row(&self, key: &str) -> Option<Row<'a>> {
         let value = self.running.tables().get(self.name, key)?;
         // The invalid row may have been meant to withdraw a password, so `*` disables the old one.

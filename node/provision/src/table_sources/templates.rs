@@ -34,6 +34,7 @@ struct Builder<'a> {
     /// Sorted, because servers give records in any order.
     table: BTreeMap<String, BTreeSet<String>>,
     skipped: Skipped,
+    /// The estimated memory of the table so far.
     bytes: usize,
 }
 
@@ -50,8 +51,8 @@ pub(super) fn table(
     let mut fields = BTreeSet::new();
     for entry in entries {
         let (key, value) = entry.split_once(' ').unwrap_or((entry, "OK"));
-        fields.extend(fields_of(&template(entry)?));
-        builder.templates.push((template(key)?, template(value)?));
+        fields.extend(fields_of(&parse_template(entry)?));
+        builder.templates.push((parse_template(key)?, parse_template(value)?));
     }
 
     if fields.iter().all(|field| field.parse::<usize>().is_ok()) {
@@ -67,7 +68,8 @@ pub(super) fn table(
     Ok((content, builder.skipped))
 }
 
-fn template(text: &str) -> Result<Template<'_>, OutputError> {
+/// Splits a template. Its braces must come in pairs, without nesting.
+fn parse_template(text: &str) -> Result<Template<'_>, OutputError> {
     let braces: String = text.matches(['{', '}']).collect();
     if !braces.trim_start_matches("{}").is_empty() {
         return Err(OutputError::MalformedTemplate(text.to_owned()));
@@ -80,6 +82,8 @@ fn fields_of<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
 }
 
 impl Builder<'_> {
+    /// Adds a record for each LDIF entry. An incomplete attribute fails the whole update only if
+    /// keys are made from it.
     fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         let in_keys = self.templates.iter().flat_map(|(key, _)| fields_of(key));
         let in_keys: BTreeSet<&str> = in_keys.collect();
@@ -121,6 +125,7 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Adds a record for each line of tab-separated columns, which are numbered from 1.
     fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
@@ -199,6 +204,7 @@ fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputErr
     let mut texts = vec![String::new()];
     for (index, piece) in template.iter().enumerate() {
         if index.is_multiple_of(2) {
+            // The even pieces are literal text.
             texts.iter_mut().for_each(|text| text.push_str(piece));
             continue;
         }

@@ -1,4 +1,10 @@
 //! Orders one certificate from a CA (RFC 8555) with `instant-acme`.
+//!
+//! After signing in to its account, the client opens an *order*, which has an *authorization* for
+//! each name. It proves control of a name by answering a *challenge*, over HTTP or in the DNS. When
+//! all names are validated, it sends a signing request, and downloads the certificate.
+//!
+//! The CA keeps the state of the order, so an interrupted attempt continues where it has stopped.
 
 mod dns_records;
 mod registration;
@@ -71,6 +77,7 @@ pub(crate) enum AcmeError {
 }
 
 impl AcmeError {
+    /// Returns the error of our transport that the library has wrapped, if it is a `T`.
     fn cause<T: std::error::Error + 'static>(&self) -> Option<&T> {
         match self {
             Self::Other(Error::Other(cause)) => cause.downcast_ref(),
@@ -200,6 +207,7 @@ impl OrderAttempt<'_> {
                 Ok(OrderStatus::Ready) => {}
                 Err(error) if error.is_temporary() => return Err(error),
                 failed => {
+                    // Prefer the error of a challenge, which names the host that has failed.
                     self.check_challenges(order).await?;
                     failed?;
                 }
@@ -287,6 +295,7 @@ fn unless_refused(result: Result<Order, Error>) -> Result<Option<Order>, AcmeErr
     }
 }
 
+/// Returns a certificate signing request in DER. `key` is in PEM.
 fn signing_request(names: &[String], key: &[u8]) -> Option<Vec<u8>> {
     let key = KeyPair::from_pem(str::from_utf8(key).ok()?).ok()?;
     let mut params = CertificateParams::new(names.to_vec()).ok()?;
