@@ -1,4 +1,9 @@
 //! Creates or resumes a `dev` cluster, starts it, watches it, and stops it.
+//!
+//! Everything lives in one directory, DIR. `dev.json` there stores the [`Plan`], from which all
+//! addresses follow. The DNS server, the balancer and the mail sink start first, and then the
+//! nodes. A new cluster also gets its policy pushed. Once all nodes are ready, `cluster.json` is
+//! written for other programs, and it is removed again when the cluster stops.
 
 use std::{io, path::Path, time::Duration};
 
@@ -105,7 +110,7 @@ impl Cluster {
             self.wait_until_ready().await?;
         }
 
-        self.publish()?;
+        self.write_cluster_file()?;
         screen::ready(&self.plan, &self.entries(), args.traffic);
         let traffic = traffic::run(self.plan.clone());
         tokio::select! {
@@ -139,7 +144,7 @@ impl Cluster {
     async fn create_cluster(&mut self) -> Result<(), DevError> {
         let admin = self.plan.path("admin");
         let viewer = self.plan.path("viewer");
-        ppsw_control::init(&self.data(1), self.plan.control(1), &admin, &viewer)
+        ppsw_control::init(&self.data_dir(1), self.plan.control(1), &admin, &viewer)
             .await
             .map_err(|error| control_error("make a cluster", error))?;
         self.start_node(1)?;
@@ -147,10 +152,10 @@ impl Cluster {
             return Ok(());
         }
 
-        let token = self.token(&admin).await?;
+        let token = self.create_token(&admin).await?;
         let peer = self.plan.control(1).to_string();
         for node in 2..=self.plan.nodes {
-            let data = self.data(node);
+            let data = self.data_dir(node);
             let id = ppsw_control::join(&data, self.plan.control(node), &token, Some(&peer), None)
                 .await
                 .map_err(|error| control_error("let a node join", error))?;
@@ -164,9 +169,9 @@ impl Cluster {
     }
 
     /// Creates a join token, as soon as node 1 is able to.
-    async fn token(&mut self, admin: &Path) -> Result<String, DevError> {
+    async fn create_token(&mut self, admin: &Path) -> Result<String, DevError> {
         let mut last = String::new();
-        for _ in 0..polls() {
+        for _ in 0..start_polls_max() {
             self.check_children()?;
             match Operator::connect(self.plan.control(1), admin).await {
                 Ok(operator) => match operator.create_token().await {
@@ -182,9 +187,9 @@ impl Cluster {
 
     async fn wait_until_ready(&mut self) -> Result<(), DevError> {
         let mut reasons = Vec::new();
-        for _ in 0..polls() {
+        for _ in 0..start_polls_max() {
             self.check_children()?;
-            reasons = self.missing().await;
+            reasons = self.reasons_not_ready().await;
             if reasons.is_empty() {
                 return Ok(());
             }
@@ -194,7 +199,7 @@ impl Cluster {
     }
 
     /// Returns the reasons why the cluster is not ready.
-    async fn missing(&self) -> Vec<String> {
+    async fn reasons_not_ready(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for node in 1..=self.plan.nodes {
             let of_node = probe::not_ready(self.plan.http(node)).await;
@@ -233,7 +238,7 @@ impl Cluster {
             for role in self.newly_ended() {
                 if restart && let Role::Node(node) = role {
                     self.start_node(node)?;
-                    self.publish()?;
+                    self.write_cluster_file()?;
                     screen::line(&format!("node {node} started again"));
                 }
             }
@@ -247,7 +252,7 @@ impl Cluster {
             if let Ok(Some(status)) = child.newly_ended() {
                 screen::line(&format!(
                     "{} (process {}) ended: {status}",
-                    name(child.role),
+                    process_name(child.role),
                     child.pid
                 ));
                 ended.push(child.role);
@@ -262,12 +267,12 @@ impl Cluster {
         for child in self.nodes.iter_mut().chain(&mut self.sink) {
             let status = child.newly_ended().map_err(DevError::file("state of a process"))?;
             if let Some(status) = status {
-                let log = output(plan, child.role);
+                let log = log_path(plan, child.role);
                 let text = files::read_text(&log, FILE_BYTES_MAX).unwrap_or_default();
                 let lines: Vec<&str> = text.lines().collect();
                 let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
                 return Err(DevError::ChildEnded {
-                    what: name(child.role),
+                    what: process_name(child.role),
                     status: status.to_string(),
                     log,
                     tail,
@@ -283,7 +288,7 @@ impl Cluster {
         let arguments = ["run".as_ref(), "--config".as_ref(), config.as_os_str()];
         let child = self
             .program
-            .start(role, arguments, &[], &output(&self.plan, role))
+            .start(role, arguments, &[], &log_path(&self.plan, role))
             .map_err(DevError::file(format!("start of node {node}")))?;
         self.nodes.retain(|other| other.role != role);
         self.nodes.push(child);
@@ -305,14 +310,14 @@ impl Cluster {
         ];
         let child = self
             .program
-            .start(Role::Sink, arguments, &self.sink_options, &output(&self.plan, Role::Sink))
+            .start(Role::Sink, arguments, &self.sink_options, &log_path(&self.plan, Role::Sink))
             .map_err(DevError::file("start of the sink"))?;
         self.sink = Some(child);
         Ok(())
     }
 
     /// Writes `cluster.json`, which tells other programs that the cluster is ready.
-    fn publish(&self) -> Result<(), DevError> {
+    fn write_cluster_file(&self) -> Result<(), DevError> {
         let sink = self.sink.as_ref().map_or(0, |sink| sink.pid);
         let json = self.plan.cluster_file(&self.entries(), sink).map_err(|error| {
             DevError::File { what: "cluster.json".to_owned(), source: error.into() }
@@ -334,7 +339,7 @@ impl Cluster {
         entries
     }
 
-    fn data(&self, node: u16) -> std::path::PathBuf {
+    fn data_dir(&self, node: u16) -> std::path::PathBuf {
         self.plan.node_dir(node).join("data")
     }
 }
@@ -344,18 +349,18 @@ fn control_error(what: &'static str, reason: impl ToString) -> DevError {
 }
 
 /// Returns how often a starting cluster is checked before the start counts as failed.
-fn polls() -> u128 {
+fn start_polls_max() -> u128 {
     DEV_START_MAX.as_millis() / POLL.as_millis()
 }
 
-fn name(role: Role) -> String {
+fn process_name(role: Role) -> String {
     match role {
         Role::Node(node) => format!("node {node}"),
         Role::Sink => "sink".to_owned(),
     }
 }
 
-fn output(plan: &Plan, role: Role) -> std::path::PathBuf {
+fn log_path(plan: &Plan, role: Role) -> std::path::PathBuf {
     match role {
         Role::Node(node) => plan.node_dir(node).join("log/process.log"),
         Role::Sink => plan.path("sink.log"),
@@ -378,10 +383,12 @@ fn read_plan(dir: &Path) -> io::Result<Plan> {
     Ok(Plan { dir: dir.to_owned(), ..plan })
 }
 
+/// Refuses `--traffic` if no example of mail is known that the policy accepts.
 fn check_traffic(plan: &Plan, args: &DevArgs) -> Result<(), DevError> {
     if args.traffic && plan.examples().is_empty() { Err(DevError::NoTraffic) } else { Ok(()) }
 }
 
+/// Plans a new cluster, and writes its files into `dir`, which must be empty.
 async fn create(dir: &Path, args: &DevArgs) -> Result<Plan, DevError> {
     if !BASE_PORT_RANGE.contains(&args.base_port) {
         return Err(DevError::BasePort(args.base_port));

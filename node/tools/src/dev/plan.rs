@@ -41,6 +41,11 @@ const SMART_HOST: u8 = 2;
 const SUBMISSION_HOST: u8 = 3;
 const INTERNAL_HOST: u8 = 9;
 
+/// The node number in the addresses of services that belong to no node.
+const NO_NODE: u16 = 0;
+/// The last octet of the address of the sink and the DNS server.
+const SINK_HOST: u8 = 1;
+
 /// Address from which a load balancer connects to a `dev` cluster.
 const BALANCER: &str = "127.0.0.1/32";
 
@@ -104,7 +109,9 @@ pub(super) struct Frontend {
     pub(super) name: &'static str,
     service: &'static str,
     pub(super) address: SocketAddr,
+    /// The node's listener, to which the balancer forwards with the PROXY protocol.
     pub(super) backend: SocketAddr,
+    /// The addresses that the balancer puts into the PROXY header.
     pub(super) ends: Endpoints,
 }
 
@@ -153,18 +160,19 @@ impl Plan {
     }
 
     pub(super) fn dns(&self) -> SocketAddr {
-        self.address(0, 1, DNS)
+        self.address(NO_NODE, SINK_HOST, DNS)
     }
 
     pub(super) fn sink_smtp(&self) -> SocketAddr {
-        self.address(0, 1, SMTP)
+        self.address(NO_NODE, SINK_HOST, SMTP)
     }
 
     pub(super) fn sink_lmtp(&self) -> SocketAddr {
-        self.address(0, 1, LMTP)
+        self.address(NO_NODE, SINK_HOST, LMTP)
     }
 
-    /// Returns the entry of a node in `cluster.json`.
+    /// Returns the entry of a node in `cluster.json`. Callers that need only its addresses pass 0
+    /// as `pid`.
     pub(super) fn entry(&self, node: u16, pid: u32) -> NodeEntry {
         NodeEntry {
             id: u64::from(node),
@@ -194,9 +202,9 @@ impl Plan {
         serde_json::to_vec_pretty(&ClusterFile {
             nodes,
             service: Service {
-                mx: self.address(0, 11, SMTP),
-                smart: self.address(0, 12, SMTP),
-                submission: self.address(0, 13, SUBMISSION),
+                mx: self.address(NO_NODE, 11, SMTP),
+                smart: self.address(NO_NODE, 12, SMTP),
+                submission: self.address(NO_NODE, 13, SUBMISSION),
             },
             sink: SinkEntry {
                 smtp: self.sink_smtp(),
@@ -244,6 +252,8 @@ impl Plan {
         })
     }
 
+    /// With `--policy`, clients reach a node through the balancer, which presents the addresses
+    /// that the policy expects. Otherwise the node also listens for them directly.
     fn listeners(&self, node: u16) -> Vec<Listener> {
         let entry = self.entry(node, 0);
         if self.site.is_some() {

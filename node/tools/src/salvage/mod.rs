@@ -1,5 +1,9 @@
 //! `ppswd salvage`: saves the waiting mail of dead nodes, or of a lost cluster, from their data
 //! directories. It changes nothing there.
+//!
+//! Each directory has the node's replicated log, and perhaps *kept copies* of earlier logs. Reading
+//! them gives the messages that still wait, which are then listed, written to a Maildir, or added
+//! to a running cluster. A repeated run skips the messages that are there already.
 
 mod maildir;
 
@@ -84,7 +88,7 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
         for data in &args.data {
             sources.extend(find_sources(data)?);
         }
-        read(&sources).map(|logs| (sources, logs))
+        read_logs(&sources).map(|logs| (sources, logs))
     })
     .await??;
 
@@ -92,7 +96,7 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
         return export(&logs, &dir);
     }
     if let Some((address, credentials)) = args.into.zip(args.credentials) {
-        return add(&logs, &address, &credentials).await;
+        return requeue(&logs, &address, &credentials).await;
     }
     // The error is ignored, because standard output may be closed early.
     let _ = list(&logs, args.json);
@@ -101,7 +105,7 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
 
 /// Reads the logs. Those that share a history are merged, so that they fill each other's gaps. One
 /// that has diverged is read alone, because merging would keep only one of two histories.
-fn read(sources: &[Source]) -> Result<Vec<LogSet>, Failure> {
+fn read_logs(sources: &[Source]) -> Result<Vec<LogSet>, Failure> {
     let (diverged, shared): (Vec<&Source>, Vec<&Source>) =
         sources.iter().partition(|source| source.diverged);
     let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
@@ -111,7 +115,7 @@ fn read(sources: &[Source]) -> Result<Vec<LogSet>, Failure> {
         let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
         salvage.damage().iter().for_each(|damage| report(damage));
         let history = History {
-            cluster: cluster(sources, &salvage)?,
+            cluster: cluster_name(sources, &salvage)?,
             diverged: set.iter().any(|source| source.diverged),
             salvage,
         };
@@ -131,7 +135,7 @@ fn messages(all: &[LogSet]) -> impl Iterator<Item = (&LogSet, Salvaged)> {
 }
 
 /// Adds the waiting messages to the queue of the cluster at `address`.
-async fn add(all: &[LogSet], address: &str, credentials: &Path) -> Result<(), Failure> {
+async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<(), Failure> {
     let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
     let mut tally = Tally::default();
     for logs in all {
@@ -182,7 +186,7 @@ fn find_sources(given: &Path) -> Result<Vec<Source>, Failure> {
 }
 
 /// Returns the name of the cluster to which all directories belong.
-fn cluster(sources: &[Source], salvage: &Salvage) -> Result<String, Failure> {
+fn cluster_name(sources: &[Source], salvage: &Salvage) -> Result<String, Failure> {
     let mut owners = sources.iter().filter_map(|source| Some((source, source.owner.as_ref()?)));
     if let Some((first, (cluster, _))) = owners.next() {
         return match owners.find(|(_, (other, _))| other != cluster) {
@@ -195,6 +199,8 @@ fn cluster(sources: &[Source], salvage: &Salvage) -> Result<String, Failure> {
             .into()),
         };
     }
+
+    // No directory has an identity left, so take the name from the control group's log.
     let control = ControlMachine::default();
     salvage.replay_control(&control);
     let name = control.watch().borrow().cluster.clone();

@@ -1,4 +1,8 @@
 //! Parses `/etc/aliases`, which says where the mail of this machine's users goes.
+//!
+//! An entry has the form `name: target, target`. A target is an address, `:include:PATH` for a file
+//! with more targets, or `/dev/null`. Programs (`|command`) and other files are not supported.
+//! Parsing never fails: errors are collected, so that one bad line does not stop all mail.
 
 use std::{collections::BTreeMap, io};
 
@@ -47,7 +51,7 @@ impl Aliases {
         for (number, line) in logical_lines(text) {
             let (name, value) = name_and_value(&line);
             let name = name.to_lowercase();
-            match value.filter(|value| !name.is_empty() && !items(value).is_empty()) {
+            match value.filter(|value| !name.is_empty() && !split_items(value).is_empty()) {
                 None => {
                     let why = format!("expected `name: address, address`, found {:?}", line.trim());
                     reader.faults.push(why);
@@ -85,6 +89,7 @@ fn name_and_value(line: &str) -> (&str, Option<&str>) {
 }
 
 /// Joins lines with those after them that begin with white space, and leaves out comments.
+/// Each result comes with the number of its first line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines: Vec<(usize, String)> = Vec::new();
     for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
@@ -110,7 +115,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 /// Splits a value at the commas outside of quotes.
-fn items(value: &str) -> Vec<&str> {
+fn split_items(value: &str) -> Vec<&str> {
     let mut quoted = false;
     let items = value.split(|c| {
         quoted ^= c == '"';
@@ -122,22 +127,24 @@ fn items(value: &str) -> Vec<&str> {
 /// Reads the right sides of entries.
 struct TargetReader<'a> {
     include: Include<'a>,
+    /// The number of includes so far.
     includes: usize,
     faults: Vec<String>,
 }
 
 impl TargetReader<'_> {
+    /// Parses a list of targets. `depth` is the number of includes that have led to it.
     fn targets(&mut self, value: &str, depth: usize) -> Vec<Target> {
         let mut targets = Vec::new();
-        for item in items(value) {
+        for item in split_items(value) {
             let bare = item.trim_matches('"');
             if let Some(path) = bare.strip_prefix(":include:") {
-                targets.extend(self.included(path.trim(), depth));
+                targets.extend(self.read_include(path.trim(), depth));
             } else if !bare.starts_with(['|', '/', ':']) {
                 // In Sendmail, `\name` stops further aliasing. It is not needed here, because an
                 // alias that names itself is not expanded again.
                 let addresses = listed_addresses(item.trim_start_matches('\\').as_bytes());
-                self.faults.extend(addresses.iter().filter_map(|address| fault(address)));
+                self.faults.extend(addresses.iter().filter_map(|address| address_fault(address)));
                 targets.extend(addresses.into_iter().map(Target::Address));
             } else if bare != "/dev/null" {
                 self.faults.push(format!(
@@ -149,7 +156,8 @@ impl TargetReader<'_> {
         targets
     }
 
-    fn included(&mut self, path: &str, depth: usize) -> Vec<Target> {
+    /// Reads the targets in an included file. After an error, one target stands for all of them.
+    fn read_include(&mut self, path: &str, depth: usize) -> Vec<Target> {
         self.includes += 1;
         let is_allowed = depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX;
         let text = if is_allowed {
@@ -175,7 +183,7 @@ impl TargetReader<'_> {
     }
 }
 
-fn fault(address: &str) -> Option<String> {
+fn address_fault(address: &str) -> Option<String> {
     let (local, domain) = AddrSpec::new(address).parts_or("localhost");
     let why = mailbox_fault(&format!("{local}@{}", domain.trim_end_matches('.')))?;
     Some(format!("expected an address, found {address:?}: {why}"))

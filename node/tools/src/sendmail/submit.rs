@@ -1,4 +1,9 @@
 //! Hands a message to the first node that accepts it.
+//!
+//! All recipients start as *waiting*. Each node in turn gets an SMTP transaction for those that
+//! still wait, and accepts, refuses or defers each of them. The first round has short time limits,
+//! so that a *silent* node does not hold up the message. With [`Patience::Long`], the silent nodes
+//! then get a second round with long limits.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -49,11 +54,12 @@ pub(super) enum Patience {
     Long,
 }
 
-/// Answers of the nodes for each recipient.
+/// The recipients that no node has accepted so far.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RecipientResults {
-    /// Deferred recipients, and the reason for the last one.
+    /// The recipients that have been deferred, or not tried yet.
     pub(super) waiting: Vec<String>,
+    /// The reason for the last deferral.
     pub(super) why: String,
     pub(super) refused: Vec<Refusal>,
 }
@@ -67,6 +73,7 @@ pub(super) struct Nodes<'a> {
 
 /// The reason why a node has not decided about a message.
 enum NodeError {
+    /// It has not answered in time.
     Silent,
     Other(String),
 }
@@ -131,6 +138,7 @@ fn refuse_malformed(message: &Message) -> RecipientResults {
 
 /// An attempt to hand over a message.
 struct Handover<'a> {
+    /// Our name in EHLO.
     name: &'a str,
     message: &'a Message,
     content: Bytes,
@@ -199,10 +207,11 @@ impl Handover<'_> {
         let mut body = InMemoryBody(Some(self.content.clone()));
         let client = ClientOptions::default();
         let upload = Duration::from_secs(mail.size / BYTES_PER_SECOND);
-        let fence = Deadline(Instant::now() + self.limit + upload);
+        let deadline = Instant::now() + self.limit + upload;
+        let fence = Deadline(deadline);
         let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
         let outcome =
-            timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| NodeError::Silent)?;
+            timeout_at(deadline + self.last_reply, sent).await.map_err(|_| NodeError::Silent)?;
         if outcome.session_state == SessionState::Reusable {
             // The answers count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;

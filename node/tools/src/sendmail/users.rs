@@ -1,4 +1,8 @@
 //! Expands aliases, and turns the names of this machine's users into addresses that a node accepts.
+//!
+//! Aliases apply only to addresses without a domain, or with a name of this machine. They are
+//! followed depth first. A name that leads back to itself counts as a user, so `root: root, anna`
+//! reaches both. Finally, each user is *completed* with the configured domain.
 
 use std::collections::BTreeSet;
 
@@ -30,12 +34,15 @@ pub(super) struct Unreadable(pub(super) String);
 /// The state of an expansion.
 #[derive(Default)]
 struct Expansion {
+    /// The final addresses so far.
     found: Vec<String>,
     /// The aliases that led to the current address.
     path: Vec<String>,
+    /// The aliases that have been followed, so that none is followed twice.
     expanded: BTreeSet<String>,
     /// The names that were looked up, with or without success.
     asked: BTreeSet<String>,
+    /// Set if a needed file could not be read, which makes the result incomplete.
     unreadable: Option<String>,
 }
 
@@ -51,7 +58,8 @@ impl Users<'_> {
     pub(super) fn complete(&self, address: &str) -> String {
         let (local, domain) = AddrSpec::new(address).parts_or(LOCALHOST);
         // A name with a dot may be a mail domain, whose addresses must stay as they are.
-        let is_private = self.is_own(domain) && !domain.trim_end_matches('.').contains('.');
+        let is_private =
+            self.is_this_machine(domain) && !domain.trim_end_matches('.').contains('.');
         let domain = if is_private { self.domain } else { domain };
         format!("{local}@{}", domain.strip_suffix('.').unwrap_or(domain))
     }
@@ -99,8 +107,9 @@ impl Users<'_> {
         expansion
     }
 
+    /// Adds the final addresses to which `address` leads.
     fn expand(&self, address: &str, expansion: &mut Expansion) {
-        let alias = self.alias(address, expansion);
+        let alias = self.find_alias(address, expansion);
         let Some((name, targets)) = alias.filter(|(name, _)| expansion.may_follow(name)) else {
             expansion.found.push(self.complete(address));
             return;
@@ -123,9 +132,9 @@ impl Users<'_> {
     }
 
     /// Finds the alias for an address, also if it has an extension as in `root+cron`.
-    fn alias(&self, address: &str, expansion: &mut Expansion) -> Option<(String, &[Target])> {
+    fn find_alias(&self, address: &str, expansion: &mut Expansion) -> Option<(String, &[Target])> {
         let (local, domain) = AddrSpec::new(address).parts_or(LOCALHOST);
-        if !self.is_own(domain) {
+        if !self.is_this_machine(domain) {
             return None;
         }
         if self.unreadable.is_some() {
@@ -139,7 +148,7 @@ impl Users<'_> {
         })
     }
 
-    fn is_own(&self, domain: &str) -> bool {
+    fn is_this_machine(&self, domain: &str) -> bool {
         let domain = domain.strip_suffix('.').unwrap_or(domain);
         let mut own = self.machine.iter().map(String::as_str).chain([LOCALHOST]);
         own.any(|name| name.eq_ignore_ascii_case(domain))

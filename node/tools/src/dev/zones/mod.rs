@@ -66,6 +66,7 @@ pub(super) enum OtherNames {
 pub(super) struct Zones {
     /// The zones by their origins. A zone that answers SERVFAIL is `None`.
     zones: BTreeMap<LowerName, Option<Zone>>,
+    /// The state of the files when they were read, by which changes are detected.
     stamps: Vec<(PathBuf, Stamp)>,
     pub(super) others: OtherNames,
 }
@@ -129,6 +130,8 @@ impl Zones {
         ZoneAnswer::Failure
     }
 
+    /// Answers from the closest zone above `name`, without following a CNAME. A name that is in no
+    /// file may get a generated answer.
     fn answer_once(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         let mut origin = name.clone();
         while !origin.is_root() {
