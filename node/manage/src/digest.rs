@@ -1,4 +1,8 @@
 //! Tells users once a day about the new mail in their quarantine, if they or the site want that.
+//!
+//! A *round* covers the mail that has arrived since the previous round was due. It visits the
+//! accounts in the order of their keys, and regularly saves its [`Progress`] in a replicated table.
+//! After a failure, any node continues from there, so a digest may be repeated but is not skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +28,7 @@ use crate::{
 };
 
 /// The hour at which a day's digests are due, in the organisation's time zone.
-const HOUR: i8 = 7;
+const DUE_HOUR: i8 = 7;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -42,7 +46,7 @@ const NAMED_MAX: usize = 20;
 struct Progress {
     /// The times of arrival that the latest digests cover.
     period: Range<u64>,
-    /// The key of the first account that may still lack its digest.
+    /// The key of the first account that may still lack its digest, while a round is under way.
     next: Option<String>,
 }
 
@@ -68,7 +72,8 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
     }
     let Some(due) = last_due(&configuration, site.cluster.now_ms()) else { return Ok(()) };
 
-    let saved = table(site).await?.get(KEY).and_then(|it| Progress::read(line::split(it).1));
+    let saved =
+        read_progress_table(site).await?.get(KEY).and_then(|it| Progress::read(line::split(it).1));
     let Progress { period, next } = match saved {
         Some(saved) if saved.next.is_some() => saved,
         Some(saved) if saved.period.end >= due => return Ok(()),
@@ -76,7 +81,7 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
         None => Progress { period: due.saturating_sub(DAY_MS)..due, next: None },
     };
 
-    let mut readers = readers(site, &configuration).await?;
+    let mut readers = find_readers(site, &configuration).await?;
     if readers.is_empty() && next.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
@@ -91,7 +96,7 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
             unsaved = 0;
         }
         let quarantine = Quarantine { site, configuration: &configuration, account: &account };
-        match send(&quarantine, addresses, &period).await {
+        match send_digest(&quarantine, addresses, &period).await {
             Ok(is_sent) => unsaved += usize::from(is_sent),
             Err(error) => {
                 progress.save(site).await?;
@@ -103,7 +108,7 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
 }
 
 /// Returns the people who want a digest, by the keys of their accounts.
-async fn readers(
+async fn find_readers(
     site: &Site,
     configuration: &Configuration,
 ) -> Result<BTreeMap<String, Reader>, PageError> {
@@ -143,13 +148,13 @@ fn no_leader() -> PageError {
 /// Returns the latest time at which digests became due.
 fn last_due(configuration: &Configuration, now_ms: u64) -> Option<u64> {
     let now = configuration.options().organisation.local(now_ms);
-    let day = if now.hour() < HOUR { now.date().yesterday().ok()? } else { now.date() };
-    let due = now.time_zone().to_timestamp(day.at(HOUR, 0, 0, 0)).ok()?;
+    let day = if now.hour() < DUE_HOUR { now.date().yesterday().ok()? } else { now.date() };
+    let due = now.time_zone().to_timestamp(day.at(DUE_HOUR, 0, 0, 0)).ok()?;
     due.as_millisecond().try_into().ok()
 }
 
 /// Sends one digest about the spam that arrived in `period`. Returns whether a digest was sent.
-async fn send(
+async fn send_digest(
     quarantine: &Quarantine<'_>,
     addresses: Option<BTreeSet<String>>,
     period: &Range<u64>,
@@ -191,12 +196,13 @@ async fn send(
     Ok(true)
 }
 
-async fn table(site: &Site) -> Result<Document, PageError> {
+async fn read_progress_table(site: &Site) -> Result<Document, PageError> {
     let text = site.cluster.read(TABLE).await.map_err(PageError::Unavailable)?;
     Ok(Document::parse(Kind::Map, &String::from_utf8_lossy(&text.unwrap_or_default())))
 }
 
 impl Progress {
+    /// Parses `START END [NEXT]`, as [`Self::save`] writes it.
     fn read(value: &str) -> Option<Self> {
         let mut words = value.split_whitespace();
         let start = words.next()?.parse().ok()?;
@@ -206,7 +212,7 @@ impl Progress {
 
     async fn save(&self, site: &Site) -> Result<(), PageError> {
         let seen = site.cluster.stamp();
-        let old = table(site).await?;
+        let old = read_progress_table(site).await?;
         let next = self.next.as_deref().unwrap_or_default();
         let line = format!("{KEY}: {} {} {next}", self.period.start, self.period.end);
         let mut new = old.clone();

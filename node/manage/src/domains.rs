@@ -1,4 +1,8 @@
 //! Lets the managers of a domain list and edit its addresses, and check its DNS records.
+//!
+//! One form both adds and changes an address. For a change, its hidden field `was` has the original
+//! alias, which allows a rename. The field `opened` has a stamp of the original line, which reveals
+//! if somebody else has edited it meanwhile. Each change is previewed before it is saved.
 
 use axum::{
     extract::{Path, State},
@@ -44,7 +48,7 @@ pub(crate) async fn page(
     let line = document.get(query.get("edit"));
     let edited = line.map(Entry::read).unwrap_or_default();
     let opened = line.map(stamp).unwrap_or_default();
-    let targets = split(&edited.targets).join("\n");
+    let targets = target_addresses(&edited.targets).join("\n");
     let until = edited.until.map(|until| until.to_string()).unwrap_or_default();
     let typed = AliasForm {
         was: &edited.alias,
@@ -70,7 +74,8 @@ pub(crate) async fn change(
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
 
     let form = &posted.form;
-    let notices = Vec::from_iter(conflict(form, document));
+    let notices = Vec::from_iter(conflict_warning(form, document));
+    // A user who leaves the preview gets the form back, without any problems.
     let applied =
         if form.is_going_back() { Err(Vec::new()) } else { apply(form, &object, document) };
     if let Err(problems) = applied {
@@ -107,7 +112,7 @@ pub(crate) async fn dns(
 }
 
 /// Returns a warning if the address has changed since its form was opened.
-fn conflict(form: &Form, document: &Document) -> Option<String> {
+fn conflict_warning(form: &Form, document: &Document) -> Option<String> {
     let alias = form.get("was").to_lowercase();
     let opened = form.get("opened");
     if opened.is_empty() {
@@ -122,7 +127,7 @@ fn conflict(form: &Form, document: &Document) -> Option<String> {
     }
 }
 
-fn split(targets: &str) -> Vec<String> {
+fn target_addresses(targets: &str) -> Vec<String> {
     addresses_of(targets).map(str::to_owned).collect()
 }
 
@@ -139,7 +144,7 @@ pub(crate) async fn check(
         return Ok(String::new());
     }
     Ok(match read_entry(form, &object) {
-        Ok(entry) => faults(&site, &split(&entry.targets)).await.join("\n"),
+        Ok(entry) => faults(&site, &target_addresses(&entry.targets)).await.join("\n"),
         Err(problems) => problems.iter().map(Problem::sentence).collect::<Vec<_>>().join("\n"),
     })
 }

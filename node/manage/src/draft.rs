@@ -1,4 +1,9 @@
-//! A change of the tables of a domain or list: what it would do, and how it is saved.
+//! Prepares and saves a change to the tables of a domain or list.
+//!
+//! A handler opens a [`Draft`] and edits its tables in memory. It then either shows
+//! [`Draft::changes`] as a preview, or saves them. Saving sends only the changed lines to the
+//! cluster, in one write together with their record in the history. It fails if somebody else has
+//! changed the same entries since the draft was opened.
 
 use std::borrow::Cow;
 
@@ -28,6 +33,7 @@ pub(crate) struct Draft {
     tables: Vec<Table>,
 }
 
+/// A table as it was read, and as it is going to be.
 struct Table {
     name: String,
     old: Document,
@@ -47,7 +53,7 @@ impl Draft {
             let before = site.cluster.read(&object.path(name)).await;
             let before = before.map_err(PageError::Unavailable)?;
             let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
-            let old = Document::parse(kind(name), &text);
+            let old = Document::parse(table_format(name), &text);
             tables.push(Table { name: (*name).to_owned(), new: old.clone(), old });
         }
         Ok(Self { object: object.clone(), seen, tables })
@@ -79,6 +85,7 @@ impl Draft {
     }
 
     /// Activates the change on all nodes, and records it. Returns its number in the history.
+    /// `undid` is the number of the change that this one undoes, if any.
     pub(crate) async fn save(
         self,
         site: &Site,
@@ -153,7 +160,7 @@ fn spelling_in<'a>(document: &Document, address: &'a str) -> Cow<'a, str> {
 }
 
 /// Returns the format of a table.
-fn kind(table: &str) -> Kind {
+fn table_format(table: &str) -> Kind {
     match table {
         "aliases" => Kind::Aliases,
         "settings" | "tokens" | "bounces" => Kind::Map,
@@ -185,11 +192,11 @@ fn summary(changes: &[EntryChange]) -> String {
                 (_, None) => "revoked",
                 _ => "changed",
             };
-            format!("{verb} the API token {}", short(&token.title))
+            format!("{verb} the API token {}", shorten(&token.title))
         }
-        [one] => format!("{} {}", verb(one), short(&one.key)),
+        [one] => format!("{} {}", verb(one), shorten(&one.key)),
         [first, rest @ ..] if rest.iter().all(|other| verb(other) == verb(first)) => {
-            format!("{} {} and {} more", verb(first), short(&first.key), rest.len())
+            format!("{} {} and {} more", verb(first), shorten(&first.key), rest.len())
         }
         _ => format!("changed {} entries", changes.len()),
     }
@@ -221,7 +228,7 @@ fn verb(changed: &EntryChange) -> &'static str {
 }
 
 /// Shortens a key, so that the text fits into the cluster's audit trail.
-fn short(key: &str) -> String {
+fn shorten(key: &str) -> String {
     const CHARS_MAX: usize = 80;
     key.chars().take(CHARS_MAX).collect()
 }

@@ -1,4 +1,8 @@
 //! Shows the posts that wait for the moderators of a list, and carries out their decisions.
+//!
+//! The posts are held messages in the queue, and are read from the nodes that have them. Another
+//! moderator may decide about one at any time, in which case it counts as *gone*. After a decision,
+//! the browser is redirected to the list, with the numbers to report in the URL.
 
 use std::collections::BTreeSet;
 
@@ -69,6 +73,7 @@ const CHOICES: [Choice; 4] = [
     Choice { name: BAN, past: "discarded", decision: Decision::Discard },
 ];
 
+/// The choice that discards messages and also bans their authors.
 const BAN: &str = "ban";
 
 pub(crate) async fn page(
@@ -103,12 +108,12 @@ async fn show(
     let page = HeldPage {
         object,
         is_manager: manages(&site.cluster.configuration(), &user.holder, object),
-        posts: &read(site, &list, paging.slice(&waiting.messages)).await,
+        posts: &fetch_posts(site, &list, paging.slice(&waiting.messages)).await,
         paging,
         search: query.get("q"),
         is_complete: waiting.is_complete,
         has_more: waiting.has_more,
-        done: done(query),
+        done: describe_decision(query),
         reason: query.get("reason"),
         problem,
     };
@@ -116,7 +121,7 @@ async fn show(
 }
 
 /// Describes the decision after which the page is opened.
-fn done(query: &Form) -> Option<String> {
+fn describe_decision(query: &Form) -> Option<String> {
     let choice = Choice::named(query.get("done"))?;
     let count: usize = query.get("count").parse().unwrap_or_default();
     let banned: usize = query.get("banned").parse().unwrap_or_default();
@@ -134,20 +139,20 @@ fn done(query: &Form) -> Option<String> {
 }
 
 /// Fetches the contents of held messages from the nodes that have them.
-async fn read<'a>(site: &Site, list: &List<'_>, messages: &'a [Held]) -> Vec<Post<'a>> {
+async fn fetch_posts<'a>(site: &Site, list: &List<'_>, messages: &'a [Held]) -> Vec<Post<'a>> {
     let mut posts = Vec::new();
     for batch in messages.chunks(CONCURRENT_MAX) {
         let requests = batch.iter().map(|held| site.cluster.held_content(&held.id, READ_BYTES_MAX));
         let contents = join_all(requests).await;
         for (held, content) in batch.iter().zip(contents) {
-            posts.push(post(list, held, content.as_deref()));
+            posts.push(parse_post(list, held, content.as_deref()));
         }
     }
     posts
 }
 
 /// Prepares a message for the page. `content` is `None` if no node could supply it.
-fn post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
+fn parse_post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
     let whole = content.unwrap_or_default();
     let (header, body) = header_and_body(whole);
     let mut scan = MimeScan::new(header);
@@ -190,7 +195,8 @@ pub(crate) async fn decide(
     }
 
     let list = List { name: &object.name, domain: &list_domain(&site) };
-    let banned = if choice == BAN { ban(&site, user, &object, &list, &mut ids).await? } else { 0 };
+    let banned =
+        if choice == BAN { ban_authors(&site, user, &object, &list, &mut ids).await? } else { 0 };
 
     let mut count = 0;
     let mut gone = 0;
@@ -226,7 +232,7 @@ pub(crate) async fn decide(
 
 /// Bans the authors of messages, and adds their other held messages to `ids`. Returns the number of
 /// authors.
-async fn ban(
+async fn ban_authors(
     site: &Site,
     user: &User,
     object: &ManagedObject,
@@ -237,16 +243,19 @@ async fn ban(
     let (chosen, others): (Vec<Held>, Vec<Held>) =
         waiting.into_iter().partition(|held| ids.contains(&held.id));
     let mut senders = BTreeSet::new();
-    for post in read(site, list, &chosen).await {
+    for post in fetch_posts(site, list, &chosen).await {
         // Of several authors, all but one may be forged to get them banned.
         let sender = match post.authors.as_slice() {
             [author] => author,
             _ => &post.held.sender,
         };
-        senders.extend(
-            ppsw_lists::ban(sender)
-                .filter(|ban| ban.contains('@') && !AddrSpec::new(ban).is_same(&list.address())),
-        );
+        // Neither a whole domain nor the list itself may be banned in this way.
+        if let Some(address) = ppsw_lists::ban(sender)
+            && address.contains('@')
+            && !AddrSpec::new(&address).is_same(&list.address())
+        {
+            senders.insert(address);
+        }
     }
 
     let mut draft = Draft::open(site, object, &[BANS]).await?;

@@ -44,6 +44,7 @@ pub(crate) struct Record {
     /// Milliseconds since 1970.
     pub(crate) at_ms: u64,
     pub(crate) by: String,
+    /// A summary in a few words, such as "added anna@example.org".
     pub(crate) what: String,
     pub(crate) entries: Vec<EntryChange>,
     /// Number of the change that this one undid.
@@ -135,6 +136,7 @@ pub(crate) fn page(text: &str, page: usize) -> (Vec<Record>, bool) {
 /// Removes the changes that are older than a year, and shortens large ones that are older than a month.
 #[must_use]
 pub fn trim(text: &str, now_ms: u64) -> String {
+    /// The fields of a [`Record`] that decide whether it is kept. The entries are only counted.
     #[derive(Deserialize)]
     struct Head {
         at_ms: u64,

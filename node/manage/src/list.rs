@@ -1,4 +1,8 @@
 //! Lets the managers of a mailing list view and change its settings.
+//!
+//! Two managers may have the form open at once. Its hidden field `was` therefore has a *stamp*,
+//! which is a short hash, of each value with which it was shown. Only the edited fields are saved,
+//! and the user is warned if somebody else has changed one of those too.
 
 use axum::{
     extract::{Path, State},

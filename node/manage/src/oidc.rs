@@ -1,4 +1,13 @@
-//! Signs users in at an OpenID provider (OpenID Connect Core 1.0, authorization code flow with PKCE).
+//! Signs users in at an OpenID provider, by the authorization code flow with PKCE.
+//!
+//! 1. [`Provider::begin`] returns the URL at which the user signs in. Meanwhile, the secrets of the
+//!    [`AuthRequest`] stay in a cookie, so that any node can complete the sign-in.
+//! 2. The provider sends the browser back with a code, which [`Provider::end`] redeems for an ID
+//!    token.
+//! 3. The user's name comes from the *claims*, which are the token's statements about the user. If
+//!    they are not enough, more are fetched from the UserInfo endpoint.
+//!
+//! Section numbers refer to OpenID Connect Core 1.0.
 
 use std::sync::{Arc, RwLock};
 
@@ -73,6 +82,7 @@ struct ProviderMetadata {
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
+/// The response of the token endpoint.
 #[derive(Deserialize)]
 struct Tokens {
     id_token: String,
@@ -173,8 +183,9 @@ impl Provider {
         now_ms: u64,
     ) -> Result<String, SignInError> {
         let metadata = self.discover(now_ms).await?;
-        let tokens = self.tokens(&metadata, auth_request, code, redirect_uri).await?;
-        let claims = self.claims(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
+        let tokens = self.redeem_code(&metadata, auth_request, code, redirect_uri).await?;
+        let claims =
+            self.validate_id_token(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
 
         // In this flow, the ID token need not contain the claims of the scopes (§5.4).
         let user_info = if self.claim.needs_more(&claims) {
@@ -198,7 +209,7 @@ impl Provider {
 
         let bearer = Zeroizing::new(format!("Bearer {token}"));
         let answer = self.web.get(url, Some(bearer.as_str())).await?;
-        let more = self.user_info(metadata, &content(url, answer)?);
+        let more = self.parse_user_info(metadata, &content(url, answer)?);
         let more = more.map_err(|why| format!("{url}: {why}"))?;
 
         let expected = &claims["sub"];
@@ -211,7 +222,11 @@ impl Provider {
 
     /// Returns the claims in a UserInfo response, which is JSON or a signed JWT (§5.3.2). The signature is not verified, for
     /// the same reason as that of the ID token.
-    fn user_info(&self, metadata: &ProviderMetadata, answer: &[u8]) -> Result<Value, &'static str> {
+    fn parse_user_info(
+        &self,
+        metadata: &ProviderMetadata,
+        answer: &[u8],
+    ) -> Result<Value, &'static str> {
         if let Ok(claims) = serde_json::from_slice(answer) {
             return Ok(claims);
         }
@@ -234,7 +249,7 @@ impl Provider {
     }
 
     /// Redeems an authorization code, trying each way to authenticate the client in turn.
-    async fn tokens(
+    async fn redeem_code(
         &self,
         metadata: &ProviderMetadata,
         auth_request: &AuthRequest,
@@ -244,9 +259,9 @@ impl Provider {
         let url = &metadata.token_endpoint;
         let mut errors = Vec::new();
         for auth in metadata.client_auths() {
-            let form = self.form(auth_request, code, redirect_uri, *auth);
+            let form = self.token_request(auth_request, code, redirect_uri, *auth);
             let basic = match auth {
-                ClientAuth::Basic => Some(self.basic()),
+                ClientAuth::Basic => Some(self.basic_credentials()),
                 ClientAuth::Post => None,
             };
             let basic = basic.as_ref().map(|basic| basic.as_str());
@@ -263,7 +278,7 @@ impl Provider {
     }
 
     /// Returns the request for a token.
-    fn form(
+    fn token_request(
         &self,
         auth_request: &AuthRequest,
         code: &str,
@@ -283,7 +298,7 @@ impl Provider {
     }
 
     /// Returns the client's credentials for HTTP basic authentication, encoded as in RFC 6749 §2.3.1.
-    fn basic(&self) -> Zeroizing<String> {
+    fn basic_credentials(&self) -> Zeroizing<String> {
         let id = byte_serialize(self.client_id.as_bytes());
         let secret = byte_serialize(self.client_secret.as_bytes());
         let pair: String = id.chain([":"]).chain(secret).collect();
@@ -292,7 +307,7 @@ impl Provider {
 
     /// Returns the claims of a token that is meant for us. It came directly from the provider, whose certificate was verified.
     /// So its signature would prove nothing more (OpenID Connect Core 1.0 §3.1.3.7, number 6).
-    fn claims(
+    fn validate_id_token(
         &self,
         metadata: &ProviderMetadata,
         token: &str,
@@ -303,8 +318,8 @@ impl Provider {
         let is_for_us = match claims.get("aud") {
             Some(Value::Array(all)) => {
                 // Another member of the audience must not use the token here.
-                let others = all.len() > 1 && text_claim(&claims, "azp") != self.client_id;
-                !others && all.iter().any(|one| one == self.client_id.as_str())
+                let is_authorized = all.len() <= 1 || text_claim(&claims, "azp") == self.client_id;
+                is_authorized && all.iter().any(|one| one == self.client_id.as_str())
             }
             _ => text_claim(&claims, "aud") == self.client_id,
         };

@@ -1,4 +1,8 @@
 //! Shows and edits the tables of people: managers, members, moderators, and those who are banned.
+//!
+//! A form either ticks people to remove, or brings addresses as text or in a file. Its `mode` says
+//! whether those are added, are removed, or replace the table. The change is made in a [`Draft`],
+//! and saved once the user has confirmed its preview.
 
 use axum::{
     extract::{Path, State},
@@ -116,6 +120,7 @@ pub(crate) async fn change(
     let mut draft = Draft::open(&site, &object, &[&table]).await?;
     let document = draft.table(&table).ok_or(PageError::NotFound)?;
     let applied = if posted.form.is_going_back() {
+        // The user has left the preview, and gets the form back without any problems.
         Err(Vec::new())
     } else {
         apply(&mut posted.form, &object, &table, document)
@@ -124,7 +129,8 @@ pub(crate) async fn change(
         Ok(report) => {
             let domain = list_domain(&site);
             let list = List { name: &object.name, domain: &domain };
-            let notices = unwanted(site.cluster.configuration().tables(), &list, &draft.changes());
+            let notices =
+                member_warnings(site.cluster.configuration().tables(), &list, &draft.changes());
             let findings = Findings { notices, report };
             review(&site, &posted, &object, draft, findings, &page, &page).await
         }
@@ -138,14 +144,14 @@ pub(crate) async fn change(
 }
 
 /// Warns about new members that are banned, or that are addresses of the list itself.
-fn unwanted(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) -> Vec<String> {
+fn member_warnings(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) -> Vec<String> {
     let additions = changes.iter().filter(|it| it.table == MEMBERS && it.before.is_none());
     let added: Vec<&str> = additions.map(|it| it.key.as_str()).collect();
     let checked = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
 
     let mut texts = Vec::new();
     for (index, address) in added.iter().enumerate() {
-        if is_own(list, address) {
+        if is_list_address(list, address) {
             texts.push(format!(
                 "{address} is an address of this list, so the list would send mail to itself."
             ));
@@ -168,7 +174,7 @@ fn unwanted(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) -> Vec<St
 }
 
 /// Whether an address in lower case belongs to a list.
-fn is_own(list: &List<'_>, address: &str) -> bool {
+fn is_list_address(list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address);
     address.domain().eq_ignore_ascii_case(list.domain)
         && (is_routed_for(list.name, address.local())
@@ -189,18 +195,7 @@ fn apply(
         report = upload.report.clone();
         match form.get("mode") {
             "replace" => report = upload.replace(document),
-            "remove" => {
-                for (key, _) in upload.entries.entries() {
-                    if document.get(key).is_none() {
-                        report.add(
-                            None,
-                            RowStatus::Skipped,
-                            format!("{key} is not among the {table}"),
-                        );
-                    }
-                    document.set(key, None);
-                }
-            }
+            "remove" => remove_all(&upload.entries, table, document, &mut report),
             _ => upload.add_to(document),
         }
     }
@@ -212,6 +207,16 @@ fn apply(
         )]);
     }
     Ok(report)
+}
+
+/// Removes people from a table, and reports those who are not in it.
+fn remove_all(people: &Document, table: &str, document: &mut Document, report: &mut Report) {
+    for (key, _) in people.entries() {
+        if document.get(key).is_none() {
+            report.add(None, RowStatus::Skipped, format!("{key} is not among the {table}"));
+        }
+        document.set(key, None);
+    }
 }
 
 /// Lets a suspended member receive mail again. It can be undone, so it needs no preview.
@@ -244,7 +249,7 @@ mod tests {
         let warnings = |address: &str| {
             let (key, after) = (address.to_owned(), Some(address.to_owned()));
             let added = EntryChange { table: MEMBERS.to_owned(), key, before: None, after };
-            unwanted(&tables, &List { name: "p", domain: "l.example" }, &[added]).concat()
+            member_warnings(&tables, &List { name: "p", domain: "l.example" }, &[added]).concat()
         };
         assert!(warnings("jo@spam.example").contains("is banned"));
         for own in ["p@l.example", "p-request@l.example", "p-outgoing@l.example"] {

@@ -1,4 +1,8 @@
 //! Finds the spam that is held for one person.
+//!
+//! The spam stays in the queue. It is looked up there under every address that may be the person's.
+//! Addresses change hands, so each result is then checked against who owned it on arrival. The queue
+//! lists only envelopes, and subjects are read from the messages within a time limit.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -79,6 +83,7 @@ pub(crate) async fn all_held_addresses(site: &Site) -> (Vec<String>, bool) {
     }
 }
 
+/// Returns the owner of the recipient, as it was recorded when the message arrived.
 pub(crate) fn owner(message: &HeldSpam) -> Owner {
     Owner::read(message.owner.as_deref())
 }
@@ -89,6 +94,7 @@ pub(crate) fn author(message: &HeldSpam) -> &str {
 }
 
 impl Quarantine<'_> {
+    /// Lists all of the person's spam, including that for which no owner was recorded.
     pub(crate) async fn list(&self) -> Listing {
         let Self { site, configuration, account } = *self;
         let mut addresses = BTreeSet::from_iter(configuration.main_addresses(account));

@@ -1,4 +1,7 @@
-//! Decides which domains and lists a user may change. Pure.
+//! Decides which domains and lists a user may change.
+//!
+//! The tables `managers` and `moderators` name people by address, but users sign in by name. A
+//! [`Holder`] expands a login name to all of the person's addresses, any of which grants the right.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
@@ -113,18 +116,22 @@ pub(crate) fn moderates(
 
 /// Returns everything that somebody manages.
 pub(crate) fn managed(configuration: &Configuration, holder: &Holder) -> Vec<ManagedObject> {
-    listed(configuration, holder, "managers")
+    objects_naming(configuration, holder, "managers")
 }
 
 /// Returns the lists that somebody moderates, but does not manage.
 pub(crate) fn only_moderated(configuration: &Configuration, holder: &Holder) -> Vec<ManagedObject> {
-    let mut all = listed(configuration, holder, "moderators");
+    let mut all = objects_naming(configuration, holder, "moderators");
     all.retain(|list| list.kind == Kind::List && !manages(configuration, holder, list));
     all
 }
 
 /// Returns the domains and lists whose table `people` names somebody.
-fn listed(configuration: &Configuration, holder: &Holder, people: &str) -> Vec<ManagedObject> {
+fn objects_naming(
+    configuration: &Configuration,
+    holder: &Holder,
+    people: &str,
+) -> Vec<ManagedObject> {
     let objects =
         configuration.tables().names().filter_map(|path| ManagedObject::owning(path, people));
     let mut all: Vec<_> =

@@ -1,4 +1,8 @@
-//! API tokens, with which programs read and replace the aliases of a domain or the members of a list.
+//! Creates and checks API tokens, with which programs read and replace the aliases of a domain or
+//! the members of a list.
+//!
+//! A token's secret is shown only once, and the table stores its hash. The token's title names its
+//! creator, whose rights are checked at each use. So a token stops working when they lose access.
 
 use std::net::IpAddr;
 
@@ -103,7 +107,7 @@ fn create(
     let validity = validity::read(site, form, configuration.options().api_token_expiry)?;
     let date = configuration.options().organisation.date(site.cluster.now_ms());
     let secret = format!("{PREFIX}{}", random());
-    let token = Token::read(&id(&secret), &format!("{purpose} ({}, {date})", user.name));
+    let token = Token::read(&token_id(&secret), &format!("{purpose} ({}, {date})", user.name));
     document.set(&token.id, Some(&token.line_with(&validity)));
     Ok(secret)
 }
@@ -149,7 +153,7 @@ async fn show(
 }
 
 /// Returns the hash under which the table stores a token.
-fn id(token: &str) -> String {
+fn token_id(token: &str) -> String {
     HEXLOWER.encode(&Sha256::digest(token)[..16])
 }
 
@@ -174,7 +178,7 @@ pub(crate) fn owner(
     client: IpAddr,
 ) -> Option<String> {
     let field = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let id = id(field.strip_prefix("Bearer ")?.trim());
+    let id = token_id(field.strip_prefix("Bearer ")?.trim());
     let configuration = site.cluster.configuration();
     let token = Token::read(&id, configuration.tables().get(&object.path(TABLE), &id)?);
 

@@ -1,5 +1,7 @@
-//! Identifies the user of a request. A signed cookie names the user, and the cluster knows the logins that have ended
-//! early.
+//! Identifies the user of a request, by a signed cookie or by the header of a trusted proxy.
+//!
+//! The cookie contains the whole [`Login`], so any node can check it. The cluster stores only the
+//! logins that have ended early. A form's CSRF token is the same text, signed for another purpose.
 
 use axum::{
     extract::FromRequestParts,
@@ -31,12 +33,14 @@ pub(crate) struct User {
     pub(crate) name: String,
     /// The addresses by which lists of managers know this user.
     pub(crate) addresses: Vec<String>,
+    /// The identity by which their rights are looked up.
     pub(crate) holder: Holder,
     /// Identifies the session. A form is accepted only in the session that it was made for.
     session: String,
 }
 
 impl User {
+    /// Returns `None` if the user is locked, or their account no longer exists.
     fn new(site: &Site, name: &str, session: String) -> Option<Self> {
         let domains = site.cluster.user_domains();
         let addresses = rights::addresses(name, &domains);
@@ -76,6 +80,7 @@ impl User {
         site.keys.sign(FORM, &self.session).unwrap_or_default()
     }
 
+    /// Whether `key` is the CSRF token of this session.
     pub(crate) fn owns_form(&self, site: &Site, key: &str) -> bool {
         site.keys.verify(FORM, key).is_some_and(|session| session == self.session)
     }

@@ -1,4 +1,10 @@
 //! Signs users in, with their password or at an OpenID provider, and signs them out.
+//!
+//! A password is checked in one request. Signing in at a provider takes two: [`to_provider`] puts
+//! the authorization request into a signed cookie and redirects the browser, and [`from_provider`]
+//! finds that cookie again by the `state` in the URL. Both ways end in [`start_session`].
+//!
+//! The parameter `to` is the page that the user wanted, and that opens afterwards.
 
 use std::net::IpAddr;
 
@@ -63,17 +69,17 @@ pub(crate) async fn by_password(
     let form = Form::parse(&body);
     let to = local_path(form.get("to"));
     let user = form.get("user").trim();
-    let user = account_of(&site, &site.cluster.configuration().canonical_login(user));
+    let user = login_name(&site, &site.cluster.configuration().canonical_login(user));
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
     match site.cluster.check_password(client, &user, password).await {
-        Ok(()) => enter(&site, &user, to),
+        Ok(()) => start_session(&site, &user, to),
         Err(error) => Ok(pages::sign_in::sign_in(&site, to, &user, Some(&error.to_string()))),
     }
 }
 
 /// Returns the name of the account that a user means. Many people type their mail address instead.
-fn account_of(site: &Site, typed: &str) -> String {
+fn login_name(site: &Site, typed: &str) -> String {
     // User names are case-insensitive in the tables, so they are in sessions too.
     let typed = AddrSpec::new(typed).key();
     let local = AddrSpec::new(&typed).local();
@@ -83,6 +89,7 @@ fn account_of(site: &Site, typed: &str) -> String {
         return login;
     }
 
+    // The domain is dropped only if the local part cannot mean somebody else.
     let is_namesake =
         configuration.account(&typed).is_some_and(|it| Some(it) != configuration.account(local));
     // The accounts of Dovecot may be named by their addresses.
@@ -118,7 +125,7 @@ pub(crate) async fn to_provider(
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let auth_request = AuthRequest::new();
     let url = provider.begin(&auth_request, &return_url(&site), site.cluster.now_ms()).await;
-    let url = url.map_err(failed)?;
+    let url = url.map_err(report_failure)?;
 
     let to = Some(query.get("to")).filter(|to| to.len() <= RETURN_PATH_BYTES_MAX);
     let payload = format!("{} {}", auth_request.to_text(), local_path(to.unwrap_or_default()));
@@ -160,15 +167,15 @@ pub(crate) async fn from_provider(
 
     let now = site.cluster.now_ms();
     let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
-    let user = AddrSpec::new(&user.map_err(failed)?).key();
+    let user = AddrSpec::new(&user.map_err(report_failure)?).key();
     let user = site.cluster.configuration().signed_on_as(&user);
     // In the cookie, the path follows the three words of the authorization request.
     let to = payload.splitn(4, ' ').last().unwrap_or_default();
-    enter(&site, &user, to)
+    start_session(&site, &user, to)
 }
 
 /// Logs why a sign-in has failed, and returns what the user is told.
-fn failed(error: SignInError) -> PageError {
+fn report_failure(error: SignInError) -> PageError {
     tracing::warn!(why = error.to_string(), "OpenID Connect sign-in failed");
     match error {
         SignInError::Provider(_) => PageError::Unavailable(
@@ -196,7 +203,7 @@ fn return_url(site: &Site) -> String {
 }
 
 /// Signs a user in, and opens a page.
-fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
+fn start_session(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
     if session::is_locked(site, user) {
         return Err(PageError::Form("The administrators have locked this account.".to_owned()));
     }
@@ -209,7 +216,7 @@ fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
     Ok((cookies, Redirect::to(local_path(to))).into_response())
 }
 
-/// Returns a local path, which prevents open redirects.
+/// Returns `path` if it is one of our pages, or else the start page. This prevents open redirects.
 fn local_path(path: &str) -> &str {
     let inner =
         path.strip_prefix("/manage").filter(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
@@ -242,10 +249,16 @@ mod tests {
 
     #[test]
     fn only_faults_of_the_provider_are_an_outage() {
-        assert!(matches!(failed(SignInError::Provider(String::new())), PageError::Unavailable(_)));
-        assert!(matches!(failed(SignInError::StaleCode(String::new())), PageError::Form(_)));
+        assert!(matches!(
+            report_failure(SignInError::Provider(String::new())),
+            PageError::Unavailable(_)
+        ));
+        assert!(matches!(
+            report_failure(SignInError::StaleCode(String::new())),
+            PageError::Form(_)
+        ));
         for why in [NoUser::Unverified("a@x".to_owned()), NoUser::Missing("email".to_owned())] {
-            assert!(matches!(failed(why.into()), PageError::Refused(_)));
+            assert!(matches!(report_failure(why.into()), PageError::Refused(_)));
         }
     }
 

@@ -1,4 +1,11 @@
-//! Reads what a manager has typed or uploaded, and leaves out the entries that managers may not make.
+//! Reads the entries that a manager has typed or uploaded for a table.
+//!
+//! `ppsw_import` converts the input to the lines of a table. This module then moves the lines that
+//! managers may not make into the report. The resulting [`Upload`] either replaces the table, or is
+//! added to it.
+//!
+//! A browser cannot send a file again after a preview, so the converted lines travel with the form
+//! in the hidden field [`CONVERTED`].
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -127,6 +134,8 @@ impl Upload {
         let mut entries = Document::parse(content.kind(), &table.text());
         let has_entries = !entries.entries().is_empty();
         if matches!(content, Content::Aliases(_)) {
+            // A mistake in a row must not delete its alias. The dummy target turns the name into a
+            // line, from which its key can be read.
             let refused =
                 table.refused.iter().filter_map(|name| key(Kind::Aliases, &format!("{name}: x")));
             for alias in refused.collect::<BTreeSet<_>>() {
@@ -219,7 +228,8 @@ impl Upload {
         for (key, line) in self.entries.entries() {
             let old = document.get(key).map(|old| Person::read(key, old));
             let is_known = old.is_some_and(|old| old.address.eq_ignore_ascii_case(line));
-            if !is_known || line.contains(' ') {
+            let is_bare_address = !line.contains(' ');
+            if !is_known || !is_bare_address {
                 document.set(key, Some(line));
             }
         }

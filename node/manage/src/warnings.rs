@@ -1,4 +1,8 @@
-//! Finds the consequences of a change that its author may not expect. They are judged by the tables as they will be.
+//! Finds the consequences of a change that its author may not expect, for its preview.
+//!
+//! The tables are first examined as they will be after the change. For aliases, an [`AliasGraph`]
+//! reveals loops and targets that no longer exist. The routers are then asked whether mail would
+//! reach the remaining new addresses. A warning never prevents saving.
 
 use std::collections::{HashMap, HashSet};
 
@@ -55,7 +59,7 @@ impl Warnings {
     }
 
     /// Adds the first warnings of one kind, and says how many more there are.
-    fn list(&mut self, mut texts: Vec<String>) {
+    fn add_limited(&mut self, mut texts: Vec<String>) {
         let more = texts.len().saturating_sub(LISTED_MAX);
         texts.truncate(LISTED_MAX);
         if let Some(last) = texts.last_mut().filter(|_| more > 0) {
@@ -72,9 +76,13 @@ impl Warnings {
         today: Date,
     ) -> Vec<String> {
         let domain = proposal.object.name.as_str();
+
+        // Each kind of warning has its own list, because each is shortened separately.
         let mut required = Vec::new();
         let mut replaced = Vec::new();
         let mut past = Vec::new();
+
+        // The aliases that are removed or changed, and the targets of the latter.
         let mut removed = HashSet::new();
         let mut changed = Vec::new();
         let mut targets = Vec::new();
@@ -110,9 +118,10 @@ impl Warnings {
             .map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody."))
             .collect();
         for texts in [required, replaced, broken, loops, past] {
-            self.list(texts);
+            self.add_limited(texts);
         }
 
+        // The routers still use the old table, so they are not asked about its aliases.
         targets.retain(|target| match own_alias(target, domain) {
             Some(alias) => aliases.get(&alias).is_none() && !removed.contains(alias.as_str()),
             None => true,
@@ -131,9 +140,11 @@ impl Warnings {
         let mut strangers = Vec::new();
         let mut resumed = Vec::new();
         for EntryChange { table, key, before, after } in changes {
+            if table == BANS || table == "settings" {
+                continue;
+            }
             let signs_in = matches!(table.as_str(), "managers" | "moderators");
             match (before, after) {
-                _ if table == BANS || table == "settings" => {}
                 (_, None) if table == "managers" && user.addresses.contains(key) => {
                     self.texts.push("You are removing yourself. After that, you cannot open these pages or undo the change.".to_owned());
                 }
@@ -159,8 +170,8 @@ impl Warnings {
                 _ => {}
             }
         }
-        self.list(strangers);
-        self.list(resumed);
+        self.add_limited(strangers);
+        self.add_limited(resumed);
         added
     }
 }

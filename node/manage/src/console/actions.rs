@@ -1,4 +1,9 @@
 //! Retries, holds, releases, bounces or drops messages, after the operator has confirmed them.
+//!
+//! An action takes two requests, and must not reach mail that the operator has not seen counted.
+//! [`ask`] counts the selected messages, and has the nodes remember them under a random number. The
+//! confirmation form brings that number and the time of the count to [`carry_out`], which limits
+//! the filter by both.
 
 use std::time::Duration;
 
@@ -30,7 +35,7 @@ use crate::{
 const WAIT: Duration = Duration::from_secs(15);
 
 /// An action, and the messages that it is for.
-struct Order<'a> {
+struct PlannedAction<'a> {
     console: &'a Console,
     selection: Selection<'a>,
     action: &'static Action,
@@ -70,9 +75,10 @@ pub(crate) async fn ask(
         let warning = "Tick the messages first, or use the buttons for all that match.".to_owned();
         return queue::show(&console, Selection(&query), Some(warning)).await;
     }
-    let mut order = Order::read(&console, &query, console.site.cluster.now_ms())?;
-    let found = order.remember().await?;
-    Ok(order.confirmation(&found, &[], false))
+    let mut plan = PlannedAction::read(&console, &query, console.site.cluster.now_ms())?;
+    let found = plan.remember().await?;
+    let has_grown = false;
+    Ok(plan.confirmation(&found, &[], has_grown))
 }
 
 /// Carries out a confirmed action, or asks again if the confirmation is no longer sufficient.
@@ -86,19 +92,18 @@ pub(crate) async fn carry_out(
             "This action has not been confirmed. Start it from the page Queue.".to_owned(),
         ));
     };
-    let mut order = Order::read(&console, &form, confirmed.counted_ms)?;
-    order.filter.remembered = confirmed.list;
+    let mut plan = PlannedAction::read(&console, &form, confirmed.counted_ms)?;
+    plan.filter.remembered = confirmed.list;
 
     let reason = form.get("reason").trim();
-    let locked = order.selection.lockable_user().filter(|_| form.has("lock"));
-    let problems =
-        Vec::from_iter(check_reason(reason, order.action.is_final() || locked.is_some()));
-    if order.action.needs_exact_count() || !problems.is_empty() {
+    let locked = plan.selection.lockable_user().filter(|_| form.has("lock"));
+    let problems = Vec::from_iter(check_reason(reason, plan.action.is_final() || locked.is_some()));
+    if plan.action.needs_exact_count() || !problems.is_empty() {
         // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there now.
-        let found = order.count(None).await?;
+        let found = plan.count(None).await?;
         let has_grown = found.messages > confirmed.messages;
         if has_grown || !problems.is_empty() {
-            return Ok(order.confirmation(&found, &problems, has_grown));
+            return Ok(plan.confirmation(&found, &problems, has_grown));
         }
     }
 
@@ -107,8 +112,8 @@ pub(crate) async fn carry_out(
         let what = format!("lock the user {user} ({reason})");
         console.run(what, |operator| async move { operator.lock(&user, &reason).await }).await?;
     }
-    let result = order.run(reason).await.transpose()?;
-    order.report(result).await
+    let result = plan.run(reason).await.transpose()?;
+    plan.report(result).await
 }
 
 /// An empty selection must never be taken for all messages.
@@ -130,7 +135,7 @@ pub(super) fn check_reason(reason: &str, is_needed: bool) -> Option<Problem> {
     None
 }
 
-impl<'a> Order<'a> {
+impl<'a> PlannedAction<'a> {
     fn read(console: &'a Console, form: &'a Form, counted_ms: u64) -> Result<Self, PageError> {
         let selection = Selection(form);
         let Some(action) = Action::named(form.get("verb")) else {
@@ -154,7 +159,7 @@ impl<'a> Order<'a> {
         Ok(Self { console, selection, action, filter, counted_ms })
     }
 
-    /// Counts the matching messages, and limits the order to their matching recipients.
+    /// Counts the matching messages, and limits the action to their matching recipients.
     async fn remember(&mut self) -> Result<QueueGroups, HookError> {
         let number = Some(random::number());
         let found = self.count(number).await?;
@@ -169,9 +174,11 @@ impl<'a> Order<'a> {
             grouping: Grouping::Reason.into(),
             ..<_>::default()
         };
-        Ok(self.console.operator.browse(request).await?.0)
+        let (groups, _items) = self.console.operator.browse(request).await?;
+        Ok(groups)
     }
 
+    /// Renders the confirmation. `has_grown` means that more messages match than were confirmed.
     fn confirmation(&self, found: &QueueGroups, problems: &[Problem], has_grown: bool) -> Response {
         let Self { selection, action, counted_ms, .. } = *self;
         let remembered = self.filter.remembered;
@@ -181,7 +188,7 @@ impl<'a> Order<'a> {
         )
     }
 
-    /// Returns `None` if the action has not ended in time.
+    /// Runs the action in a task of its own. Returns `None` if it has not ended within [`WAIT`].
     async fn run(&self, reason: &str) -> Option<Result<Operated, HookError>> {
         let request = OperateRequest {
             filter: Some(self.filter.clone()),

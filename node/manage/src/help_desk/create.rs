@@ -1,4 +1,7 @@
 //! Creates a list or a managed domain with its first manager.
+//!
+//! A list or domain exists as soon as it has tables. So once its name and its manager have been
+//! checked, all its tables are created in one write, each with a first line.
 
 use axum::{extract::State, response::Response};
 use ppsw_control::versions::{LineEdit, NewLines, TableEdit, is_table_path};
@@ -70,11 +73,11 @@ pub(crate) async fn create(
     let member = Member::admit(&site, &user)?;
     let seen = site.cluster.stamp();
     let (object, manager_field) = if form.has("domain") {
-        (new_domain(&site, &form).await, "domain_manager")
+        (check_new_domain(&site, &form).await, "domain_manager")
     } else {
-        (new_list(&site, form.get("list")).await, "list_manager")
+        (check_new_list(&site, form.get("list")).await, "list_manager")
     };
-    let (object, manager) = match (object, manager(&site, form.get(manager_field)).await) {
+    let (object, manager) = match (object, manager_address(&site, form.get(manager_field)).await) {
         (Ok(object), Ok(manager)) => (object, manager),
         (object, manager) => {
             let mut problems = Vec::from_iter(object.err());
@@ -83,14 +86,15 @@ pub(crate) async fn create(
         }
     };
 
-    let (what, first_lines): (_, &[(&str, &str)]) = match object.kind {
-        Kind::List => (
-            "list",
-            &[("members", "# One address on each line."), ("settings", "posting: members")],
-        ),
-        Kind::Domain => {
-            ("domain", &[("aliases", "# alias: address, address"), (ORIGIN, "created: helpdesk")])
+    let what = match object.kind {
+        Kind::List => "list",
+        Kind::Domain => "domain",
+    };
+    let first_lines = match object.kind {
+        Kind::List => {
+            [("members", "# One address on each line."), ("settings", "posting: members")]
         }
+        Kind::Domain => [("aliases", "# alias: address, address"), (ORIGIN, "created: helpdesk")],
     };
     let record = Record {
         what: format!("created the {what}"),
@@ -98,7 +102,7 @@ pub(crate) async fn create(
     };
     let record = record.to_line();
     let lines =
-        first_lines.iter().copied().chain([("managers", &*manager), (history::TABLE, &*record)]);
+        first_lines.into_iter().chain([("managers", &*manager), (history::TABLE, &*record)]);
     let new = NewLines {
         tables: lines.map(|(table, line)| new_table(object.path(table), line)).collect(),
         seen,
@@ -141,7 +145,7 @@ fn exists(configuration: &Configuration, object: &ManagedObject) -> bool {
 }
 
 /// Checks that the name for a new list is valid and unused.
-async fn new_list(site: &Site, typed: &str) -> Result<ManagedObject, Problem> {
+async fn check_new_list(site: &Site, typed: &str) -> Result<ManagedObject, Problem> {
     let configuration = site.cluster.configuration();
     let domain = list_domain(site);
     let typed = AddrSpec::new(typed.trim()).key();
@@ -167,8 +171,9 @@ async fn new_list(site: &Site, typed: &str) -> Result<ManagedObject, Problem> {
 }
 
 /// Checks that the help desk may create the domain in the form.
-async fn new_domain(site: &Site, form: &Form) -> Result<ManagedObject, Problem> {
+async fn check_new_domain(site: &Site, form: &Form) -> Result<ManagedObject, Problem> {
     let configuration = site.cluster.configuration();
+    // The parser of bans also brings a domain into canonical form. An empty name is refused below.
     let name = ban(form.get("domain")).filter(|name| !name.contains('@')).unwrap_or_default();
     let object = ManagedObject { kind: Kind::Domain, name };
     let name = &object.name;
@@ -193,7 +198,7 @@ async fn new_domain(site: &Site, form: &Form) -> Result<ManagedObject, Problem> 
 }
 
 /// Reads an address or a user name, and returns the first of its addresses that receives mail.
-async fn manager(site: &Site, typed: &str) -> Result<String, ManagerError> {
+async fn manager_address(site: &Site, typed: &str) -> Result<String, ManagerError> {
     let typed = typed.trim();
     let addresses = if typed.contains('@') || typed.is_empty() {
         vec![one_address(typed)?]

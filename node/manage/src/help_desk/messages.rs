@@ -1,4 +1,10 @@
 //! Finds messages for the help desk, shows their paths, and retries or releases them.
+//!
+//! A sender or recipient in the search form may be a name that stands for several addresses. Each
+//! pair of a sender and a recipient becomes one query of the mail log, and the results are merged.
+//! Queries within the last week are *quick*, which means that they use the index.
+//!
+//! Every search and every look at a message is recorded in the audit trail.
 
 use std::collections::BTreeSet;
 
@@ -53,9 +59,10 @@ pub(crate) async fn search(
     }
 
     let mut problems = Vec::new();
-    let senders = patterns(&site, &form, "sender", Pattern::sender, &mut problems).await;
-    let recipients = patterns(&site, &form, "recipient", Pattern::recipient, &mut problems).await;
-    let query = read(&form, site.cluster.now_ms(), &mut problems);
+    let senders = read_patterns(&site, &form, "sender", Pattern::sender, &mut problems).await;
+    let recipients =
+        read_patterns(&site, &form, "recipient", Pattern::recipient, &mut problems).await;
+    let query = read_id_and_period(&form, site.cluster.now_ms(), &mut problems);
     if !problems.is_empty() {
         return Ok(pages::help_desk::search(&member.visitor(), &form, &problems, None));
     }
@@ -76,7 +83,7 @@ pub(crate) async fn search(
 }
 
 /// Reads the sender or the recipient. An empty field gives no patterns.
-async fn patterns(
+async fn read_patterns(
     site: &Site,
     form: &Form,
     field: &'static str,
@@ -98,7 +105,7 @@ async fn patterns(
 }
 
 /// Reads the message id and the period of the search. An `until_ms` of 0 means no limit.
-fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
+fn read_id_and_period(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
     let message_id = text_field(form, "message_id", problems);
     let mut message_id = message_id.map(|text| without_field_name(text).to_owned());
     let since = time_field(form, "since", problems);
@@ -106,9 +113,10 @@ fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
 
     // The form has whole minutes, and the last one is included.
     let end_ms = until.map_or(0, |until| until + MINUTE_MS - 1);
+    // The link to older results sets `before`.
     let until_ms = form.get("before").parse().unwrap_or(end_ms);
     let week_ago = now_ms.saturating_sub(WEEK_MS);
-    let usual = if until_ms == 0 || until_ms > week_ago {
+    let default_since_ms = if until_ms == 0 || until_ms > week_ago {
         week_ago
     } else {
         until_ms.saturating_sub(WEEK_MS)
@@ -117,8 +125,9 @@ fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
         problems.push(Problem::new("until", "expected a time after the beginning of the period"));
     }
 
+    // A queue id identifies its message, so it is searched for without a default period.
     let ids = Vec::from_iter(message_id.take_if(|text| is_queue_id(text)));
-    let since_ms = since.unwrap_or(if ids.is_empty() { usual } else { 0 });
+    let since_ms = since.unwrap_or(if ids.is_empty() { default_since_ms } else { 0 });
     MailLogQuery { message_id, ids, since_ms, until_ms, ..<_>::default() }
 }
 
@@ -181,7 +190,8 @@ async fn find(
     Ok(SearchResults { is_complete: found.is_complete && has_all, ..found })
 }
 
-/// Returns the values for a condition of a query, with one too many if they do not all fit.
+/// Returns the values to try for a condition, where `None` matches everything. If there are too
+/// many, it returns one more than fits, so that the caller notices.
 fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
     if patterns.is_empty() {
         return vec![None];

@@ -1,4 +1,9 @@
 //! Changes where a user's mail goes.
+//!
+//! A forwarding to other users of this site starts at once. A new outside address first gets a mail
+//! with a secret link, whose hash is stored in the user's record. The forwarding starts when the
+//! same user opens that link and confirms it. Each change is announced to the mailbox, and to the
+//! address that no longer gets the mail.
 
 use axum::{extract::State, response::Response};
 use ppsw_mail::AddrSpec;
@@ -40,13 +45,14 @@ pub(crate) async fn change(
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Forwarding]).await?;
     me.count_change().await?;
+    // `seen` is the forwarding with which the form was shown.
     if form.has("seen") && form.get("seen") != pages::settings::seen_forwarding(&me.record()) {
         let why = "your forwarding has changed since you opened this page; check it above, and repeat this to replace it";
         return Ok(settings::show(&me, &form, &[Problem::new("address", why)], None).await);
     }
 
     match form.get("action") {
-        "stop" => return switch(&me, None).await,
+        "stop" => return set_forwarding(&me, None).await,
         "cancel" => {
             me.change("withdrew the request for a forwarding", |record| {
                 record.unconfirmed_forwarding = None;
@@ -67,7 +73,7 @@ pub(crate) async fn change(
         .forwarding
         .is_some_and(|old| AddrSpec::new(&old.address).is_same(&forwarding.address));
     if is_known || me.configuration.leads_only_to_users(&forwarding.address).await {
-        return switch(&me, Some(forwarding)).await;
+        return set_forwarding(&me, Some(forwarding)).await;
     }
     request_confirmation(&me, forwarding).await
 }
@@ -140,7 +146,7 @@ async fn request_confirmation(me: &Me<'_>, forwarding: Forwarding) -> Result<Res
 
 /// Returns the forwarding that a link confirms. It is valid only in the session of the user who has asked for it, so
 /// the owner of a mistyped address cannot take their mail.
-fn requested(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
+fn pending_forwarding(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
     if let Some(pending) = me.record().unconfirmed_forwarding
         && pending.confirmation_key_hash == secret_hash(link.as_bytes())
         && me.site.cluster.now_ms() <= pending.until_ms
@@ -159,7 +165,7 @@ pub(crate) async fn ask(
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Forwarding]).await?;
     let link = query.get("link");
-    Ok(pages::settings::confirm(&me.frame(), &requested(&me, link)?, link))
+    Ok(pages::settings::confirm(&me.frame(), &pending_forwarding(&me, link)?, link))
 }
 
 /// Starts the forwarding that a link confirms.
@@ -168,16 +174,16 @@ pub(crate) async fn confirm(
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Forwarding]).await?;
-    let forwarding = requested(&me, form.get("link"))?;
+    let forwarding = pending_forwarding(&me, form.get("link"))?;
     // Others may have changed their forwarding since the request.
     if let Some(why) = objection(&me, &forwarding.address).await {
         return Err(PageError::Form(why));
     }
-    switch(&me, Some(forwarding)).await
+    set_forwarding(&me, Some(forwarding)).await
 }
 
 /// Replaces or ends the forwarding at once.
-async fn switch(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageError> {
+async fn set_forwarding(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageError> {
     // The notices come first: somebody who has stolen a password must not be able to divert mail unnoticed.
     for notice in notices(me.site, &me.addresses, me.record().forwarding.as_ref(), new.as_ref()) {
         me.site.cluster.notify(&notice).await?;

@@ -1,4 +1,8 @@
-//! A user's mail of the last week.
+//! Shows a user their mail of the last week.
+//!
+//! A [`Party`] is a set of login names and addresses. The mail log is searched with a wide one,
+//! which covers all mail that may be the user's. For each result, it is narrowed to what really was
+//! theirs when that mail arrived. `own_mail` then removes whatever concerns other people.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -168,6 +172,7 @@ fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
     Party {
         users,
         addresses: Vec::from_iter(addresses),
+        // These addresses are exact, so no character begins a suffix.
         delimiters: Some(String::new()),
         personalities: party.personalities.clone(),
     }

@@ -1,7 +1,10 @@
-//! Reduces the events of a message to what one user may know. Pure.
+//! Reduces the events of a message to what one user may know.
 //!
 //! A recipient learns nothing about the other recipients, and a sender nothing about where an
 //! address leads.
+//!
+//! For a sender, all events are replayed, and the results appear under the addresses that they have
+//! given. For a recipient, the attempts for other people are removed before the replay.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
-//! Lets a user read, release and delete the spam that is held for them. Only forms change anything.
+//! Lets a user read, release and delete the spam that is held for them.
+//!
+//! The quarantine is not a store of its own: it consists of held messages in the queue, which may
+//! have other recipients too. Each id in a request is therefore looked up among the user's own
+//! mail first, and an action applies only to their addresses. Only POST requests change anything.
 
 use std::time::Duration;
 
@@ -122,6 +126,7 @@ pub(crate) async fn preview(
     ))
 }
 
+/// Finds the file names in a message, which may be cut off at [`PREVIEW_BYTES`].
 fn attachments(content: &[u8]) -> Attachments {
     let (header, body) = header_and_body(content);
     let mut scan = MimeScan::new(header);
@@ -169,6 +174,7 @@ async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageEr
     }
     let mut count = 0;
     for id in form.all("id") {
+        // A message is listed once for each of the user's addresses that it was sent to.
         let own = me.quarantine().find(id).await?;
         if let Some(message) = own.first().filter(|_| action.concerns_sender()) {
             list_sender(me, action, message).await?;
@@ -182,7 +188,7 @@ async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageEr
     Ok(count)
 }
 
-/// Returns false if the message is no longer held.
+/// Applies an action to one recipient of a message. Returns false if it is no longer held.
 async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool, PageError> {
     let wanted = operation(me, action, message, &me.user.name);
     let error = match me.site.cluster.operate(&message.id, Some(&message.recipient), &wanted).await

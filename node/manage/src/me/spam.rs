@@ -1,4 +1,8 @@
 //! Saves a user's choices about spam.
+//!
+//! The choices may have changed since the form was opened, for example in the quarantine. Saving is
+//! therefore a three-way merge of those that the form has shown (`seen`), those that it submits
+//! (`typed`), and those that are stored now (`current`).
 
 use axum::{extract::State, response::Response};
 use ppsw_policy::accounts::{SpamChoices, UserPage};
@@ -34,12 +38,13 @@ pub(crate) async fn change(
         return Ok(settings::show_failure(&me, &form, "accept", error).await);
     }
 
-    // An untouched box leaves the decision to the administrators.
+    // The box `tag` turns on the signing of return paths, by which forged bounces are recognised.
+    // If it is untouched, the decision stays with the administrators.
     let tags = form.has("tag");
     let seen = Form::parse(form.get("seen").as_bytes());
     let had_tags =
         if form.has("seen") { seen.has("tag") } else { me.configuration.tags(me.account.name()) };
-    let is_new = can_tag(&me) && tags != had_tags;
+    let has_toggled_tags = can_tag(&me) && tags != had_tags;
 
     // A script, or the page of an older version, does not say what it has seen.
     let seen = if form.has("seen") { Some(as_seen(&seen)) } else { None };
@@ -48,7 +53,7 @@ pub(crate) async fn change(
             Some(seen) => merged(&record.spam, seen, &choices)?,
             None => choices.clone(),
         };
-        if is_new {
+        if has_toggled_tags {
             record.tags_sender = Some(tags);
         }
         Ok(())

@@ -9,7 +9,7 @@ use super::{Visitor, heading, page};
 use crate::{form::Form, history::EntryChange, rights::ManagedObject};
 
 /// Changed entries that the page lists.
-const PAGE_SIZE: usize = 500;
+const CHANGES_SHOWN: usize = 500;
 
 /// The most remarks about input rows that the page lists.
 const REMARKS_SHOWN: usize = 200;
@@ -115,7 +115,7 @@ pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
             caption { (counted(changes.len(), "change")) }
             thead { tr { th scope="col" { "Entry" } th scope="col" { "Before" } th scope="col" { "After" } } }
             tbody {
-                @for changed in changes.iter().take(PAGE_SIZE) {
+                @for changed in changes.iter().take(CHANGES_SHOWN) {
                     tr {
                         th scope="row" { bdi { (changed.key) } }
                         td data-label="Before" {
@@ -136,7 +136,7 @@ pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
                 }
             }
         }
-        @if changes.len() > PAGE_SIZE { p.soft { "and " (changes.len() - PAGE_SIZE) " more" } }
+        @if changes.len() > CHANGES_SHOWN { p.soft { "and " (changes.len() - CHANGES_SHOWN) " more" } }
     }
 }
 

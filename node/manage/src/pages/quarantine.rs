@@ -1,4 +1,7 @@
-//! The spam that is held for a user, and the preview of one message.
+//! Renders the spam that is held for a user, and the preview of one message.
+//!
+//! Each button posts an [`Action`] together with the user's [`Place`] in the list. The handler in
+//! `me::quarantine` then redirects to that place, where [`confirmation`] reports the result.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -52,6 +55,7 @@ impl Action {
         }
     }
 
+    /// Whether the action also changes the user's lists of senders.
     pub(crate) const fn concerns_sender(self) -> bool {
         matches!(self, Self::Accept | Self::Refuse)
     }
@@ -73,6 +77,7 @@ pub(crate) fn confirmation(query: &Form) -> Option<&'static str> {
 pub(crate) struct Place<'a> {
     search: &'a str,
     page: &'a str,
+    /// The index of the message on its page.
     row: usize,
     /// The user is on the page My mail.
     is_my_mail: bool,
@@ -98,14 +103,16 @@ impl<'a> Place<'a> {
         query(&[("q", self.search), ("page", self.page), ("row", &row), ("from", from)])
     }
 
+    /// Renders the place as hidden fields of a form.
     fn fields(self) -> Markup {
         let form = Form::parse(self.query().as_bytes());
         html! { @for (name, value) in form.fields() { input type="hidden" name=(name) value=(value); } }
     }
 
-    fn link(self, news: &[(&str, &str)]) -> String {
+    /// Returns the URL of the list at this place, with some `extra` parameters.
+    fn link(self, extra: &[(&str, &str)]) -> String {
         let path = if self.is_my_mail { "/manage/me/mail" } else { PATH };
-        let query = query(&[news, &[("q", self.search), ("page", self.page)]].concat());
+        let query = query(&[extra, &[("q", self.search), ("page", self.page)]].concat());
         // The row itself may be gone, but the one before it is not.
         match self.row.checked_sub(1) {
             Some(row) => format!("{path}?{query}#row-{row}"),
@@ -134,6 +141,7 @@ pub(crate) struct QuarantinePage<'a> {
     pub(crate) place: Place<'a>,
     /// The number of messages whose subjects the search could not read.
     pub(crate) unsearched: usize,
+    /// The confirmation of the previous action.
     pub(crate) done: Option<&'a str>,
     pub(crate) problem: Option<&'a str>,
     pub(crate) wants_digest: bool,
@@ -154,14 +162,14 @@ pub(crate) fn list(frame: &Frame<'_>, view: &QuarantinePage<'_>) -> Response {
             }
             @if !shown.is_empty() {
                 (table(frame, &view.paging.caption("message"), shown, view.subjects, place))
-                @if shown.len() > 1 { (selection(frame, place)) }
+                @if shown.len() > 1 { (selection_form(frame, place)) }
                 (view.paging.links(PATH, place.search))
             } @else if place.search.is_empty() && view.listing.is_complete {
                 p { "No mail is held for you." }
             } @else {
                 p { "No held mail was found." }
             }
-            @if shown.len() > 1 { (form(frame, Action::Delete, "Delete all on this page", place, shown)) }
+            @if shown.len() > 1 { (action_button(frame, Action::Delete, "Delete all on this page", place, shown)) }
             @if view.listing.has_more { p.soft { "There is too much to list or search. Older mail appears when you delete some." } }
             @if view.unsearched > 0 { p.soft { "The subjects of " (counted(view.unsearched, "message")) " could not be searched in time." } }
         }
@@ -243,7 +251,7 @@ pub(crate) fn preview(
                 }
                 dt { "Reason" } dd { bdi { (reason(message)) } }
                 @if !attachments.names.is_empty() || !attachments.is_complete {
-                    dt { "Attachments" } dd { (names(attachments)) }
+                    dt { "Attachments" } dd { (attachment_names(attachments)) }
                 }
             }
             (actions(frame, message, place))
@@ -255,7 +263,7 @@ pub(crate) fn preview(
     frame.page("Quarantine", body)
 }
 
-fn names(Attachments { names, is_complete }: &Attachments) -> Markup {
+fn attachment_names(Attachments { names, is_complete }: &Attachments) -> Markup {
     html! {
         @for name in names.iter().take(ATTACHMENTS_MAX) { div { bdi { (visible(name)) } } }
         @if !is_complete || names.len() > ATTACHMENTS_MAX { div.soft { "This list may be incomplete." } }
@@ -275,7 +283,7 @@ fn visible(name: &str) -> String {
 }
 
 /// The form to which the boxes of the table belong.
-fn selection(frame: &Frame<'_>, place: Place<'_>) -> Markup {
+fn selection_form(frame: &Frame<'_>, place: Place<'_>) -> Markup {
     html! {
         form.row #selection method="post" action=(PATH) {
             (frame.visitor.key_field())
@@ -291,22 +299,23 @@ pub(super) fn reason(message: &HeldSpam) -> &str {
     message.reason.strip_prefix(Quarantine::UNWANTED).unwrap_or(&message.reason)
 }
 
+/// Renders the buttons for one message.
 fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
     let one = std::slice::from_ref(message);
     let can_list_sender =
         frame.configuration.offers(UserPage::Spam) && one_address(author(message)).is_ok();
     html! {
         div.row role="group" aria-label={ "Message from " (author(message)) " of " (time(message.received_ms)) } {
-            (form(frame, Action::Release, "Release", place, one))
-            @if can_list_sender { (form(frame, Action::Accept, "Always accept", place, one)) }
-            (form(frame, Action::Delete, "Delete", place, one))
-            @if can_list_sender { (form(frame, Action::Refuse, "Always refuse", place, one)) }
+            (action_button(frame, Action::Release, "Release", place, one))
+            @if can_list_sender { (action_button(frame, Action::Accept, "Always accept", place, one)) }
+            (action_button(frame, Action::Delete, "Delete", place, one))
+            @if can_list_sender { (action_button(frame, Action::Refuse, "Always refuse", place, one)) }
         }
     }
 }
 
 /// Renders a button that applies an action to some messages.
-fn form(
+fn action_button(
     frame: &Frame<'_>,
     action: Action,
     label: &str,

@@ -1,4 +1,8 @@
-//! The page with a user's forwarding and their choices about spam.
+//! Renders the page with a user's forwarding and their choices about spam.
+//!
+//! The page has two forms, of which only that for the forwarding has a field `address`. Each has a
+//! hidden field `seen` with the saved values, so that a form in an old browser tab does not
+//! silently overwrite a later change.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -30,10 +34,13 @@ pub(crate) struct SettingsPage<'a> {
     /// One of the two forms, if it has `problems`.
     pub(crate) typed: &'a Form,
     pub(crate) problems: &'a [Problem],
+    /// The confirmation of the change that was just saved.
     pub(crate) done: Option<&'a str>,
     pub(crate) aliases: Vec<String>,
+    /// Where the routers send the user's mail now.
     pub(crate) delivery: Delivery,
     pub(crate) limits: SpamLimits,
+    /// Whether the site lets users have their spam held.
     pub(crate) may_hold: bool,
     /// Whether forged bounces are refused, or `None` if the site cannot recognise them.
     pub(crate) tags: Option<bool>,
@@ -50,6 +57,7 @@ impl SettingsPage<'_> {
         if self.repeats_spam_form() { self.typed.get(name).to_owned() } else { saved }
     }
 
+    /// Renders the drop-down list for a spam threshold. Its empty value means the site's default.
     fn threshold(
         &self,
         name: &str,
@@ -98,7 +106,7 @@ pub(crate) fn settings(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Response {
 }
 
 /// Explains why the route differs from the user's choice, if it does.
-fn difference(delivery: &Delivery, chosen: Option<&Forwarding>) -> Markup {
+fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Markup {
     let mut reaches_chosen = false;
     let mut reaches_others = false;
     for address in delivery.routes.iter().flat_map(|route| &route.ordinary.forwarded) {
@@ -146,7 +154,7 @@ fn forwarding(
         section {
             h2 { "Forwarding" }
             (describe(delivery))
-            (difference(delivery, current))
+            (forwarding_mismatch(delivery, current))
             @if let Some(pending) = &record.unconfirmed_forwarding {
                 form.notice.warn method="post" action="/manage/me/forwarding" {
                     (frame.visitor.key_field())

@@ -1,4 +1,4 @@
-//! The help desk's page about a user.
+//! Renders the help desk's page about a user, on which a stolen account is locked and cleaned up.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -64,6 +64,7 @@ pub(crate) fn users(
 }
 
 impl UserDetails<'_> {
+    /// Wraps some content in a form that posts an action about this user.
     fn form(&self, visitor: &Visitor, content: &Markup) -> Markup {
         html! {
             form method="post" action="/manage/helpdesk/users" {
@@ -78,6 +79,7 @@ impl UserDetails<'_> {
         self.form(visitor, &html! { p { button.quiet name="action" value=(action) { (label) } } })
     }
 
+    /// Renders the user's addresses and locks, and the form to lock or unlock them.
     fn access(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
         let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
         html! {
@@ -110,6 +112,7 @@ impl UserDetails<'_> {
         }
     }
 
+    /// Renders the forwarding, spam choices and secrets, each with a button that removes them.
     fn settings(&self, visitor: &Visitor) -> Markup {
         let record = self.named.record();
         let tokens = self.named.tokens();
@@ -153,6 +156,7 @@ impl UserDetails<'_> {
         }
     }
 
+    /// Renders the user's recent changes to domains and lists, each with a button to undo it.
     fn history(&self, visitor: &Visitor) -> Markup {
         let search = query(&[("user", self.named.name.as_str()), ("changes", "yes")]);
         html! {

@@ -1,4 +1,11 @@
-//! Renames, removes and restores people. A command that was interrupted can be repeated.
+//! Renames, removes and restores people.
+//!
+//! A command changes the person's account in one [`Operation`]. A rename or removal also edits
+//! each table of a domain or list that names them. These are separate writes, so their order is
+//! such that an interrupted command can be repeated.
+//!
+//! The reply lists what has changed, and what the administrator still has to do by hand. A dry run
+//! takes the same steps, but skips the writes.
 
 use ppsw_base::{
     levels::PEOPLE_LEVEL,
@@ -131,6 +138,7 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
+    /// Moves a person's account and rights to a new name. Renaming them back undoes a rename.
     async fn rename(&mut self, names: &RenameUser) -> Result<(), PageError> {
         let RenameUser { old_name: old, new_name: new, force } = names;
         let named = by_own_name(self.site, old)?;
@@ -168,7 +176,7 @@ impl Job<'_> {
             self.edit_tables(&named, Some(&to), &prior_use.tables).await?;
         }
         if undone.is_none() && !is_unclaimed(&named) {
-            self.list_remains(&named);
+            self.list_remaining_work(&named);
             self.remaining.push(format!(
                 "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
             ));
@@ -208,6 +216,7 @@ impl Job<'_> {
         Ok(prior_use)
     }
 
+    /// Locks the new name if the old one is locked, so that a rename does not lift a lock.
     async fn copy_lock(&mut self, named: &NamedUser, to: &Account) -> Result<(), PageError> {
         let cluster = &self.site.cluster;
         let Some(lock) = named.locks(self.site).pop() else { return Ok(()) };
@@ -218,6 +227,7 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Erases a person's account, and takes them out of all domains and lists.
     async fn remove(&mut self, name: &str) -> Result<(), PageError> {
         let named = by_own_name(self.site, name)?;
         if let Some(account) = named.account.clone().filter(|account| !is_erased(account)) {
@@ -237,7 +247,7 @@ impl Job<'_> {
             ));
         } else {
             self.edit_tables(&named, None, &[]).await?;
-            self.list_remains(&named);
+            self.list_remaining_work(&named);
         }
         if named.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
             return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
@@ -253,6 +263,8 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Restores the names that have disappeared since a time and are back, unless their owners
+    /// have made new choices.
     async fn restore_since(&mut self, since_ms: u64) -> Result<(), PageError> {
         let configuration = self.site.cluster.configuration();
         let mut names = Vec::new();
@@ -288,6 +300,7 @@ impl Job<'_> {
         operation(&self.site.cluster.configuration(), moment).map(drop).map_err(PageError::Refused)
     }
 
+    /// Checks an operation, and commits it unless this is a dry run.
     async fn store(&self, default_reason: &str, operation: Operation) -> Result<(), PageError> {
         self.check(&operation)?;
         if !self.is_dry_run {
@@ -297,6 +310,7 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Records in the audit trail what was `done` to a user, such as "removed".
     fn log(&self, name: &str, done: &str) {
         if !self.is_dry_run {
             let text = format!("was {done} by {}: {}", self.by, self.reason);
@@ -340,7 +354,7 @@ impl Job<'_> {
     }
 
     /// Names what only the administrator or another user can change.
-    fn list_remains(&mut self, named: &NamedUser) {
+    fn list_remaining_work(&mut self, named: &NamedUser) {
         let name = &named.name;
         for Mention { table, key, .. } in mentions::in_tables(named) {
             self.remaining.push(match table.as_str() {

@@ -1,4 +1,8 @@
-//! Finds what belongs to a person in the tables of domains and lists.
+//! Resolves a typed name to a person, and finds their locks, tokens and changes.
+//!
+//! A person has many names: logins, addresses, aliases, and those from before a rename. A name can
+//! also pass to somebody else, so people are compared by the ids of their accounts. An account
+//! that is *on file* may be that of somebody who has left.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -52,7 +56,11 @@ fn is_same(one: &Account, other: &Account) -> bool {
 }
 
 /// Returns the present account at an address, if it is that of the same person.
-fn holder(configuration: &Configuration, address: &str, person: &Account) -> Option<Account> {
+fn own_account_at(
+    configuration: &Configuration,
+    address: &str,
+    person: &Account,
+) -> Option<Account> {
     configuration.account(address).filter(|it| is_same(it, person))
 }
 
@@ -75,10 +83,10 @@ fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
 }
 
 /// Returns the account under its current name, if the person has been renamed.
-fn present(configuration: &Configuration, account: Account) -> Account {
+fn under_current_name(configuration: &Configuration, account: Account) -> Account {
     let mut addresses = vec![account.address().to_owned()];
     addresses.extend(configuration.former_addresses(&account));
-    addresses.iter().find_map(|it| holder(configuration, it, &account)).unwrap_or(account)
+    addresses.iter().find_map(|it| own_account_at(configuration, it, &account)).unwrap_or(account)
 }
 
 impl NamedUser {
@@ -89,7 +97,8 @@ impl NamedUser {
             return None;
         }
         let configuration = site.cluster.configuration();
-        let account = account_of(&configuration, &typed).map(|it| present(&configuration, it));
+        let account =
+            account_of(&configuration, &typed).map(|it| under_current_name(&configuration, it));
         let name = account.as_ref().map_or(typed.as_str(), Account::name).to_owned();
 
         let mut names = BTreeSet::new();
@@ -123,7 +132,7 @@ impl NamedUser {
     pub(super) fn exists(&self) -> bool {
         self.account
             .as_ref()
-            .is_some_and(|it| holder(&self.configuration, it.address(), it).is_some())
+            .is_some_and(|it| own_account_at(&self.configuration, it.address(), it).is_some())
     }
 
     /// Returns the grants that name the person, but were meant for an earlier owner of the name.
@@ -151,6 +160,7 @@ impl NamedUser {
         account_of(&self.configuration, &name).is_some_and(|it| is_same(&it, own))
     }
 
+    /// Returns the person's settings, or the defaults if they have none.
     pub(crate) fn record(&self) -> Record {
         self.account
             .as_ref()
@@ -190,6 +200,7 @@ impl NamedUser {
         for object in objects {
             let text = site.cluster.read(&object.path(history::TABLE)).await;
             let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
+            // Reading backwards, each undo comes before its change. It may itself have been undone.
             let mut undone = BTreeSet::new();
             for line in String::from_utf8_lossy(&text).lines().rev() {
                 let Ok(record) = serde_json::from_str::<history::Record>(line) else { continue };

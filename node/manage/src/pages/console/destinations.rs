@@ -1,4 +1,8 @@
-//! The destinations for which mail waits, what they have answered, and their suspensions.
+//! Renders the console's page about destinations, which are the domains and hosts that get mail.
+//!
+//! Its sections show the waiting mail, the destinations that limits slow down, what the nodes
+//! remember about failing servers, and the suspensions that operators have ordered. Throughout,
+//! `name` is the destination that was searched for, and is empty if all are shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +35,10 @@ pub(crate) struct DestinationsPage<'a> {
     /// The query, or a form that has `problems`.
     pub(crate) form: &'a Form,
     pub(crate) problems: &'a [Problem],
+    /// The groups of waiting mail, and a sample of its messages.
     pub(crate) queue: Option<(QueueGroups, Vec<QueueItem>)>,
     pub(crate) slowed: Vec<Slowed>,
+    /// What the nodes remember about servers that are down or throttle them.
     pub(crate) known: Destinations,
     pub(crate) suspensions: Vec<StandingRule>,
 }
@@ -57,15 +63,15 @@ pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
         @if !view.slowed.is_empty() {
             section {
                 h2 { "All slowed destinations" }
-                (slowed(&view.slowed))
+                (slowed_table(&view.slowed))
                 (command(&["queue summary"]))
             }
         }
-        section { h2 { "What the nodes have learned" } (known(frame, name, &view.known)) }
+        section { h2 { "What the nodes have learned" } (findings_table(frame, name, &view.known)) }
         section {
             h2 { "Suspensions" }
             (suspensions(frame, name, &view.suspensions))
-            (suspend(frame, name, view))
+            (suspension_form(frame, name, view))
         }
     };
     frame.page("Destinations", body)
@@ -114,7 +120,7 @@ fn waiting(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) 
     }
 }
 
-fn slowed(all: &[Slowed]) -> Markup {
+fn slowed_table(all: &[Slowed]) -> Markup {
     html! {
         table {
             (head(&["Destination", "Slowed to", "Waiting", "Reason"]))
@@ -160,7 +166,7 @@ fn findings(known: &Destinations) -> Vec<Finding<'_>> {
 }
 
 /// Renders what the nodes have learned about servers that are down or throttle them.
-fn known(frame: &Frame, name: &str, known: &Destinations) -> Markup {
+fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
     let findings = findings(known);
     let omitted = known.omitted + findings.len().saturating_sub(ROWS_MAX) as u64;
     html! {
@@ -192,6 +198,7 @@ fn known(frame: &Frame, name: &str, known: &Destinations) -> Markup {
     }
 }
 
+/// Lists the suspensions in force, each with a button that ends it.
 fn suspensions(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
     html! {
         @if !rules.is_empty() {
@@ -221,7 +228,7 @@ fn suspensions(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
 }
 
 /// Renders the form that suspends a destination.
-fn suspend(
+fn suspension_form(
     frame: &Frame,
     name: &str,
     DestinationsPage { form, problems, .. }: &DestinationsPage<'_>,

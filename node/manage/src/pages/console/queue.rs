@@ -1,4 +1,8 @@
-//! The queue: its filter, its groups and its messages.
+//! Renders the console's page about the queue: a filter, the matching mail in groups, and one page
+//! of its messages.
+//!
+//! The whole state of the page is the [`Selection`] in its URL, of which each link changes a part.
+//! The buttons only open a confirmation, so their forms use GET.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -93,6 +97,7 @@ fn result(selection: Selection<'_>) -> Option<String> {
     })
 }
 
+/// Returns the URL of this page with some parameters replaced. An empty value removes one.
 fn link(selection: Selection<'_>, changes: &[(&str, &str)]) -> String {
     format!("{QUEUE}?{}", selection.query(changes))
 }
@@ -175,6 +180,7 @@ fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Marku
     }
 }
 
+/// Renders a button for each action. `scope` ends their labels, as in "Retry all".
 fn buttons(scope: &str) -> Markup {
     html! {
         div.row.actions {
