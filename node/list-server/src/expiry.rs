@@ -54,6 +54,7 @@ impl Expiry {
             if waited < period {
                 continue;
             }
+            // Nothing may be given up while soft bounce is in force.
             if configuration.options().soft_bounce
                 || self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some()
             {
@@ -62,7 +63,7 @@ impl Expiry {
 
             for partition in self.plane.spool().partitions() {
                 if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
-                    self.round(&partition, Arc::clone(&configuration)).await;
+                    self.expire_in_partition(&partition, Arc::clone(&configuration)).await;
                 }
             }
             searched = self.clock.instant();
@@ -79,11 +80,12 @@ impl Expiry {
     }
 
     /// Ends the expired holds in one partition.
-    async fn round(&self, partition: &Partition, configuration: Arc<Configuration>) {
+    async fn expire_in_partition(&self, partition: &Partition, configuration: Arc<Configuration>) {
         let held = partition.held();
         let now = self.clock.now();
         let expired: Vec<(MessageId, QueueAction)> = blocking::run(move || {
-            held.filter_map(|it| Some((it.id, expiry(&it, &configuration, now)?))).collect()
+            held.filter_map(|it| Some((it.id, action_if_expired(&it, &configuration, now)?)))
+                .collect()
         })
         .await;
 
@@ -119,7 +121,7 @@ pub fn hold_limit(
 }
 
 /// Returns the operation that removes a held message, if its hold has expired.
-fn expiry(
+fn action_if_expired(
     message: &QueuedMessage,
     configuration: &Configuration,
     now: UnixMs,

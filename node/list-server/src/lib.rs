@@ -1,6 +1,10 @@
 //! Runs the mailing lists of a node. The deliverer passes it the messages for all addresses of
 //! lists, and it carries out what [`ppsw_lists`] decides about them.
 //!
+//! The address says which list a message is for, and what its [`Purpose`] is. The message then
+//! becomes a `Job`, whose methods for each purpose are in the submodules. A job delivers nothing
+//! itself, but creates new messages, such as a notice or the copy for `LIST-outgoing`.
+//!
 //! The messages that a list creates are stored in the same outcome that finishes the incoming one.
 //! So members get each post once, even if this node dies. Only the beginning of a message is ever
 //! in memory (see `content`).
@@ -100,7 +104,9 @@ struct Job<'a> {
     address: &'a str,
     replica: &'a Arc<Replica>,
     message: &'a QueuedMessage,
+    /// The beginning of the message.
     head: Head,
+    /// The facts about the message on which the list's decisions are based.
     received: Arc<Received>,
     /// The messages that are queued if the job succeeds.
     created: Vec<Created>,
@@ -150,10 +156,7 @@ impl ListProgram for Lists {
         let address = AddrSpec::new(address).meaning();
         let address = canonical_address(&address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
-        let tables = configuration.tables().names();
-        let lists =
-            tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
-        let full = with_full_name(local, lists);
+        let full = with_full_name(local, list_names(&configuration));
         let local = full.as_deref().unwrap_or(local);
         let found =
             purpose(local, |name| configuration.tables().has(&format!("lists/{name}/members")));
@@ -235,6 +238,11 @@ impl ListProgram for Lists {
     }
 }
 
+fn list_names(configuration: &Configuration) -> impl Iterator<Item = &str> {
+    let tables = configuration.tables().names();
+    tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"))
+}
+
 /// Refuses or discards a post without reading it, if its envelope is enough to decide.
 fn refusal_by_envelope(
     configuration: &Configuration,
@@ -278,6 +286,7 @@ impl ListDeps {
 
     /// Returns the address at which a list takes the reply to a notice.
     fn reply_address(&self, list: &List<'_>, ending: &str) -> String {
+        // Older nodes do not recognise the short form.
         if self.plane.supports(SUMMARY_LEVEL) {
             short_reply_address(list, ending)
         } else {
@@ -309,6 +318,7 @@ impl ListDeps {
             .map_err(ListError::Queue)
     }
 
+    /// Returns the envelope and the content of a notice.
     fn message(
         &self,
         list: &List<'_>,
@@ -372,7 +382,7 @@ impl Job<'_> {
         Ok(id)
     }
 
-    /// Returns the envelope with which this message goes on to another address of the list.
+    /// Returns the envelope with which this message goes on to the address `LIST-ending`.
     fn envelope_to(&self, ending: &str) -> Envelope {
         let old = &self.message.envelope;
         // If the author is one of ours, a transport will add their disclaimer and sign for them again.
@@ -403,6 +413,7 @@ impl Job<'_> {
         }
     }
 
+    /// Adds a notice to the messages that this job creates.
     async fn send(&mut self, notice: &Notice) -> Result<(), ListError> {
         let created = self.deps().write(self.replica, &self.list, notice, self.message).await?;
         self.created.push(created);

@@ -1,4 +1,11 @@
 //! Turns a post into the copy for the members of a list, and holds that if it needs approval.
+//!
+//! The copy gets the list's header and footer, and is queued for `LIST-outgoing`. It is complete
+//! before it is held, so an approval only has to release it.
+//!
+//! A list's changes can break the author's DKIM signature. If their domain has a *strict* DMARC
+//! policy, the members' servers would then refuse the copy. In that case, the list puts its own
+//! address into `From` (see [`Job::choose_author`]).
 
 use ppsw_base::{Envelope, MessageId, Provenance, SenderKind, Status, levels::HOLD_LEVEL};
 use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult};
@@ -39,6 +46,7 @@ impl Job<'_> {
             return Ok(answer);
         }
 
+        // The reason to hold the copy, if there is one.
         let why = match &verdict {
             PostVerdict::Moderate(why) => Some(why.clone()),
             PostVerdict::Confirm(members) => {
@@ -51,7 +59,8 @@ impl Job<'_> {
         }
 
         let provenance = self.provenance().await;
-        if header_and_body(&self.head.bytes).1.is_empty() && !self.head.is_whole() {
+        let (_header, body) = header_and_body(&self.head.bytes);
+        if body.is_empty() && !self.head.is_whole() {
             let text = "the header is too long, or no empty line separates it from the body";
             return Ok(RecipientResult::Failed(Diagnostic::local(Status::TOO_LARGE, text)));
         }
@@ -81,7 +90,7 @@ impl Job<'_> {
         provenance: &Provenance,
     ) -> Result<MessageCopy, ListError> {
         let mut copy = self.compose(settings.clone(), Author::Kept).await;
-        let author = self.author(settings, provenance, &copy).await?;
+        let author = self.choose_author(settings, provenance, &copy).await?;
         if author == Author::List {
             copy = self.compose(settings.clone(), author).await;
         }
@@ -144,7 +153,7 @@ impl Job<'_> {
 
     /// Decides whose address goes into `From`. The list takes the author's place if `with_author`, the copy
     /// that still names the author, would fail DMARC or would pass it undeservedly.
-    async fn author(
+    async fn choose_author(
         &self,
         settings: &Settings,
         provenance: &Provenance,
@@ -186,6 +195,8 @@ impl Job<'_> {
         let signers =
             alignment::valid_signers(&self.deps().dns, &mut copy, &added, strict.clone(), now);
         let mut confirmed = signers.await.map_err(ListError::content)?;
+
+        // The signatures that this cluster is going to add count as well.
         let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
         confirmed.extend(own.map(|key| key.domain.to_string()));
         if is_proven {
@@ -200,6 +211,7 @@ impl Job<'_> {
         Ok(Author::Kept)
     }
 
+    /// Returns the author's domain, if this cluster may sign the post for it.
     fn signing_domain<'a>(&self, provenance: &'a Provenance) -> Option<&'a str> {
         signing_domain(provenance).filter(|own| self.configuration.signs_for(own))
     }

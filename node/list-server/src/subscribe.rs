@@ -1,4 +1,12 @@
-//! Requests to join or leave a list, and their confirmation (double opt-in).
+//! Handles requests to join or leave a list (double opt-in).
+//!
+//! 1. A request arrives by mail, or from a web page. The list asks its address to confirm it. The
+//!    question carries a signed key, so no pending request has to be stored.
+//! 2. The reply comes to `LIST-confirm+KEY`. If the key is valid, the membership changes.
+//! 3. If the list needs approval, it instead holds a message of its own to that address. When a
+//!    moderator releases it, it arrives like a reply, and is recognised as approved.
+//!
+//! Anybody can forge a request, so the mail that it causes is limited.
 
 use ppsw_base::Envelope;
 use ppsw_client::envelope::RecipientResult;
@@ -38,13 +46,13 @@ fn is_member(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     tables.find(&list.table(MEMBERS), address).is_some_and(|found| !found.is_empty())
 }
 
-fn closed(list: &List<'_>, subscriber: &str) -> Notice {
+fn closed_notice(list: &List<'_>, subscriber: &str) -> Notice {
     let text =
         format!("This list is closed. To subscribe, ask its managers at {}.", list.other("owner"));
     Notice::note(list, subscriber, "subscription is closed", &text)
 }
 
-fn unchanged(
+fn unchanged_notice(
     list: &List<'_>,
     MembershipRequest { joins, address, .. }: &MembershipRequest,
 ) -> Notice {
@@ -93,8 +101,8 @@ impl ListDeps {
             if join.joins { admission(tables, list, subscriber) } else { Admission::Open };
         let notice = match admission {
             Admission::Banned => return Ok(JoinResponse::Withhold(BANNED)),
-            _ if join.joins == is_member(tables, list, subscriber) => unchanged(list, join),
-            Admission::Closed => closed(list, subscriber),
+            _ if join.joins == is_member(tables, list, subscriber) => unchanged_notice(list, join),
+            Admission::Closed => closed_notice(list, subscriber),
             Admission::Open | Admission::NeedsApproval => {
                 let key = join.sign(&self.site.keys, self.clock.now().0);
                 let key = key.ok_or(ListError::NoSecrets)?;
@@ -129,6 +137,7 @@ impl Job<'_> {
         &mut self,
         joins: bool,
     ) -> Result<RecipientResult, ListError> {
+        // The unsubscribe button of a mail program sends automatic mail, but on a person's behalf.
         let is_unsubscribe_button =
             !joins && self.received.asks_to_leave && !self.message.envelope.sender.is_empty();
         if self.is_automatic() && !is_unsubscribe_button {
@@ -142,7 +151,7 @@ impl Job<'_> {
             && self.message.envelope.provenance.as_ref().is_some_and(is_proven)
             && is_member(self.configuration.tables(), &self.list, &join.address)
         {
-            return self.change(join).await;
+            return self.change_membership(join).await;
         }
 
         let is_counted = self.deps().is_repeated(self.message.id, self.address).await;
@@ -178,16 +187,18 @@ impl Job<'_> {
             if join.joins { admission(tables, &list, subscriber) } else { Admission::Open };
         match admission {
             Admission::Banned => Ok(discarded(BANNED)),
-            Admission::Open => self.change(join).await,
-            _ if is_approved => self.change(join).await,
-            _ if is_member(tables, &list, subscriber) => self.reply(&unchanged(&list, &join)).await,
-            Admission::Closed => self.reply(&closed(&list, subscriber)).await,
+            Admission::Open => self.change_membership(join).await,
+            _ if is_approved => self.change_membership(join).await,
+            _ if is_member(tables, &list, subscriber) => {
+                self.reply(&unchanged_notice(&list, &join)).await
+            }
+            Admission::Closed => self.reply(&closed_notice(&list, subscriber)).await,
             Admission::NeedsApproval => self.hold_request(subscriber, key).await,
         }
     }
 
     /// Adds or removes the member, and tells them.
-    async fn change(
+    async fn change_membership(
         &mut self,
         MembershipRequest { joins, list, address }: MembershipRequest,
     ) -> Result<RecipientResult, ListError> {
