@@ -3,6 +3,10 @@
 //! A search has two passes, each with its own request. The first finds the ids of matching messages,
 //! and the second reads their events. A *quick* search is one for a web page: it uses the index and
 //! has a deadline.
+//!
+//! Each pass waits for a permit, and then runs on a thread of low priority. It streams its results
+//! in *pages*, of which the last has the ids and the problems. An empty page only shows the caller
+//! that the search is still waiting or running.
 
 mod queries;
 
@@ -139,6 +143,7 @@ impl Searcher {
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
         let searches = Arc::clone(if query.quick { &self.quick_searches } else { &self.searches });
         tokio::spawn(async move {
+            // Empty pages are sent during the wait. If that fails, the caller has gone.
             let permit = loop {
                 let free = Arc::clone(&searches).acquire_owned();
                 match timeout(ALIVE_INTERVAL, free).await {

@@ -1,5 +1,11 @@
 //! Formats events as lines of Exim's main log, with optional fields that Exim's `log_selector` can
 //! add.
+//!
+//! A line about a delivery has the message id, a flag such as `=>`, an address, and then fields such
+//! as `H=host`, which `docs/reference/logs.md` explains. Untrusted text passes through [`clean`].
+//!
+//! Every message has an arrival, a delivery and a completion, so those lines are appended directly
+//! to the writer's buffer. Rarer events are formatted into a string of their own first.
 
 use std::{borrow::Cow, fmt::Write, net::SocketAddr, time::Duration};
 
@@ -15,7 +21,7 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
         Event::Delivery(delivery) => return delivery_line(line, delivery),
         Event::Completion { id, queue_seconds } => {
             push(line, &[id, " Completed QT="]);
-            return seconds(line, *queue_seconds);
+            return push_duration(line, *queue_seconds);
         }
         Event::Rewriting { id, old, place, new, rule } => format!(
             "{id} \"{}\" from {place} rewritten as \"{}\" by rule {rule}",
@@ -23,23 +29,23 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             clean(new)
         ),
         Event::Failure(attempt) => {
-            let host = host(attempt);
+            let host = next_hop_text(attempt);
             let space = if host.is_empty() { "" } else { " " };
             let start = attempt_text("**", attempt);
             format!("{start}{space}{host}: {}", clean(&attempt.text))
         }
         Event::Deferral(attempt) => {
-            let host = host(attempt);
+            let host = next_hop_text(attempt);
             let colon = if host.is_empty() { "" } else { ": " };
             let start = attempt_text("==", attempt);
             format!("{start} defer (0){colon}{host}: {}", clean(&attempt.text))
         }
         Event::HostAnswer(attempt) => {
-            format!("{} {}: {}", attempt.id, host(attempt), clean(&attempt.text))
+            format!("{} {}: {}", attempt.id, next_hop_text(attempt), clean(&attempt.text))
         }
         Event::BounceDropped { id, age_seconds } => {
             let mut age = String::new();
-            seconds(&mut age, *age_seconds);
+            push_duration(&mut age, *age_seconds);
             format!("{id} error message ignored after {age}: it could not be delivered")
         }
         Event::Operator(operator) => operator_line(operator),
@@ -51,32 +57,37 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
         Event::AuthenticationFailure { peer, mechanism, user } => format!(
             "{} authenticator failed for {}: 535 Incorrect authentication data (set_id={})",
             clean(mechanism),
-            host_of(peer).trim_start_matches("H="),
-            word(user)
+            client_text(peer).trim_start_matches("H="),
+            quoted_if_needed(user)
         ),
         Event::ProtocolError { peer, text } => {
-            format!("SMTP protocol error from {}: {}", host_of(peer), clean(text))
+            format!("SMTP protocol error from {}: {}", client_text(peer), clean(text))
         }
         Event::ConnectionLost { peer, text, in_transaction } => {
             let during = if *in_transaction { " while a message was received" } else { "" };
-            format!("SMTP connection from {} lost{during}: {}", host_of(peer), clean(text))
+            format!("SMTP connection from {} lost{during}: {}", client_text(peer), clean(text))
         }
         Event::ConnectionRefused { client, server, text } => {
-            let client = bracketed_text(client);
-            let server = bracketed_text(server);
+            let client = socket_address_text(client);
+            let server = socket_address_text(server);
             format!("Connection from {client} I={server} refused: {}", clean(text))
         }
-        Event::Note { peer, text } => format!("{} Warning: {}", host_of(peer), clean(text)),
-        Event::Helpdesk { by, text } => format!("help desk: {} {}", word(by), clean(text)),
-        Event::Console { by, text } => format!("console: {} {}", word(by), clean(text)),
-        Event::Account { user, text } => format!("account: {} {}", word(user), clean(text)),
+        Event::Note { peer, text } => format!("{} Warning: {}", client_text(peer), clean(text)),
+        Event::Helpdesk { by, text } => {
+            format!("help desk: {} {}", quoted_if_needed(by), clean(text))
+        }
+        Event::Console { by, text } => format!("console: {} {}", quoted_if_needed(by), clean(text)),
+        Event::Account { user, text } => {
+            format!("account: {} {}", quoted_if_needed(user), clean(text))
+        }
         Event::Lost { count } => format!("{count} log lines lost: the log's disk is too slow"),
     };
     line.push_str(&text);
 }
 
+/// Appends `ID <= SENDER`, the fields about the client and the message, and `for RECIPIENTS`.
 fn arrival_line(line: &mut String, arrival: &Arrival) {
-    push(line, &[&arrival.id, " <= ", &path(&arrival.sender)]);
+    push(line, &[&arrival.id, " <= ", &sender_text(&arrival.sender)]);
     if let Some(about) = &arrival.about {
         let _ = write!(line, " R={about}");
     }
@@ -87,7 +98,7 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
     let peer = &arrival.peer;
     if !peer.client.is_empty() {
         line.push(' ');
-        client(line, peer);
+        push_client(line, peer);
     }
     push(line, &[" P=", &clean(&peer.protocol).to_lowercase()]);
     if !peer.tls.is_empty() {
@@ -99,13 +110,13 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
     }
     if !peer.authenticated.is_empty() {
         let mechanism = if arrival.mechanism.is_empty() { "auth" } else { &arrival.mechanism };
-        let _ = write!(line, " A={}:{}", clean(mechanism), word(&peer.authenticated));
+        let _ = write!(line, " A={}:{}", clean(mechanism), quoted_if_needed(&peer.authenticated));
     }
 
     let _ = write!(line, " S={}", arrival.size);
     if arrival.receive_seconds > 0.0 {
         line.push_str(" RT=");
-        seconds(line, arrival.receive_seconds);
+        push_duration(line, arrival.receive_seconds);
     }
     if !arrival.message_id.is_empty() {
         let id = arrival.message_id.trim().trim_start_matches('<').trim_end_matches('>');
@@ -121,13 +132,14 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
     }
 }
 
+/// Appends `ID => ADDRESS`, the route, the host's reply, and the times in the queue and in transit.
 fn delivery_line(line: &mut String, delivery: &Delivery) {
     let flag = if delivery.further { "->" } else { "=>" };
     let attempt = &delivery.attempt;
-    attempt_start(line, flag, attempt);
+    push_attempt(line, flag, attempt);
     let _ = write!(line, " S={}", delivery.size);
     if !attempt.host.is_empty() {
-        push(line, &[" ", &host(attempt)]);
+        push(line, &[" ", &next_hop_text(attempt)]);
     }
     if !attempt.tls.is_empty() {
         push(line, &[" X=", &clean(&attempt.tls), " CV=", &attempt.tls_verified]);
@@ -137,9 +149,9 @@ fn delivery_line(line: &mut String, delivery: &Delivery) {
         push(line, &[" C=\"", &clean(&attempt.text).replace('"', "\\\""), "\""]);
     }
     line.push_str(" QT=");
-    seconds(line, delivery.queue_seconds);
+    push_duration(line, delivery.queue_seconds);
     line.push_str(" DT=");
-    seconds(line, delivery.delivery_seconds);
+    push_duration(line, delivery.delivery_seconds);
 }
 
 fn operator_line(operator: &Operator) -> String {
@@ -157,16 +169,21 @@ fn operator_line(operator: &Operator) -> String {
 }
 
 fn rejection_line(rejection: &Rejection) -> String {
-    let mut line = host_of(&rejection.peer);
+    let mut line = client_text(&rejection.peer);
     if let Some(sender) = rejection.sender.as_ref().filter(|_| rejection.stage != "mail") {
-        let _ = write!(line, " F={}", bracket(sender));
+        let _ = write!(line, " F={}", in_angle_brackets(sender));
     }
     line.push_str(if rejection.permanent { " rejected " } else { " temporarily rejected " });
     let what = match rejection.stage {
         "connect" => "connection".to_owned(),
         "helo" => format!("EHLO or HELO {}", clean(&rejection.peer.helo)),
-        "mail" => format!("MAIL {}", bracket(rejection.sender.as_deref().unwrap_or_default())),
-        "rcpt" => format!("RCPT {}", bracket(rejection.recipient.as_deref().unwrap_or_default())),
+        "mail" => {
+            format!("MAIL {}", in_angle_brackets(rejection.sender.as_deref().unwrap_or_default()))
+        }
+        "rcpt" => format!(
+            "RCPT {}",
+            in_angle_brackets(rejection.recipient.as_deref().unwrap_or_default())
+        ),
         "predata" | "data" => "after DATA".to_owned(),
         other => other.to_uppercase(),
     };
@@ -176,12 +193,12 @@ fn rejection_line(rejection: &Rejection) -> String {
 
 fn attempt_text(flag: &str, attempt: &AddressAttempt) -> String {
     let mut text = String::new();
-    attempt_start(&mut text, flag, attempt);
+    push_attempt(&mut text, flag, attempt);
     text
 }
 
 /// Appends ID, flag, address with its parents, sender and return path, router and transport.
-fn attempt_start(line: &mut String, flag: &str, attempt: &AddressAttempt) {
+fn push_attempt(line: &mut String, flag: &str, attempt: &AddressAttempt) {
     push(line, &[&attempt.id, " ", flag, " ", &clean(&attempt.address)]);
     if let Some((original, between)) = attempt.parents.split_first() {
         for parent in between.iter().rev() {
@@ -202,23 +219,23 @@ fn attempt_start(line: &mut String, flag: &str, attempt: &AddressAttempt) {
 }
 
 /// Formats the next hop as `H=name [address]:port`, or as an empty text if there is none.
-fn host(attempt: &AddressAttempt) -> String {
+fn next_hop_text(attempt: &AddressAttempt) -> String {
     if attempt.host.is_empty() {
         return String::new();
     }
     let mut text = ["H=", &clean(&attempt.host), " "].concat();
-    bracketed(&mut text, &attempt.host_address);
+    push_socket_address(&mut text, &attempt.host_address);
     text
 }
 
-fn host_of(peer: &Client) -> String {
+fn client_text(peer: &Client) -> String {
     let mut text = String::new();
-    client(&mut text, peer);
+    push_client(&mut text, peer);
     text
 }
 
 /// Appends a client as `H=name (helo) [address]:port I=[address]:port`.
-fn client(line: &mut String, peer: &Client) {
+fn push_client(line: &mut String, peer: &Client) {
     line.push_str("H=");
     if !peer.client_name.is_empty() {
         push(line, &[&clean(&peer.client_name), " "]);
@@ -226,21 +243,21 @@ fn client(line: &mut String, peer: &Client) {
     if !peer.helo.is_empty() && !peer.helo.eq_ignore_ascii_case(&peer.client_name) {
         push(line, &["(", &clean(&peer.helo), ") "]);
     }
-    bracketed(line, &peer.client);
+    push_socket_address(line, &peer.client);
     if !peer.server.is_empty() {
         line.push_str(" I=");
-        bracketed(line, &peer.server);
+        push_socket_address(line, &peer.server);
     }
 }
 
-fn bracketed_text(address: &str) -> String {
+fn socket_address_text(address: &str) -> String {
     let mut text = String::new();
-    bracketed(&mut text, address);
+    push_socket_address(&mut text, address);
     text
 }
 
 /// Appends an address as `[192.0.2.1]:25`.
-fn bracketed(line: &mut String, text: &str) {
+fn push_socket_address(line: &mut String, text: &str) {
     match text.parse::<SocketAddr>() {
         // The text is a valid address, so it needs no cleaning.
         Ok(SocketAddr::V4(_)) if let Some((ip, port)) = text.rsplit_once(':') => {
@@ -254,16 +271,16 @@ fn bracketed(line: &mut String, text: &str) {
 }
 
 /// Formats the sender of an arrival as Exim does: without brackets, or `<>` if it is empty.
-fn path(address: &str) -> Cow<'_, str> {
+fn sender_text(address: &str) -> Cow<'_, str> {
     if address.is_empty() { Cow::Borrowed("<>") } else { clean(address) }
 }
 
-fn bracket(address: &str) -> String {
+fn in_angle_brackets(address: &str) -> String {
     format!("<{}>", clean(address))
 }
 
 /// Appends a duration as Exim does: `1.234s` below a minute, `2h15m` above.
-fn seconds(line: &mut String, value: f64) {
+fn push_duration(line: &mut String, value: f64) {
     let time = Duration::try_from_secs_f64(value).unwrap_or_default();
     if value < 60.0 {
         let rounded = time + Duration::from_micros(500);
@@ -280,7 +297,7 @@ fn push(line: &mut String, chunks: &[&str]) {
 }
 
 /// Formats a text that programs read up to the next space or bracket. Quotes it if it contains one.
-fn word(text: &str) -> Cow<'_, str> {
+fn quoted_if_needed(text: &str) -> Cow<'_, str> {
     let clean = clean(text);
     if !text.contains(|c: char| c.is_whitespace() || matches!(c, '"' | '(' | ')')) {
         return clean;

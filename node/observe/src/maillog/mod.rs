@@ -227,7 +227,7 @@ impl MailLog {
         if arrival.discarded {
             self.traffic.discarded(envelope.recipients.len() as u64);
         }
-        self.put(Event::Arrival(arrival_of(arrival)));
+        self.enqueue(Event::Arrival(arrival_of(arrival)));
     }
 
     /// Logs the arrival of a message from another cluster.
@@ -245,12 +245,12 @@ impl MailLog {
             discarded: false,
         };
         let former_id = Some(import.former().to_string());
-        self.put(Event::Arrival(Arrival { former_id, ..arrival_of(&arrival) }));
+        self.enqueue(Event::Arrival(Arrival { former_id, ..arrival_of(&arrival) }));
     }
 
     /// Logs that an address in an incoming message was rewritten.
     pub fn rewritten(&self, id: MessageId, rewriting: &Rewriting) {
-        self.put(Event::Rewriting {
+        self.enqueue(Event::Rewriting {
             id: id.to_string(),
             old: rewriting.old.clone(),
             place: rewriting.place.to_string(),
@@ -272,7 +272,7 @@ impl MailLog {
         if event.discarded {
             self.traffic.discarded(1);
         }
-        self.put(Event::Delivery(Delivery {
+        self.enqueue(Event::Delivery(Delivery {
             attempt: attempt(event, None),
             further,
             size,
@@ -284,35 +284,35 @@ impl MailLog {
     /// Logs a permanent failure (`**`).
     pub fn failed(&self, event: &AddressEvent<'_>) {
         self.traffic.failed();
-        self.put(Event::Failure(attempt(event, None)));
+        self.enqueue(Event::Failure(attempt(event, None)));
     }
 
     /// Logs a deferral (`==`).
     pub fn deferred(&self, event: &AddressEvent<'_>, next_due: UnixMs) {
         self.traffic.deferred();
-        self.put(Event::Deferral(attempt(event, Some(next_due))));
+        self.enqueue(Event::Deferral(attempt(event, Some(next_due))));
     }
 
     /// Logs the answer of a host that has not decided the result.
     pub fn host_answer(&self, event: &AddressEvent<'_>) {
-        self.put(Event::HostAnswer(attempt(event, None)));
+        self.enqueue(Event::HostAnswer(attempt(event, None)));
     }
 
     /// Logs that all recipients of a message are finished (`Completed`).
     pub fn completed(&self, id: MessageId, queue_time: Duration) {
         let id = id.to_string();
-        self.put(Event::Completion { id, queue_seconds: queue_time.as_secs_f64() });
+        self.enqueue(Event::Completion { id, queue_seconds: queue_time.as_secs_f64() });
     }
 
     /// Logs that a bounce was dropped.
     pub fn bounce_dropped(&self, id: MessageId, age: Duration) {
-        self.put(Event::BounceDropped { id: id.to_string(), age_seconds: age.as_secs_f64() });
+        self.enqueue(Event::BounceDropped { id: id.to_string(), age_seconds: age.as_secs_f64() });
     }
 
     /// Logs an operator's action on a message.
     pub fn operated(&self, event: &OperatorEvent<'_>) {
         let shown = event.addresses.iter().take(LOG_ADDRESSES_MAX);
-        self.put(Event::Operator(Operator {
+        self.enqueue(Event::Operator(Operator {
             id: event.id.to_string(),
             verb: event.verb,
             by: event.by.to_owned(),
@@ -324,19 +324,19 @@ impl MailLog {
 
     /// Logs that a copy of a message has got another author, or why it lacks a change.
     pub fn change(&self, id: MessageId, text: String) {
-        self.put(Event::Change { id: id.to_string(), text });
+        self.enqueue(Event::Change { id: id.to_string(), text });
     }
 
     /// Logs that the outcome of an attempt could not be recorded anywhere.
     pub fn outcome_lost(&self, id: MessageId, why: &str) {
-        self.put(Event::OutcomeLost { id: id.to_string(), text: why.to_owned() });
+        self.enqueue(Event::OutcomeLost { id: id.to_string(), text: why.to_owned() });
     }
 
     /// Logs that a command, message or connection was refused.
     pub fn rejected(&self, event: RejectionEvent<'_>) {
         self.signals.rejections.fetch_add(1, Ordering::Relaxed);
         self.traffic.refused(event.stage, event.reply);
-        self.put(Event::Rejection(Rejection {
+        self.enqueue(Event::Rejection(Rejection {
             peer: event.peer,
             stage: event.stage,
             sender: event.sender.map(str::to_owned),
@@ -356,44 +356,44 @@ impl MailLog {
     pub fn authentication_failed(&self, peer: Client, mechanism: &str, user: &str) {
         let mechanism = mechanism.to_owned();
         let user = user.to_owned();
-        self.put(Event::AuthenticationFailure { peer, mechanism, user });
+        self.enqueue(Event::AuthenticationFailure { peer, mechanism, user });
     }
 
     /// Logs that the client violated the protocol, and got `reply`.
     pub fn protocol_error(&self, peer: Client, reply: &str) {
-        self.put(Event::ProtocolError { peer, text: reply.to_owned() });
+        self.enqueue(Event::ProtocolError { peer, text: reply.to_owned() });
     }
 
     /// Logs that a session ended without QUIT.
     pub fn connection_lost(&self, peer: Client, why: &str, in_transaction: bool) {
-        self.put(Event::ConnectionLost { peer, text: why.to_owned(), in_transaction });
+        self.enqueue(Event::ConnectionLost { peer, text: why.to_owned(), in_transaction });
     }
 
     /// Logs that a connection was refused before an SMTP session began.
     pub fn connection_refused(&self, client: &str, server: &str, why: &str) {
         let client = client.to_owned();
         let server = server.to_owned();
-        self.put(Event::ConnectionRefused { client, server, text: why.to_owned() });
+        self.enqueue(Event::ConnectionRefused { client, server, text: why.to_owned() });
     }
 
     /// Logs the text of a rule's `log` modifier.
     pub fn note(&self, peer: Client, text: &str) {
-        self.put(Event::Note { peer, text: text.to_owned() });
+        self.enqueue(Event::Note { peer, text: text.to_owned() });
     }
 
     /// Logs a search or an action of the help desk.
     pub fn help_desk(&self, by: &str, text: &str) {
-        self.put(Event::Helpdesk { by: by.to_owned(), text: text.to_owned() });
+        self.enqueue(Event::Helpdesk { by: by.to_owned(), text: text.to_owned() });
     }
 
     /// Logs an action in the console.
     pub fn console(&self, by: &str, text: &str) {
-        self.put(Event::Console { by: by.to_owned(), text: text.to_owned() });
+        self.enqueue(Event::Console { by: by.to_owned(), text: text.to_owned() });
     }
 
     /// Logs a change that a user has made on their own pages.
     pub fn account(&self, user: &str, text: &str) {
-        self.put(Event::Account { user: user.to_owned(), text: text.to_owned() });
+        self.enqueue(Event::Account { user: user.to_owned(), text: text.to_owned() });
     }
 
     /// Returns the number of refusals that were logged since the start.
@@ -407,7 +407,7 @@ impl MailLog {
     }
 
     /// Queues an event for the writer, or counts it as lost. Only audit events may use the reserve.
-    fn put(&self, event: Event) {
+    fn enqueue(&self, event: Event) {
         let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE
             || matches!(event, Event::Helpdesk { .. } | Event::Console { .. });
         let record = Record { time: self.clock.now(), event };
@@ -460,6 +460,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
     }
 }
 
+/// Copies an attempt for the writer thread. Only a deferral has a `next_due`.
 fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
     let (host, host_address) = event.host.unwrap_or_default();
     AddressAttempt {

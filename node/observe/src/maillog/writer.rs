@@ -1,4 +1,9 @@
 //! Writes the files of the mail log, `mainlog`, `events.jsonl` and `audit.jsonl`, in one thread.
+//!
+//! The [`Writer`] takes events from its queue, formats them into a batch for each file, and appends
+//! the batches. A [`LogFile`] with a [`Share`] of `log_max_bytes` rotates itself. Otherwise, it
+//! notices by the inode that another program has rotated it. If a write fails, its lines are lost,
+//! and the next batch is tried as usual.
 
 #![allow(clippy::disallowed_methods, reason = "the log's own files are opened here")]
 
@@ -84,7 +89,7 @@ impl Writer {
         while !ended && let Some(first) = self.events.blocking_recv() {
             let mut main = String::with_capacity(LOG_BATCH_BYTES);
             let mut json = Vec::with_capacity(LOG_BATCH_BYTES);
-            // Do not wait after the end, because nothing follows it.
+            // There is no reason to wait if the last batch was full, or if the log ends.
             if !full && matches!(first, Entry::Event(_)) {
                 std::thread::sleep(LOG_GATHER_TIME);
             }
@@ -163,6 +168,7 @@ pub(super) struct LogFile {
 #[derive(Debug)]
 struct OpenFile {
     file: File,
+    /// The numbers of its device and its inode.
     inode: (u64, u64),
 }
 
@@ -216,7 +222,7 @@ impl LogFile {
 
     /// Appends whole lines. An error must not stop mail, so it is only counted, and reported once.
     fn append(&mut self, lines: &[u8]) {
-        let Some(share) = self.share else { return self.put(lines) };
+        let Some(share) = self.share else { return self.write_lines(lines) };
         // The lines are dropped, because the limit may be what leaves space for the queue.
         if let Err(why) = self.append_within(share, lines) {
             counter!("ppsw_maillog_errors_total").increment(1);
@@ -238,8 +244,9 @@ impl LogFile {
                 if size == 0 {
                     share.make_room(&self.path, length as u64)?;
                 }
-                self.put(&lines[..length]);
+                self.write_lines(&lines[..length]);
             } else if share.fitting(0, lines) == 0 {
+                // The next line would not even fit into an empty file, so it is skipped.
                 length = rotation::first_line(lines);
                 counter!("ppsw_maillog_errors_total").increment(1);
                 let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
@@ -254,7 +261,8 @@ impl LogFile {
         Ok(())
     }
 
-    fn put(&mut self, bytes: &[u8]) {
+    /// Writes to the open file regardless of its size, and notes whether that has worked.
+    fn write_lines(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
@@ -275,6 +283,7 @@ impl LogFile {
         }
     }
 
+    /// Logs only the first error after a successful write.
     fn report_error(&mut self, why: &io::Error) {
         if !std::mem::replace(&mut self.failing, true) {
             error!(path = %self.path.display(), "cannot write the mail log; mail is still processed: {why}");

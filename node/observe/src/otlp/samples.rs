@@ -1,4 +1,8 @@
-//! Converts the text of `/metrics` to OTLP, so that both have the same metrics. Pure.
+//! Converts the text of `/metrics` to OTLP, so that both have the same metrics.
+//!
+//! In the text, a metric has an optional `# HELP` line, a `# TYPE` line, and then its samples. Each
+//! sample of a counter or gauge becomes one data point. For a histogram, the samples `_bucket`,
+//! `_sum` and `_count` with the same labels are combined into one.
 
 use ppsw_proto::otlp::{
     Gauge, Histogram, HistogramPoint, KeyValue, Metric, NumberPoint, Sum, Temporality, metric::Data,
@@ -24,18 +28,18 @@ pub(super) fn metrics(text: &str, times: Times) -> Vec<Metric> {
         if let Some(help) = line.strip_prefix("# HELP ") {
             description = help.split_once(' ').map_or("", |(_, text)| text);
         } else if let Some(kind) = line.strip_prefix("# TYPE ") {
-            metrics.extend(metric(kind, std::mem::take(&mut description)));
+            metrics.extend(empty_metric(kind, std::mem::take(&mut description)));
         } else if let Some(metric) = metrics.last_mut()
             && let Some(sample) = Sample::parse(line)
         {
-            add(metric, sample, times);
+            add_sample(metric, sample, times);
         }
     }
     metrics
 }
 
 /// Creates a metric without samples from the `NAME TYPE` of a `# TYPE` line.
-fn metric(text: &str, description: &str) -> Option<Metric> {
+fn empty_metric(text: &str, description: &str) -> Option<Metric> {
     let aggregation_temporality = Temporality::Cumulative.into();
     let (name, kind) = text.split_once(' ')?;
     let data = match kind {
@@ -53,7 +57,7 @@ fn metric(text: &str, description: &str) -> Option<Metric> {
 }
 
 /// Adds a sample to a metric, unless it belongs to another one.
-fn add(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) {
+fn add_sample(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) {
     let Some(suffix) = sample.name.strip_prefix(metric.name.as_str()) else { return };
     // Only buckets have this label.
     let bound = sample.labels.iter().position(|(name, _)| *name == "le");

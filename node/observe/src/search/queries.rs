@@ -1,4 +1,8 @@
 //! Translates the conditions of a request into queries for the search engine.
+//!
+//! A [`Query`] narrows the log down in three steps. Its *tokens* select blocks of the index, its
+//! *needle* is a text that a line must contain, and its predicate tests the parsed event. The first
+//! two only save time, so they must never exclude a line that the predicate would accept.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -29,7 +33,9 @@ pub(super) struct InvalidCondition {
 
 /// The field of a page that receives the ids which a query has found.
 pub(super) enum IdField {
+    /// For the messages whose arrival matches.
     Arrived,
+    /// For the messages of which any event has matching addresses.
     Addressed,
 }
 
@@ -47,19 +53,19 @@ pub(super) fn for_request(
         request.user.is_some() || request.client.is_some() || request.message_id.is_some();
     let mut queries = Vec::new();
     if !request.not_accepted && about_arrival {
-        queries.push((IdField::Arrived, arrivals(request, Arc::clone(&conditions))));
+        queries.push((IdField::Arrived, arrival_query(request, Arc::clone(&conditions))));
     }
     if !request.not_accepted && (request.recipient.is_some() || !about_arrival) {
-        queries.push((IdField::Addressed, addresses(request, Arc::clone(&conditions))));
+        queries.push((IdField::Addressed, address_query(request, Arc::clone(&conditions))));
     }
     if request.rejected && request.ids.is_empty() && request.message_id.is_none() {
-        queries.push((IdField::Addressed, refusals(request, conditions)));
+        queries.push((IdField::Addressed, refusal_query(request, conditions)));
     }
     Ok(queries)
 }
 
 /// Returns a query for the messages that have a matching event.
-fn messages(
+fn message_query(
     request: &pb::MailLogQuery,
     needle: Option<Needle>,
     matches: impl Fn(&Event) -> bool + Send + Sync + 'static,
@@ -79,21 +85,23 @@ fn messages(
     }
 }
 
-fn arrivals(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+/// Finds messages by what only their arrival records: the user, the client and the Message-ID.
+fn arrival_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     let needle = conditions.needle_with_client([
         &conditions.sender,
         &conditions.user,
         &conditions.message_id,
     ]);
     let needle = needle.unwrap_or_else(|| Needle::new("\"event\":\"arrival\""));
-    messages(request, Some(needle), move |event| {
+    message_query(request, Some(needle), move |event| {
         event.kind == Kind::Arrival
             && conditions.match_sender(event)
             && conditions.match_origin(event)
     })
 }
 
-fn addresses(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+/// Finds messages by their sender and recipient, including the addresses behind aliases.
+fn address_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     let needle = if let Some(pattern) = conditions.recipient.as_ref().or(conditions.sender.as_ref())
     {
         Some(needle(pattern))
@@ -102,10 +110,11 @@ fn addresses(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     } else {
         None
     };
-    messages(request, needle, move |event| conditions.match_addresses(event))
+    message_query(request, needle, move |event| conditions.match_addresses(event))
 }
 
-fn refusals(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+/// Finds refusals. They have no message id, so their period is not rounded to seconds.
+fn refusal_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     // Scanners cause many protocol errors and refused connections, so these are shown only to
     // those who look for them.
     let includes_connections = request.not_accepted || conditions.client.is_some();
@@ -114,7 +123,7 @@ fn refusals(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
         &conditions.recipient,
         &conditions.user,
     ]);
-    let query = messages(request, needle, move |event| {
+    let query = message_query(request, needle, move |event| {
         let is_wanted = event.kind == Kind::Rejection
             || includes_connections
                 && matches!(event.kind, Kind::ProtocolError | Kind::ConnectionRefused);
@@ -144,7 +153,7 @@ fn for_web_page(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Quer
         (Vec::from_iter(conditions.rarest_token()), patterns.map(needle).max_by_key(Needle::len))
     };
 
-    let query = messages(request, needle, move |event| {
+    let query = message_query(request, needle, move |event| {
         (!event.id.is_empty() || event.kind == Kind::Rejection)
             && conditions.match_origin(event)
             && conditions.match_addresses(event)
@@ -176,15 +185,15 @@ impl Conditions {
             recipient: checked("recipient", query.recipient.as_deref())?.map(Pattern::new),
             user: checked("user", query.user.as_deref())?.map(Pattern::new),
             client: checked("client", query.client.as_deref())?.map(Client::new),
-            message_id: message_id.map(|text| Pattern::new(bare(text))),
+            message_id: message_id.map(|text| Pattern::new(without_brackets(text))),
         })
     }
 
     /// Returns the longest text that a line must have to match the client and these patterns.
     fn needle_with_client(&self, patterns: [&Option<Pattern>; 3]) -> Option<Needle> {
         let of_client = self.client.as_ref().and_then(Client::needle);
-        let conditions = patterns.into_iter().flatten().map(needle).chain(of_client);
-        conditions.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
+        let needles = patterns.into_iter().flatten().map(needle).chain(of_client);
+        needles.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
     }
 
     /// Returns a token that every matching line has, if the patterns are specific enough.
@@ -208,7 +217,10 @@ impl Conditions {
 
     fn match_origin(&self, event: &Event) -> bool {
         self.user.as_ref().is_none_or(|user| user.matches(&event.authenticated))
-            && self.message_id.as_ref().is_none_or(|id| id.matches(bare(&event.message_id)))
+            && self
+                .message_id
+                .as_ref()
+                .is_none_or(|id| id.matches(without_brackets(&event.message_id)))
             && self.client.as_ref().is_none_or(|client| client.matches(event))
     }
 
@@ -281,6 +293,6 @@ fn needle(pattern: &Pattern) -> Needle {
 }
 
 /// Removes the brackets of a Message-ID.
-fn bare(message_id: &str) -> &str {
+fn without_brackets(message_id: &str) -> &str {
     message_id.trim().trim_start_matches('<').trim_end_matches('>')
 }

@@ -1,4 +1,11 @@
 //! Passes the lines of one session to the traces of its node.
+//!
+//! While nobody watches, a session only calls [`Tap::is_on`], which reads one atomic value. During
+//! a trace, the tap also keeps the session's [`RecentLines`]. A filter may match only at MAIL or
+//! RCPT, and its watcher then gets the earlier lines too.
+//!
+//! Lines from the peer are *heard*, and ours are *said*, whichever side is the client. The `names`
+//! that come with each line are the peer's host names, as far as they are known by then.
 
 use std::net::IpAddr;
 
@@ -135,6 +142,7 @@ impl Tap {
     /// Adds a line to the recent ones, and passes it to the watchers whose filters match.
     fn record(&mut self, names: Names<'_>, way: Way, text: String) {
         let watching = self.tracer.watching();
+        // Lines from before a pause in the watching are dropped, because those in between are missing.
         let fresh = self.recent.as_ref().is_none_or(|recent| recent.watching != watching);
         if self.number == 0 {
             self.number = self.tracer.number_session();

@@ -1,4 +1,8 @@
 //! The traces of this node, and the operators who watch them.
+//!
+//! Each running trace is a [`Watch`], which has a filter and a bounded channel. Sessions put their
+//! matching lines into that channel, and the operator reads them as a stream of pages. A slow
+//! operator loses lines, and never delays a session.
 
 use std::{
     sync::{
@@ -53,6 +57,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct Registry {
+    /// This is copied when it changes, so that sessions can go through it without the lock.
     watches: Arc<Vec<Arc<Watch>>>,
     /// Last number that was given to a watch or a period of watching.
     last_id: u64,
@@ -78,7 +83,7 @@ impl Tracer {
         request: &pb::TraceRequest,
     ) -> Result<BoxStream<'static, pb::TracePage>, String> {
         let filter = Filter::new(request).map_err(|error| error.to_string())?;
-        let time = time(request.for_ms).map_err(|error| error.to_string())?;
+        let time = trace_duration(request.for_ms).map_err(|error| error.to_string())?;
 
         let (lines, waiting) = mpsc::channel(TRACE_LINES_WAITING);
         let watch = {
@@ -139,7 +144,7 @@ impl Tracer {
 struct TraceTooLong;
 
 /// Returns how long a trace runs. A request for 0 ms means the default.
-fn time(asked_ms: u64) -> Result<Duration, TraceTooLong> {
+fn trace_duration(asked_ms: u64) -> Result<Duration, TraceTooLong> {
     let asked = Duration::from_millis(asked_ms);
     if asked.is_zero() {
         return Ok(TRACE_TIME);
@@ -168,7 +173,8 @@ impl Drop for TracePermit {
 }
 
 impl Watch {
-    /// Queues a line, or counts it as lost. Never waits.
+    /// Queues a line, or counts it as lost. Never waits. `more_lost` is the number of lines before
+    /// it that the session itself has dropped.
     pub(super) fn send(&self, line: &pb::TraceLine, more_lost: u64) {
         let lost = self.lost.swap(0, Ordering::Relaxed) + more_lost;
         if self.lines.try_send(pb::TraceLine { lost, ..line.clone() }).is_err() {

@@ -167,6 +167,7 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
     }
 }
 
+/// Renders the domains for which most mail is queued, and a total for the others.
 pub(super) fn destinations(view: &ClusterView) -> Markup {
     // A summary names a limited number of domains, and counts the others as `*`.
     let (rest, domains): (Vec<&DomainSummary>, Vec<&DomainSummary>) =
@@ -220,6 +221,7 @@ fn destination(domain: &str) -> String {
     if domain.is_empty() { "(no domain)".to_owned() } else { words::name(domain) }
 }
 
+/// Lists the rules that are in force. Those that act on selected messages are only counted.
 pub(super) fn rules(view: &ClusterView) -> Markup {
     let (shown, orders): (Vec<&StandingRule>, Vec<&StandingRule>) =
         view.standing.iter().partition(|rule| rule.order.is_none());
@@ -275,6 +277,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Formats the time that has passed. `since_ms` is 0 if there is no message.
 fn age(since_ms: u64, view: &ClusterView) -> String {
     if since_ms == 0 {
         "–".to_owned()
