@@ -1,4 +1,11 @@
-//! Reads files with one event on each line.
+//! Opens and reads a log and its rotated files, which have one JSON event on each line.
+//!
+//! Only the files that were modified within the period of a search are opened. Their lines are
+//! nearly in the order of time, so a binary search finds the beginning of the period in an
+//! uncompressed file. A compressed one is read from its start.
+//!
+//! A rotation may rename files while they are being opened. The directory is therefore listed
+//! again afterwards, and they are opened anew if it has changed.
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns the crate's files")]
 
 use std::{
@@ -90,13 +97,13 @@ pub fn newest_lines(
 ) -> (Vec<u8>, Vec<String>) {
     let (files, mut problems) = open(place, since);
     let mut newest = Vec::new();
-    for lines in files {
+    for file in files {
         let wanted = bytes.saturating_sub(newest.len());
         if wanted == 0 {
             break;
         }
-        let path = lines.path.clone();
-        match lines.read_end(wanted, &should_continue) {
+        let path = file.path.clone();
+        match file.read_end(wanted, &should_continue) {
             Ok(older) => newest = [older, newest].join(&b'\n'),
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
@@ -119,13 +126,13 @@ fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<EventFil
     let mut problems = Vec::new();
     for (path, _) in listed {
         match EventFile::open(path, since) {
-            Ok(lines) => opened.extend(lines),
+            Ok(file) => opened.extend(file),
             // It was renamed, so the next listing has it.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
     }
-    opened.sort_by_key(|lines| std::cmp::Reverse(lines.modified));
+    opened.sort_by_key(|file| std::cmp::Reverse(file.modified));
     (opened, problems)
 }
 
@@ -164,6 +171,7 @@ impl EventFile {
             let start = self.file.stream_position()?.max(self.bytes.saturating_sub(bytes as u64));
             self.file.seek(SeekFrom::Start(start))?;
         }
+        // The seek limits the work for an uncompressed file, so that is always read to its end.
         let is_short = !self.compressed;
         let mut end = Vec::new();
         self.read(|block| {
@@ -186,6 +194,8 @@ impl EventFile {
         let mut filled = 0;
         loop {
             let ended = fill(&mut *content, &mut block, &mut filled)?;
+            // Whole lines are passed on, and the rest begins the next block. A longer line than the
+            // block makes it grow.
             let whole = match memrchr(b'\n', &block[..filled]) {
                 _ if ended => filled,
                 Some(last) => last + 1,

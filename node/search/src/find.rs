@@ -1,5 +1,10 @@
 //! The two passes of a search. The first finds messages and refusals, and the second reads the
 //! lines about the messages that any node has found.
+//!
+//! Each pass is a [`Reader`], to which a [`Source`] feeds blocks of lines, possibly from several
+//! threads. The [`Finder`] keeps only the newest hits of each query, and parses a line only if the
+//! cheaper tests have passed. The [`Collector`] selects lines by their id without parsing them. For
+//! a web page, it makes an *excerpt*, which leaves out most deliveries of a post to a large list.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -46,7 +51,9 @@ pub struct Query {
     pub tokens: Vec<Token>,
     /// Each line that matches has this text.
     pub needle: Needle,
+    /// The final test, which gets the parsed line.
     pub matches: Box<dyn Fn(&Event) -> bool + Send + Sync>,
+    /// The most hits that are kept.
     pub limit: usize,
 }
 
@@ -74,6 +81,7 @@ pub struct Hits {
     pub newest: BTreeSet<(u64, Hit)>,
     /// Older hits were left out.
     pub more: bool,
+    /// The total size of the refusals among the hits.
     bytes: usize,
 }
 
@@ -153,6 +161,7 @@ impl Hits {
         !self.more || self.newest.first().is_none_or(|(oldest, _)| time >= *oldest)
     }
 
+    /// Whether a hit is recent enough to be kept, and is not known yet.
     fn lacks(&self, hit: &(u64, Hit)) -> bool {
         self.is_recent(hit.0) && !self.newest.contains(hit)
     }
@@ -203,6 +212,7 @@ impl Reader for Finder<'_> {
 /// The second pass, which collects the lines of the wanted messages.
 struct Collector<'a> {
     messages: HashMap<Id, Message>,
+    /// For an excerpt, the tokens of the attempts that must not be left out.
     excerpt: Option<&'a [Token]>,
     unsent: Mutex<Vec<u8>>,
     send: &'a (dyn Fn(&[u8]) + Sync),

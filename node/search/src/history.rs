@@ -1,6 +1,9 @@
 //! Writes the message history: lines that each replica keeps about the messages of its partitions,
 //! for the time when the node with the mail log is gone.
 //!
+//! [`History::add`] appends lines to a buffer, which one thread regularly writes to the current
+//! file. Another thread compresses the earlier files, and deletes the oldest.
+//!
 //! Mail never waits for it. If its disk is slow or full, lines are lost and counted.
 #![allow(clippy::disallowed_methods, reason = "this module owns the files of the message history")]
 
@@ -56,6 +59,7 @@ pub struct History {
     age_max: Duration,
     /// Free bytes that the disk must have.
     reserve: u64,
+    /// The lines that are not written yet. This lock is never held during I/O.
     waiting: Mutex<Vec<u8>>,
     writer: Mutex<Writer>,
 }
@@ -94,8 +98,8 @@ impl History {
             writer: Mutex::default(),
         });
 
-        history.repeat("history", WRITE_INTERVAL, Self::write)?;
-        history.repeat("tidy-history", TIDY_INTERVAL, |history| {
+        history.spawn_periodic("history", WRITE_INTERVAL, Self::write)?;
+        history.spawn_periodic("tidy-history", TIDY_INTERVAL, |history| {
             // This affects only the current thread.
             let _ = rustix::process::nice(TIDY_NICENESS);
             history.tidy(SystemTime::now());
@@ -104,7 +108,12 @@ impl History {
     }
 
     /// Calls a function regularly until the history is dropped.
-    fn repeat(self: &Arc<Self>, name: &str, pause: Duration, work: fn(&Self)) -> io::Result<()> {
+    fn spawn_periodic(
+        self: &Arc<Self>,
+        name: &str,
+        pause: Duration,
+        work: fn(&Self),
+    ) -> io::Result<()> {
         let history = Arc::downgrade(self);
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             while let Some(history) = history.upgrade() {
@@ -143,7 +152,7 @@ impl History {
             return;
         }
 
-        match self.has_space().and_then(|()| writer.append(&self.dir, &lines)) {
+        match self.check_space().and_then(|()| writer.append(&self.dir, &lines)) {
             Ok(()) => writer.failing = false,
             Err(error) => {
                 count_lost(&lines);
@@ -160,7 +169,7 @@ impl History {
         writer.spare = lines;
     }
 
-    fn has_space(&self) -> io::Result<()> {
+    fn check_space(&self) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) < self.reserve {
             return Err(io::Error::other("the disk is low"));

@@ -3,6 +3,10 @@
 //! It lists the tokens of each block of lines. It lives in memory and is made from the files, so it
 //! has no format to upgrade and cannot disagree with them. A compressed file cannot be read from
 //! the middle, so its blocks are compressed again one by one, into a file without a name.
+//!
+//! A background thread calls [`Index::update`] to add the blocks that the files have gained. A
+//! search calls [`Index::feed`] with a [`Reader`]. That first gets the end of each file, which is
+//! not indexed yet, and then the blocks whose times and [`Token`]s interest it.
 #![allow(clippy::disallowed_methods, reason = "this module owns the index and its copies")]
 
 use std::{
@@ -141,15 +145,17 @@ impl Index {
         let (opened, _) = files::open(&self.place, since);
         let mut present = Vec::new();
         let mut result = Ok(());
-        for lines in opened {
-            let identity = FileIdentity::read(&lines)?;
+        for log in opened {
+            let identity = FileIdentity::read(&log)?;
             present.push(identity);
-            let known = self.get(identity).filter(|known| known.is_usable(&lines, since));
+            let known = self.get(identity).filter(|known| known.is_usable(&log, since));
             let indexed = match known {
-                Some(known) if lines.compressed => Ok(known),
-                Some(known) => known.extended(lines.bytes),
-                None if lines.compressed => IndexedFile::copy(identity, lines, &self.place, since),
-                None => IndexedFile::begin(identity, lines, since),
+                Some(known) if log.compressed => Ok(known),
+                Some(known) => known.extended(log.bytes),
+                None if log.compressed => {
+                    IndexedFile::from_compressed(identity, log, &self.place, since)
+                }
+                None => IndexedFile::from_uncompressed(identity, log, since),
             };
             match indexed {
                 Ok(indexed) => self.put(indexed),
@@ -178,14 +184,14 @@ impl Index {
 
         // The newest lines are those that are not indexed yet.
         let mut is_complete = problems.is_empty();
-        for lines in opened {
-            let identity = FileIdentity::read(&lines).ok();
+        for log in opened {
+            let identity = FileIdentity::read(&log).ok();
             let end =
                 indexed_files.iter().find(|it| Some(it.identity) == identity).map(|it| it.end);
-            if lines.compressed {
+            if log.compressed {
                 is_complete &= end.is_some();
             } else {
-                is_complete &= read_tail(lines, end, reader).unwrap_or(false);
+                is_complete &= read_tail(log, end, reader).unwrap_or(false);
             }
         }
         is_complete &= indexed_files.iter().all(|indexed| indexed.full_until <= since.0);
@@ -228,10 +234,10 @@ fn newest_blocks(files: &[IndexedFile], since: Since) -> Vec<(&IndexedFile, &Blo
 }
 
 impl FileIdentity {
-    fn read(lines: &EventFile) -> io::Result<Self> {
-        let metadata = lines.file.metadata()?;
+    fn read(log: &EventFile) -> io::Result<Self> {
+        let metadata = log.file.metadata()?;
         let size_and_date =
-            if lines.compressed { Some((metadata.len(), metadata.mtime())) } else { None };
+            if log.compressed { Some((metadata.len(), metadata.mtime())) } else { None };
         Ok(Self { inode: metadata.ino(), size_and_date })
     }
 }
@@ -244,14 +250,18 @@ impl IndexedFile {
 
     /// Whether these blocks still cover the file and the period. They do not after the file was
     /// truncated, or the clock was set back.
-    fn is_usable(&self, lines: &EventFile, since: Since) -> bool {
-        self.end <= lines.bytes && self.from <= since.0
+    fn is_usable(&self, log: &EventFile, since: Since) -> bool {
+        self.end <= log.bytes && self.from <= since.0
     }
 
     /// Indexes an uncompressed file from the beginning of the period.
-    fn begin(identity: FileIdentity, mut lines: EventFile, since: Since) -> io::Result<Self> {
-        let start = lines.file.stream_position()?;
-        Self::new(identity, lines.file, start, since).extended(lines.bytes)
+    fn from_uncompressed(
+        identity: FileIdentity,
+        mut log: EventFile,
+        since: Since,
+    ) -> io::Result<Self> {
+        let start = log.file.stream_position()?;
+        Self::new(identity, log.file, start, since).extended(log.bytes)
     }
 
     /// Indexes the whole blocks that a growing file has gained.
@@ -280,18 +290,18 @@ impl IndexedFile {
     }
 
     /// Indexes a compressed file, and copies its blocks into a temporary one.
-    fn copy(
+    fn from_compressed(
         identity: FileIdentity,
-        lines: EventFile,
+        log: EventFile,
         place: &Place,
         since: Since,
     ) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let copy = File::from(rustix::fs::open(&place.dir, flags, Mode::RUSR | Mode::WUSR)?);
-        let mut indexed = Self::new(identity, copy, lines.bytes, since);
+        let mut indexed = Self::new(identity, copy, log.bytes, since);
 
         let mut result = Ok(());
-        lines.read(|mut rest| {
+        log.read(|mut rest| {
             while !rest.is_empty() && result.is_ok() {
                 let (block, later) = rest.split_at(block_length(rest).unwrap_or(rest.len()));
                 result = indexed.append_compressed(block);
@@ -318,7 +328,8 @@ impl IndexedFile {
     fn read(&self, block: &Block) -> io::Result<Vec<u8>> {
         let mut stored = vec![0; block.bytes];
         self.content.read_exact_at(&mut stored, block.offset)?;
-        if self.identity.size_and_date.is_none() {
+        let is_compressed = self.identity.size_and_date.is_some();
+        if !is_compressed {
             return Ok(stored);
         }
         let mut lines = Vec::with_capacity(2 * BLOCK_BYTES);
@@ -347,11 +358,11 @@ pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Reads the part of a file that is not indexed yet. Returns false if only its end was read.
-fn read_tail(mut lines: EventFile, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
-    let first = indexed.filter(|end| *end <= lines.bytes).unwrap_or(lines.file.stream_position()?);
-    let start = first.max(lines.bytes.saturating_sub(TAIL_BYTES_MAX));
-    let mut tail = vec![0; lines.bytes.saturating_sub(start) as usize];
-    lines.file.read_exact_at(&mut tail, start)?;
+fn read_tail(mut log: EventFile, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
+    let first = indexed.filter(|end| *end <= log.bytes).unwrap_or(log.file.stream_position()?);
+    let start = first.max(log.bytes.saturating_sub(TAIL_BYTES_MAX));
+    let mut tail = vec![0; log.bytes.saturating_sub(start) as usize];
+    log.file.read_exact_at(&mut tail, start)?;
     reader.read(&tail);
     Ok(start == first)
 }

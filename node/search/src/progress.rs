@@ -2,6 +2,11 @@
 //!
 //! Events come from two sources. The mail log has the details, but only on the node that did the
 //! work. The message history is on every replica, and refers to recipients by their numbers.
+//!
+//! [`MessageHistory::new`] merges both, removes the duplicates, and replays the events in order.
+//! Aliases and lists let one recipient lead to many addresses, so each attempt is traced back to an
+//! accepted recipient, which keeps the latest result (an [`End`]) for each of its addresses. The
+//! least advanced of those results becomes that of the recipient.
 
 use std::{
     cmp::Reverse,
@@ -136,7 +141,7 @@ impl MessageHistory {
         let sender = events.iter().find_map(|event| event.sender.clone());
         let received = match arrival {
             Some(arrival) => arrival.time.clone(),
-            None => received(&first.id),
+            None => time_in_id(&first.id),
         };
         Some(Self {
             id: first.id.clone(),
@@ -185,7 +190,7 @@ fn add_facts_of_arrival(recipients: &mut Vec<Recipient>, arrival: &Event) {
 }
 
 /// The time in an id.
-fn received(id: &str) -> String {
+fn time_in_id(id: &str) -> String {
     rfc3339(UnixMs(Id::new(id).and_then(Id::received_ms).unwrap_or(0)))
 }
 
@@ -332,20 +337,23 @@ impl Progress {
 
     fn add_attempt(&mut self, event: &Event, state: State) {
         let end = End::at(event, state, &event.text);
-        for index in self.concerned(event) {
+        for index in self.recipients_of_attempt(event) {
             if let Some((_, ends)) = self.recipients.get_mut(index) {
                 ends.insert(event.address.clone(), end.clone());
             }
         }
     }
 
-    /// Returns the recipients that led to the address of an attempt.
-    fn concerned(&mut self, event: &Event) -> Vec<usize> {
-        let original_recipient: Vec<usize> =
+    /// Returns the indexes of the recipients that led to the address of an attempt. If they cannot
+    /// be determined, the address is added as a recipient of its own.
+    fn recipients_of_attempt(&mut self, event: &Event) -> Vec<usize> {
+        let by_number: Vec<usize> =
             event.numbers.iter().filter_map(|number| self.original_recipient(*number)).collect();
-        if !original_recipient.is_empty() {
-            return original_recipient;
+        if !by_number.is_empty() {
+            return by_number;
         }
+
+        // The mail log has no numbers, but names the recipient as the first parent.
         let address = event.parents.first().unwrap_or(&event.address);
         match self.by_address.get(&address_key(address)) {
             Some(known) => known.clone(),
@@ -354,7 +362,7 @@ impl Progress {
         }
     }
 
-    /// Returns the accepted recipient from which one with this number comes.
+    /// Follows expansions backwards from a recipient's number, to the index of an accepted one.
     fn original_recipient(&self, mut number: u32) -> Option<usize> {
         let accepted = self.accepted?;
         while number >= accepted {
@@ -365,6 +373,7 @@ impl Progress {
         usize::try_from(number).ok()
     }
 
+    /// Applies an operator's action.
     fn add_operation(&mut self, event: &Event) {
         let by = if event.by.is_empty() { "an operator" } else { &event.by };
         let colon = if event.reason.is_empty() { "" } else { ": " };
@@ -608,14 +617,14 @@ mod tests {
 
     #[test]
     fn replicas_know_what_dead_nodes_did() {
-        let original_recipient = |number, event: Event| Event { numbers: vec![number], ..event };
+        let numbered = |number, event: Event| Event { numbers: vec![number], ..event };
         let expansion = at(1, Kind::Expansion, |event| (event.first, event.count) = (2, 2));
         let mut events = vec![
             kept(1, arrival(&["list@x", "b@x"])),
-            kept(2, original_recipient(0, expansion)),
-            kept(3, original_recipient(2, attempt(2, Delivery, &[], "m@y"))),
-            kept(3, original_recipient(3, attempt(2, Deferral, &[], "n@y"))),
-            kept(3, original_recipient(1, attempt(2, Deferral, &[], "b@x"))),
+            kept(2, numbered(0, expansion)),
+            kept(3, numbered(2, attempt(2, Delivery, &[], "m@y"))),
+            kept(3, numbered(3, attempt(2, Deferral, &[], "n@y"))),
+            kept(3, numbered(1, attempt(2, Deferral, &[], "b@x"))),
             kept(3, at(2, Kind::Finish, |event| event.numbers = vec![0, 2])),
         ];
         // Another replica applied the same entries later.
@@ -627,7 +636,7 @@ mod tests {
         assert_eq!(MessageHistory::new(events.clone()).unwrap().events.len(), 6);
         // The next leader logs what it does, and its replicas know the same.
         events.push(attempt(8, Delivery, &["list@x"], "n@y"));
-        events.push(kept(9, original_recipient(3, attempt(8, Delivery, &[], "n@y"))));
+        events.push(kept(9, numbered(3, attempt(8, Delivery, &[], "n@y"))));
         let history = MessageHistory::new(events).unwrap();
         assert_eq!(history.recipients[0].end.state, State::Delivered);
         assert_eq!(history.events.iter().filter(|event| event.time.contains(":08.")).count(), 1);

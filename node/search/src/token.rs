@@ -13,6 +13,20 @@ const FNV_PRIME: u32 = 0x0100_0193;
 /// The kind of an event is within this many bytes from the start of its line.
 const KIND_WITHIN_BYTES: usize = 100;
 
+/// The role of a word in a line. Its value is part of the hash.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+enum WordKind {
+    Address = b'@',
+    Domain = b'd',
+    User = b'u',
+    MessageId = b'm',
+    /// The queue id in a delivery or a deferral.
+    AttemptId = b'a',
+    /// The queue id in any other event.
+    QueueId = b'i',
+}
+
 /// The hash of a word. It is never stored on disk, so it may change between versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(u32);
@@ -38,7 +52,7 @@ impl Token {
     /// Returns the token of the lines about a user who has logged in.
     #[must_use]
     pub fn user(name: &str) -> Self {
-        Self::hash(b'u', &[plain_start(name.as_bytes())])
+        Self::hash(WordKind::User, &[plain_start(name.as_bytes())])
     }
 
     /// Returns the token of a Message-ID, with or without its angle brackets.
@@ -49,7 +63,7 @@ impl Token {
 
     fn of_message_id(text: &[u8]) -> Self {
         let start = text.iter().position(|byte| !b"< ".contains(byte)).unwrap_or(0);
-        Self::hash(b'm', &[plain_start(&text[start..])])
+        Self::hash(WordKind::MessageId, &[plain_start(&text[start..])])
     }
 
     /// Returns the token of the arrival of a message, or `None` if the text cannot be an id.
@@ -61,13 +75,14 @@ impl Token {
     /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A
     /// post to a list has thousands of the former.
     pub(crate) fn message(id: Id, is_attempt: bool) -> Self {
-        Self::hash(if is_attempt { b'a' } else { b'i' }, &[id.as_str().as_bytes()])
+        let kind = if is_attempt { WordKind::AttemptId } else { WordKind::QueueId };
+        Self::hash(kind, &[id.as_str().as_bytes()])
     }
 
     /// Hashes a word with FNV-1a, ignoring case. Bytes beyond ASCII are left out, because their case
     /// is not folded here. `kind` keeps equal words of different fields apart.
-    fn hash(kind: u8, parts: &[&[u8]]) -> Self {
-        let mut hash = FNV_OFFSET_BASIS ^ u32::from(kind);
+    fn hash(kind: WordKind, parts: &[&[u8]]) -> Self {
+        let mut hash = FNV_OFFSET_BASIS ^ kind as u32;
         for part in parts {
             for byte in *part {
                 if byte.is_ascii() {
@@ -92,6 +107,7 @@ impl Tokenizer {
         Self {
             user: memmem::Finder::new(b"\"authenticated\":\""),
             message_id: memmem::Finder::new(b"\"message_id\":\""),
+            // This matches both `delivery` and `deferral`.
             attempt: memmem::Finder::new(b"\"event\":\"de"),
         }
     }
@@ -113,7 +129,7 @@ impl Tokenizer {
         }
 
         if let Some(name) = text_after(&self.user, line) {
-            tokens.push(Token::hash(b'u', &[plain_start(name)]));
+            tokens.push(Token::hash(WordKind::User, &[plain_start(name)]));
         }
         if let Some(message_id) = text_after(&self.message_id, line) {
             tokens.push(Token::of_message_id(message_id));
@@ -156,6 +172,7 @@ const fn is_plain(byte: u8) -> bool {
     byte > b' ' && !matches!(byte, b'"' | b'\\' | b'<' | b'>')
 }
 
+/// Returns a text up to its first byte that is not [plain](is_plain).
 fn plain_start(text: &[u8]) -> &[u8] {
     &text[..text.iter().position(|byte| !is_plain(*byte)).unwrap_or(text.len())]
 }
@@ -181,7 +198,10 @@ fn address_tokens(text: &[u8], at: usize) -> [Token; 2] {
     let is_international =
         !domain.is_ascii() || domain.split(|byte| *byte == b'.').any(is_punycode);
     let domain = if is_international { b"" } else { domain };
-    [Token::hash(b'@', &[local, b"@", domain]), Token::hash(b'd', &[domain])]
+    [
+        Token::hash(WordKind::Address, &[local, b"@", domain]),
+        Token::hash(WordKind::Domain, &[domain]),
+    ]
 }
 
 #[cfg(test)]
