@@ -1,5 +1,11 @@
-//! Generates the annotated configuration for `ppswd config` and the man page ppswd.toml(5). Names, descriptions, defaults and
-//! required settings come from the types; only the examples are here.
+//! Generates the annotated configuration for `ppswd config`, and the man page ppswd.toml(5).
+//!
+//! Only the examples are written here. Everything else is derived from the types, so that it cannot
+//! go out of date:
+//!
+//! * Names and descriptions are the fields and their doc comments (see [`Documented`]).
+//! * A setting is required if [`EXAMPLE`] cannot be parsed without it.
+//! * The defaults are found by parsing only the required settings, and serializing the result.
 
 use std::fmt::Write as _;
 
@@ -148,7 +154,7 @@ enum Form {
 /// # Errors
 /// Fails only if the examples do not match the types.
 pub fn annotated() -> Result<String, toml::de::Error> {
-    let (settings, sections) = all()?;
+    let (settings, sections) = settings_and_sections()?;
     let mut text = String::new();
     comment(&mut text, HEAD);
     for setting in &settings {
@@ -172,7 +178,7 @@ pub fn annotated() -> Result<String, toml::de::Error> {
 /// # Errors
 /// As [`annotated`].
 pub fn page() -> Result<Vec<u8>, toml::de::Error> {
-    let (settings, sections) = all()?;
+    let (settings, sections) = settings_and_sections()?;
     let mut page = Roff::new();
     page.control("TH", ["ppswd.toml", "5", "", "ppswitch", ""]);
     page.control("SH", ["NAME"]);
@@ -261,7 +267,7 @@ impl Setting {
 }
 
 /// All settings at the top level, and all sections.
-fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
+fn settings_and_sections() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
     let example: Table = EXAMPLE.parse()?;
     let mut rest = settings::<NodeConfig>(&example, &defaults::<NodeConfig>(&example)?);
     let mut sections = Vec::new();
@@ -273,6 +279,7 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
         ("manage", Form::Table),
     ];
     for (name, form) in tables {
+        // A section is a field of `NodeConfig` too, so it moves out of the top-level settings.
         let Some(at) = rest.iter().position(|setting| setting.name == name) else { continue };
         let text = rest.remove(at).text;
 
@@ -281,6 +288,8 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
             Some(Value::Table(table)) => vec![table.clone()],
             _ => Vec::new(),
         };
+
+        // The first example borrows the settings that only later ones have, so that all have values.
         let mut first = if tables.is_empty() { Table::new() } else { tables.remove(0) };
         let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
         alternatives.retain(|name, _| !first.contains_key(name));
@@ -305,10 +314,12 @@ fn settings<T: Documented + DeserializeOwned>(example: &Table, defaults: &Table)
         // An empty array counts as no default, so that an example is shown.
         let default =
             defaults.get(name).filter(|value| !value.as_array().is_some_and(Vec::is_empty));
-        let kind = match default {
-            _ if is_required::<T>(example, name) => Kind::Required,
-            Some(_) => Kind::Default,
-            None => Kind::Optional,
+        let kind = if is_required::<T>(example, name) {
+            Kind::Required
+        } else if default.is_some() {
+            Kind::Default
+        } else {
+            Kind::Optional
         };
         let value = if kind == Kind::Default { default } else { example.get(name) };
         let value = value.map(Value::to_string).unwrap_or_default();
@@ -422,7 +433,7 @@ mod tests {
             };
             assert!(text.lines().any(there), "{name}");
         }
-        let (settings, sections) = all().unwrap();
+        let (settings, sections) = settings_and_sections().unwrap();
         for setting in settings.iter().chain(sections.iter().flat_map(|section| &section.settings))
         {
             assert!(

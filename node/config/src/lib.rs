@@ -125,8 +125,8 @@ pub struct NodeConfig {
     /// network applies only to URLs that contain an address.
     #[serde(default)]
     pub no_proxy: Vec<String>,
-    /// CA certificates (PEM) that outgoing HTTPS trusts as well as the built-in public CAs, such as the
-    /// system's CA store. A CA file for one purpose, such as `sts_ca_file`, replaces both.
+    /// A PEM file with CAs that outgoing HTTPS trusts in addition to the built-in public ones. If you set
+    /// a file for one purpose, such as `sts_ca_file`, only that file is trusted for that purpose.
     pub https_ca_file: Option<PathBuf>,
     /// Number of worker threads, not counting those for disk I/O. If not set, one per CPU. Set fewer if
     /// other programs on this machine need the CPUs.
