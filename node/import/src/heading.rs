@@ -1,4 +1,8 @@
-//! Finds the row that names the columns of a sheet.
+//! Finds the *heading*, which is the row that names the columns of a sheet.
+//!
+//! Exports often begin with *titles*, such as the name of a report and its date. So each of the
+//! first rows is reduced to its [`Names`], and offered to a function that knows the wanted columns.
+//! For a text, trying this with each separator also reveals how its cells are separated.
 
 use crate::{
     delimited::{self, Row, SEPARATORS},
@@ -136,6 +140,7 @@ pub(crate) fn report_titles(rows: &[Row], report: &mut Report) {
 /// entries follow.
 #[derive(Default)]
 pub(crate) struct Titles {
+    /// The number and the quoted text of each row that has not been reported yet.
     rows: Vec<(usize, String)>,
     /// Whether the top of the file has ended, so that further such rows are mistakes.
     are_over: bool,

@@ -2,6 +2,11 @@
 //!
 //! The parsers for header fields do not fit: blanks also separate addresses here, names may follow
 //! them, and whatever is not understood has to be reported.
+//!
+//! A text is split into [`Token`]s, and those into *pieces* at commas and other separators. Within
+//! a piece, whatever is in angle brackets or has an `@` is an address, and the words around it are
+//! its name. A piece without an address is a *stray*, unless it is the surname of the next one. An
+//! address is *torn* if a blank or a separator seems to have cut off a part of it.
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
@@ -27,7 +32,7 @@ pub(crate) struct Scan {
     /// An address is in angle brackets, so the text is a list of people and not a row of cells.
     pub(crate) has_brackets: bool,
     /// Words that were taken for a name, although no brackets or quotes say so.
-    loose: Option<String>,
+    unmarked_name: Option<String>,
 }
 
 /// The reason why a text is not an address.
@@ -58,6 +63,7 @@ enum Token<'a> {
     Quoted(&'a str),
     /// The text between `<` and `>`.
     Angle(&'a str),
+    /// The text in parentheses or square brackets.
     Comment(&'a str),
     Separator(char),
 }
@@ -71,8 +77,8 @@ pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
     if is_special(text) {
         return Err(vec![AddressError::Special.explain(text)]);
     }
-    let Scan { found, mut faults, strays, loose, .. } = Scan::new(&visible(text));
-    faults.extend(strays.iter().chain(&loose).map(|text| lacks_domain(text)));
+    let Scan { found, mut faults, strays, unmarked_name, .. } = Scan::new(&visible(text));
+    faults.extend(strays.iter().chain(&unmarked_name).map(|text| lacks_domain(text)));
     if found.is_empty() && faults.is_empty() {
         faults.push("expected at least one address".to_owned());
     }
@@ -98,6 +104,7 @@ pub(crate) fn is_mistyped(word: &str) -> bool {
     is_top_level_domain && !word.contains([' ', '/'])
 }
 
+/// Returns the remark about a text that should be an address, but has no `@`.
 pub(crate) fn lacks_domain(text: &str) -> String {
     AddressError::NoDomain.explain(text)
 }
@@ -112,7 +119,7 @@ impl Scan {
             return scan;
         }
 
-        let tokens = tokens(text);
+        let tokens = tokenize(text);
         let mut at = 0;
         let mut surname = None;
         for piece in tokens.split(is_separator) {
@@ -141,7 +148,7 @@ impl Scan {
         let mut words = Vec::new();
         let mut comments = Vec::new();
         let mut surname =
-            surname.map(|tokens| tokens.iter().filter_map(word).collect::<Vec<_>>().join(" "));
+            surname.map(|tokens| tokens.iter().filter_map(as_word).collect::<Vec<_>>().join(" "));
         for (at, token) in tokens.iter().enumerate() {
             let next = tokens.get(at + 1);
             match *token {
@@ -160,7 +167,7 @@ impl Scan {
                     self.check_address_as_name(text, inner);
                 }
                 Token::Word(text) if text.contains('@') => {
-                    let after = next.or_else(|| next_piece.first()).and_then(word);
+                    let after = next.or_else(|| next_piece.first()).and_then(as_word);
                     self.push_bare(&std::mem::take(&mut words), text, after);
                 }
                 Token::Word(text) if is_filler(text) => {}
@@ -206,7 +213,7 @@ impl Scan {
             last.name = if rest.is_empty() { comments.join(" ") } else { rest.clone() };
         }
         if !rest.is_empty() {
-            self.loose = Some(rest);
+            self.unmarked_name = Some(rest);
         }
     }
 
@@ -216,7 +223,7 @@ impl Scan {
             return self.faults.push(AddressError::Torn.explain(&whole));
         }
         if !before.is_empty() {
-            self.loose = Some(before.join(" "));
+            self.unmarked_name = Some(before.join(" "));
         }
         self.push(text, before.join(" "));
     }
@@ -280,12 +287,12 @@ fn is_separator(token: &Token<'_>) -> bool {
 }
 
 fn is_name(token: &Token<'_>) -> bool {
-    word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
+    as_word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
 }
 
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
 fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
-    let Some(last_word) = piece.last().and_then(word) else { return false };
+    let Some(last_word) = piece.last().and_then(as_word) else { return false };
     let given = next.iter().take_while(|token| is_name(token)).count();
     piece.iter().all(is_name)
         && last_word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase())
@@ -302,7 +309,7 @@ fn is_filler(word: &str) -> bool {
     is_bullet || is_number || word.ends_with(':') || word == "and"
 }
 
-fn word<'a>(token: &Token<'a>) -> Option<&'a str> {
+fn as_word<'a>(token: &Token<'a>) -> Option<&'a str> {
     match *token {
         Token::Word(word) => Some(word),
         _ => None,
@@ -313,29 +320,37 @@ fn word_length(text: &str) -> usize {
     text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len())
 }
 
+const fn closing_delimiter(opening: char) -> Option<char> {
+    match opening {
+        '<' => Some('>'),
+        '(' => Some(')'),
+        '[' => Some(']'),
+        '"' => Some('"'),
+        _ => None,
+    }
+}
+
 /// Splits a text in linear time. Brackets and quotation marks that are not closed are left out.
-fn tokens(text: &str) -> Vec<Token<'_>> {
+fn tokenize(text: &str) -> Vec<Token<'_>> {
     let mut all = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
-        let close = match first {
-            '<' => Some('>'),
-            '(' => Some(')'),
-            '[' => Some(']'),
-            '"' => Some('"'),
-            _ => None,
-        };
+        let close = closing_delimiter(first);
+        // The search also stops at the next opening bracket, which keeps the time linear.
         let end = close.and_then(|close| {
             after.find([first, close]).filter(|end| after[*end..].starts_with(close))
         });
 
+        // The token is the enclosed text with both delimiters, or else at least one character.
+        let enclosed = end.map(|end| &after[..end]);
         let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
-        match (first, end.map(|end| &after[..end])) {
+        match (first, enclosed) {
             (',' | ';' | '|' | '\t' | '\n', _) => all.push(Token::Separator(first)),
             ('<', Some(inner)) => all.push(Token::Angle(inner)),
             ('[', Some(inner)) if inner.starts_with("mailto:") => all.push(Token::Angle(inner)),
             ('(' | '[', Some(inner)) => all.push(Token::Comment(inner)),
+            // A quoted local part belongs to the domain after it.
             ('"', Some(_)) if rest[length..].starts_with('@') => {
                 length += word_length(&rest[length..]);
                 all.push(Token::Word(&rest[..length]));
@@ -344,9 +359,10 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             ('"', Some(inner))
                 if inner.contains('@') && !rest[length..].trim_start().starts_with('<') =>
             {
-                all.extend(tokens(inner));
+                all.extend(tokenize(inner));
             }
             ('"', Some(inner)) if !inner.trim().is_empty() => all.push(Token::Quoted(inner.trim())),
+            // Blanks, empty quotations and unmatched delimiters are skipped.
             _ if close.is_some() || word_length(&rest[..length]) == 0 => {}
             _ => {
                 length = word_length(rest);

@@ -1,4 +1,7 @@
 //! Collects aliases, and merges the rows of each.
+//!
+//! Spreadsheets often have one row for each target, so a repeated alias adds to its first row. The
+//! aliases of unusable rows are noted too, so that the caller can leave their old entries in place.
 
 use std::collections::{HashMap, HashSet};
 
@@ -86,6 +89,7 @@ impl<'a> Collector<'a> {
     /// Returns the name of an alias, which may be written as a whole address of the domain.
     pub(super) fn name(&self, text: &str) -> Result<String, NameError> {
         let (name, domain) = AddrSpec::new(text).parts_or(self.domain);
+        // The dummy local part lets the domains be compared in any spelling.
         if !AddrSpec::new(&format!("x@{domain}")).is_same(&format!("x@{}", self.domain)) {
             return Err(NameError::OtherDomain {
                 text: text.to_owned(),
@@ -110,6 +114,7 @@ impl<'a> Collector<'a> {
         self.refused.push(name);
     }
 
+    /// Leaves a row out, and reports its mistakes.
     pub(super) fn refuse(&mut self, row: usize, alias: &str, faults: Vec<String>) {
         self.leave_out(alias);
 
@@ -135,6 +140,7 @@ impl<'a> Collector<'a> {
             self.report.add(new.row, RowStatus::Used, text);
         }
 
+        // A new name gets the position after the end, and is appended there.
         let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
         let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
         let again = format!("{} is already in row {}", quoted(&new.name), first.row);

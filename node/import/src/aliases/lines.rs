@@ -1,4 +1,13 @@
-//! Aliases in lines: our own tables, `/etc/aliases`, and Postfix's `virtual`.
+//! Reads aliases from a *table*, which is a text in one of these forms:
+//!
+//! ```text
+//! office: anna@example.org, ben   # our own tables, and /etc/aliases
+//! office@example.org  anna@example.org   # Postfix's virtual
+//! ```
+//!
+//! [`separator`] first tells such a text from CSV. [`read`] then joins each entry with its indented
+//! continuation lines. A line that our tables already understand is kept as it is, and any other is
+//! rebuilt from its alias and its targets.
 
 use super::collector::{Alias, Collector, UNTIL};
 use crate::{
@@ -65,6 +74,7 @@ fn first_separator(line: &str) -> Option<char> {
     }
 }
 
+/// Adds the entries and the comments of a table, and reports the entries that cannot be used.
 pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
     let mut lines = (1..).zip(text.lines());
     while let Some((row, line)) = lines.next() {
@@ -83,6 +93,7 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
         {
             let more = content_of(next);
             let (first, others) = split_key(more);
+            // An entry is open if its punctuation calls for a further target.
             let is_open = whole.ends_with([',', ':']) || more.starts_with(',');
             // Postfix needs no comma. In other tables, indentation without one may be an accident.
             let is_postfix = is_virtual
@@ -192,6 +203,7 @@ fn add_entry(
     Ok(())
 }
 
+/// Whether a text begins with a word and a colon, such as `fail:`.
 fn begins_with_keyword(text: &str) -> bool {
     text.split_once(':').is_some_and(|(word, _)| {
         !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphabetic())
@@ -230,6 +242,7 @@ fn is_split_name(first: &str, second: &str) -> bool {
     first.starts_with(char::is_uppercase) && !first.contains(['@', '<']) && is_named_address(second)
 }
 
+/// Returns a line without its comment and the surrounding blanks.
 fn content_of(line: &str) -> &str {
     split_comment(line).0
 }

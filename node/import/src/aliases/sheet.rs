@@ -1,4 +1,8 @@
-//! Aliases in the rows of a spreadsheet.
+//! Reads aliases from the rows of a spreadsheet.
+//!
+//! If a row has known column titles, it is the heading, and gives each column its meaning.
+//! Otherwise, the first used column has the aliases, and the other cells are judged by their looks.
+//! Both ways sort a row into [`Cells`], which [`add`] then validates.
 
 use super::collector::{Alias, Collector, UNTIL};
 use crate::{
@@ -115,6 +119,7 @@ struct Cells<'a> {
     until: &'a str,
 }
 
+/// Adds the aliases of a sheet, and reports the rows that cannot be used.
 pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
     match heading::find(rows, Columns::recognize) {
         Some((at, columns)) => {
@@ -171,53 +176,59 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
 
 /// Reads rows whose first used column has the aliases.
 fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
-    let left = rows
+    let alias_column = rows
         .iter()
         .filter(|row| row.has_at_sign())
         .filter_map(|row| row.filled().next())
         .map(|(column, _)| column)
         .min()
         .unwrap_or_default();
-    let order = DateOrder::infer(rows.iter().map(|row| row.cell(left + USUAL_LAST_DAY)));
+    let order = DateOrder::infer(rows.iter().map(|row| row.cell(alias_column + USUAL_LAST_DAY)));
     let mut titles = Titles::default();
     for row in rows {
         if skips_comment(row, aliases) {
             continue;
         }
+        // A row with nothing like an address is a title at the top, and a mistake further down.
         if !row.has_at_sign()
-            && !row.filled().any(|(column, cell)| column > left && is_mistyped(cell))
+            && !row.filled().any(|(column, cell)| column > alias_column && is_mistyped(cell))
         {
-            aliases.leave_out(row.cell(left));
+            aliases.leave_out(row.cell(alias_column));
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
         }
 
         titles.end(&mut aliases.report);
-        if row.cell(left).contains('@')
-            && let Err(why) = aliases.name(row.cell(left))
+        if row.cell(alias_column).contains('@')
+            && let Err(why) = aliases.name(row.cell(alias_column))
         {
             let hint =
                 "if the aliases are not in the first column, add a heading such as targets, alias";
-            aliases.refuse(row.number, row.cell(left), vec![why.to_string(), hint.to_owned()]);
+            aliases.refuse(
+                row.number,
+                row.cell(alias_column),
+                vec![why.to_string(), hint.to_owned()],
+            );
             continue;
         }
-        let cells = guess_cells(row, left, aliases);
+        let cells = guess_cells(row, alias_column, aliases);
         add(row.number, &cells, order, aliases);
     }
     titles.refuse(&mut aliases.report);
 }
 
-/// Sorts the cells after the alias, which is in the column `left`, by what they look like.
-fn guess_cells<'a>(row: &'a Row, left: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
-    let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
-    for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
+/// Sorts the cells after the alias by what they look like.
+fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
+    let mut cells = Cells { alias: row.cell(alias_column), ..Cells::default() };
+    for (column, cell) in row.filled().filter(|(column, _)| *column > alias_column) {
         let is_first = cells.targets.is_empty();
+        // A faulty address also counts as a target, so that it is reported as a mistake.
         if targets(cell).is_ok()
             || cell.contains('@') && (is_first || !cell.contains(' '))
             || is_mistyped(cell) && cells.notes.is_empty()
         {
             cells.targets.push(cell);
-        } else if is_date(cell) && column == left + USUAL_LAST_DAY {
+        } else if is_date(cell) && column == alias_column + USUAL_LAST_DAY {
             cells.until = cell;
         } else {
             if is_date(cell) || cell.contains('@') {
@@ -233,6 +244,7 @@ fn guess_cells<'a>(row: &'a Row, left: usize, aliases: &mut Collector<'_>) -> Ce
     cells
 }
 
+/// Returns whether a row is a comment, and reports it if so.
 fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
     if row.is_comment() {
         let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
@@ -263,10 +275,11 @@ fn add(row: usize, cells: &Cells<'_>, order: DateOrder, aliases: &mut Collector<
         faults.push(format!("{} has no address to forward to", quoted(cells.alias)));
     }
 
-    match order.read(cells.until) {
-        _ if cells.until.is_empty() => {}
-        Ok(date) => alias.until = Some(date),
-        Err(error) => faults.push(error.to_string()),
+    if !cells.until.is_empty() {
+        match order.read(cells.until) {
+            Ok(date) => alias.until = Some(date),
+            Err(error) => faults.push(error.to_string()),
+        }
     }
     if alias.until.is_none() && alias.note.starts_with(UNTIL) {
         faults

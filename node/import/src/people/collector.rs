@@ -1,4 +1,9 @@
-//! Collects people, each of them once.
+//! Builds a table of people, in which each address appears once.
+//!
+//! The readers of the file formats pass on as much as they know: a finished line, a field that is
+//! meant for addresses, or a whole row of unknown columns. The latter two go through [`Scan`], whose
+//! *strays* are the pieces without an address. In a field, they are mistakes, while in a row they
+//! may be the person's name or state.
 
 use std::collections::{HashMap, HashSet, hash_map::Entry};
 
@@ -39,6 +44,7 @@ impl Collector {
     pub(super) fn add_line(&mut self, row: usize, address: &str, line: &str) {
         self.titles.end(&mut self.report);
         if self.rows.len() > self.author.rows_max() {
+            // `finish` will refuse the whole file.
             return;
         }
         match self.rows.entry(AddrSpec::new(address).key()) {
@@ -63,6 +69,7 @@ impl Collector {
         self.keep(row, line);
     }
 
+    /// Adds a person, whose name becomes the comment of their line.
     pub(super) fn add(&mut self, row: usize, address: &str, name: &str) {
         let name: String = one_line(name).chars().take(NAME_CHARS_MAX).collect();
         match name.trim_matches(['\'', ' ']) {
@@ -161,6 +168,7 @@ impl Collector {
         }
     }
 
+    /// Returns the table, unless it has more people than its author may import.
     pub(super) fn finish(mut self) -> Result<Table, ImportError> {
         if self.rows.len() > self.author.rows_max() {
             return Err(ImportError::Rows(self.author.rows_max()));

@@ -80,6 +80,7 @@ pub(super) fn is_heading(line: &str) -> bool {
     heading::find(&rows, |names, _| names.best(&MAIL).or_else(|| names.best(&VAGUE))).is_some()
 }
 
+/// Adds the people of a sheet. Without a heading, all cells are searched for addresses.
 pub(super) fn read(rows: &[Row], people: &mut Collector) {
     let Some((at, columns)) = heading::find(rows, Columns::recognize) else {
         for row in rows {
@@ -102,6 +103,7 @@ pub(super) fn read(rows: &[Row], people: &mut Collector) {
     }
 }
 
+/// Adds the person in a row, unless it has no usable address, or says that they should get no mail.
 fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
     let parts = columns.name.iter().map(|column| row.cell(*column)).filter(|part| !part.is_empty());
     let name = parts.collect::<Vec<_>>().join(" ");

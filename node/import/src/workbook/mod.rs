@@ -1,5 +1,11 @@
 //! Reads the cells of an Excel workbook (Office Open XML, ECMA-376). Formulas are not run: their
 //! last results are used.
+//!
+//! A workbook is a ZIP archive of XML *parts*. `workbook.xml` lists the sheets, and a part with
+//! relationships gives their paths. A cell is written like `<c r="B3" t="s" s="1"><v>7</v></c>`,
+//! with its position `r`, its type `t`, its style `s` and its value `v`. The value of a text is
+//! usually an index into `sharedStrings.xml`. A date is a number of days, and only its style in
+//! `styles.xml` tells it from other numbers.
 
 pub(crate) mod xml;
 pub(crate) mod zip;
@@ -35,11 +41,11 @@ pub(crate) fn read(
     let Some(index) = archive.text("xl/workbook.xml")? else {
         return Err(ImportError::Format(describe_other_format(&archive)));
     };
-    let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
+    let paths = part_paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
     let properties = Reader::new(&index).find("workbookPr")?;
     let is_1904 = properties.is_some_and(|properties| properties.is_set("date1904"));
     let mut book = Workbook {
-        strings: strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
+        strings: shared_strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
         date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default())?,
         epoch: if is_1904 { date(1904, 1, 1) } else { date(1899, 12, 30) },
         cells: 0,
@@ -47,6 +53,7 @@ pub(crate) fn read(
         archive,
     };
 
+    // Until a sheet with addresses turns up, the first visible one with content is the fallback.
     let mut chosen: Option<Vec<Row>> = None;
     let mut chosen_has_addresses = false;
     let mut sheets = Reader::new(&index);
@@ -96,7 +103,7 @@ fn describe_other_format(archive: &Archive<'_>) -> &'static str {
 }
 
 /// Returns the paths of the workbook's parts by their ids.
-fn paths(relationships: &str) -> Result<HashMap<String, String>, ImportError> {
+fn part_paths(relationships: &str) -> Result<HashMap<String, String>, ImportError> {
     let mut paths = HashMap::new();
     let mut reader = Reader::new(relationships);
     while let Some(relationship) = reader.find("Relationship")? {
@@ -111,6 +118,7 @@ fn paths(relationships: &str) -> Result<HashMap<String, String>, ImportError> {
 #[derive(Default)]
 struct Value {
     text: String,
+    /// Whether the reader is within an element whose text belongs to the value.
     is_open: bool,
     /// Within a reading aid for Japanese, which is not part of the text.
     is_phonetic: bool,
@@ -136,7 +144,7 @@ impl Value {
 }
 
 /// Reads the texts to which cells refer by number.
-fn strings(document: &str) -> Result<Vec<String>, ImportError> {
+fn shared_strings(document: &str) -> Result<Vec<String>, ImportError> {
     let mut all = Vec::new();
     let mut value = Value::default();
     let mut reader = Reader::new(document);
@@ -182,6 +190,7 @@ fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
     Ok(styles)
 }
 
+/// The data that all sheets of a workbook share.
 struct Workbook<'a> {
     archive: Archive<'a>,
     strings: Vec<String>,
@@ -203,12 +212,12 @@ impl Workbook<'_> {
         let mut next_column = 0;
         let mut is_hidden = false;
         let mut hides_rows = false;
-        let mut is_open = false;
+        let mut in_sheet_data = false;
         let mut reader = Reader::new(sheet);
         while let Some(event) = reader.read()? {
             match event {
-                Event::Start("sheetData", _) => is_open = true,
-                Event::End("sheetData") => is_open = false,
+                Event::Start("sheetData", _) => in_sheet_data = true,
+                Event::End("sheetData") => in_sheet_data = false,
                 Event::Start("row", attributes) => {
                     row.number =
                         attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
@@ -225,24 +234,27 @@ impl Workbook<'_> {
                 Event::Start("c", attributes) => cell = Some(attributes),
                 Event::End("c") => {
                     let Some(attributes) = cell.take() else { continue };
-                    let column =
-                        attributes.get("r").and_then(|name| column(&name)).unwrap_or(next_column);
+                    let column = attributes
+                        .get("r")
+                        .and_then(|name| column_index(&name))
+                        .unwrap_or(next_column);
                     next_column = column + 1;
                     let text = self.cell_text(attributes, value.take())?;
-                    self.place(&mut row, column, text)?;
+                    self.put_cell(&mut row, column, text)?;
                 }
                 event if cell.is_some() => value.add(event),
                 _ => {}
             }
         }
-        if is_open {
+        if in_sheet_data {
             Err(ImportError::Damaged("a sheet is incomplete"))
         } else {
             Ok((rows, hides_rows))
         }
     }
 
-    fn place(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), ImportError> {
+    /// Adds a cell to a row, after empty ones for the columns that the file has left out.
+    fn put_cell(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), ImportError> {
         if text.is_empty() {
             return Ok(());
         }
@@ -282,7 +294,7 @@ impl Workbook<'_> {
 }
 
 /// Returns the column of a cell such as `AB12`, from 0.
-fn column(name: &str) -> Option<usize> {
+fn column_index(name: &str) -> Option<usize> {
     let letters = name.bytes().take_while(u8::is_ascii_uppercase).take(4);
     let mut number = 0_usize;
     for letter in letters {
