@@ -1,5 +1,10 @@
 //! Tells reports of failed deliveries from the other mail that comes to a return path, such as
 //! out-of-office replies and warnings of delay.
+//!
+//! A standard delivery status notification is read field by field. Anything else is searched for
+//! the phrases that mail servers use. Either way, a failure counts only if the address is to blame.
+//! The member is known from the return path if that encodes them as `LOCAL=DOMAIN` (VERP), and
+//! otherwise from the report.
 
 use ppsw_mail::{
     AddrSpec,
@@ -72,9 +77,10 @@ pub fn is_from_mail_system(sender: &str) -> bool {
 }
 
 /// Returns the members to whom a delivery has failed, according to a message from a mail server.
-/// `extra` comes from its address ([`crate::Purpose::Bounces`]). `content` may be cut anywhere in its body.
+/// `verp_member` comes from its address ([`crate::Purpose::Bounces`]). `content` may be cut
+/// anywhere in its body.
 #[must_use]
-pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
+pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
     let (header, body) = header_and_body(content);
     let reports = read_status_report(header, body);
     let mut failed = if reports.is_empty() {
@@ -91,7 +97,7 @@ pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
 
     // The VERP address takes precedence, because the report may name an address to which the
     // member forwards.
-    if let Some((local, domain)) = extra.rsplit_once('=') {
+    if let Some((local, domain)) = verp_member.rsplit_once('=') {
         return vec![normalise(&format!("{local}@{domain}"))];
     }
     failed.truncate(FAILED_MAX);
@@ -250,8 +256,8 @@ mod tests {
                  Status: 5.1.1\r\n\r\n--x--\r\n"
             )
         };
-        let failed = |extra: &str, action: &str, status: &str| {
-            failed_members(extra, report(action, status).as_bytes())
+        let failed = |verp_member: &str, action: &str, status: &str| {
+            failed_members(verp_member, report(action, status).as_bytes())
         };
         assert_eq!(failed("", "failed", "5.1.1"), ["anna@x.example", "ben@y.example"]);
         assert_eq!(failed("", "delayed", "4.4.1"), ["ben@y.example"]);

@@ -1,4 +1,7 @@
-//! Notices that a list sends to moderators, authors and subscribers.
+//! Writes the notices that a list sends to moderators, authors and subscribers.
+//!
+//! A notice that asks for a decision has a signed address (`decide`) as its `Reply-To`, so that a
+//! plain reply is enough. Replies to purely informative notices go to the list's managers.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,7 @@
 //! Decides whether a post is distributed, held, refused or discarded.
+//!
+//! The first check that objects decides. Those that refuse or discard a post come first, so that
+//! moderators never see such mail. Then come the reasons to hold it, and last the size of the list.
 
 use ppsw_policy::{Configuration, lists::AutomaticPosts, tables::Tables};
 
