@@ -139,8 +139,8 @@ pub enum Leadership {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// Another node leads: nothing was written. Ask that one.
-    #[error("node {} leads this group", .leader.map_or_else(|| "?".to_owned(), |n| n.to_string()))]
+    /// This node does not lead, and nothing was written. Ask the leader, if one is known.
+    #[error("{}", describe_leader(*.leader))]
     NotLeader { leader: Option<NodeId> },
     /// No majority answered in time. The entry may still be committed later: unknown, not failed.
     #[error("no majority answered within {0:?}")]
@@ -148,6 +148,13 @@ pub enum ProposeError {
     /// The group has stopped (disk failure or shutdown); the process is about to end.
     #[error("the group has stopped: {0}")]
     Stopped(String),
+}
+
+fn describe_leader(leader: Option<NodeId>) -> String {
+    match leader {
+        Some(node) => format!("node {node} leads this group"),
+        None => "this group has no known leader".to_owned(),
+    }
 }
 
 /// Why a change of a group (membership, leader) did not happen.
