@@ -1,4 +1,10 @@
 //! A disk in memory with a volatile cache, power cuts and errors, for tests and simulations.
+//!
+//! Each file, and the directory, exists twice: as reads see it, and as it is on the medium. A sync
+//! makes the two equal. A power cut keeps a random part of what was not synced.
+//!
+//! Operations that change the disk are numbered, so that a test can inject a [`DiskFault`] at any of
+//! them. A *life* is one run of the simulated process, between two restarts.
 
 mod file;
 
@@ -259,6 +265,7 @@ impl SimDisk {
         self.change_needing(Need::Space, operation)
     }
 
+    /// Like [`Self::change`]. Half of the operations that fail still take partial effect.
     fn change_needing<T>(
         &self,
         need: Need,

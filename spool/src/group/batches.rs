@@ -2,6 +2,9 @@
 //! share a message to openraft's core, a request to each follower, a flush of each log, and the
 //! answers. A proposal that arrives alone is sent at once, unless it may wait for others
 //! (docs/internals/consensus.md, "Proposals").
+//!
+//! No task drives the queue. The batch under way owns a [`Hold`], and dropping that sends the next
+//! batch if a waiting proposal is *urgent*. A proposal with a max delay becomes urgent by a timer.
 
 use std::{
     collections::VecDeque,
@@ -121,6 +124,7 @@ impl Batches {
         }
     }
 
+    /// Queues a proposal unless it can go at once, and sends the batches that are due.
     fn submit(&self, proposal: Proposal, max_delay: Duration) -> Submission {
         let mut state = self.state();
         if state.under_way.is_none() && state.waiting.is_empty() && max_delay.is_zero() {
@@ -163,6 +167,7 @@ impl Batches {
         self.state().batches
     }
 
+    /// Proposes a single entry in the caller's own task.
     async fn propose_alone(&self, proposal: Proposal, hold: Hold) -> ProposalResult {
         let mut written = std::pin::pin!(self.inner.raft.client_write(proposal));
         let answered = tokio::select! {

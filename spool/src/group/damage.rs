@@ -1,4 +1,8 @@
 //! Tracks the damaged entries that a node has not repaired yet, and describes them to operators.
+//!
+//! The log knows only which entries are damaged. Each attempt at a repair ([`super::repair`]) adds
+//! how an entry affects its replica ([`Stage`]), which nodes may still help ([`Holders`]), and
+//! which messages depend on it ([`Stake`]).
 
 use std::{collections::BTreeMap, fmt, sync::Mutex};
 
@@ -77,12 +81,12 @@ impl Damage {
     #[must_use]
     pub fn last_hope(&self) -> Option<&[NodeId]> {
         let Holders { silent, complete, old } = self.holders.as_ref()?;
-        match self.stage {
-            Stage::Skipped => Some(&[]),
-            _ if self.will_replace() || !complete.is_empty() => None,
-            _ if silent.is_empty() && !old.is_empty() => None,
-            _ => Some(silent),
+        if self.stage == Stage::Skipped {
+            return Some(&[]);
         }
+        let expects_checkpoint = self.will_replace() || !complete.is_empty();
+        let awaits_old_node = silent.is_empty() && !old.is_empty();
+        if expects_checkpoint || awaits_old_node { None } else { Some(silent) }
     }
 
     /// The messages that would be affected on some node if the entry were given up.
@@ -91,6 +95,7 @@ impl Damage {
         if self.is_contained { &Stake::Any } else { &self.stake }
     }
 
+    /// Whether this replica can do without the entry once it has taken a checkpoint.
     const fn will_replace(&self) -> bool {
         self.is_contained && !self.blocks_follower
     }

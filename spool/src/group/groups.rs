@@ -1,4 +1,13 @@
 //! Starts, serves and stops the groups of a node.
+//!
+//! A node has at most one *replica* of each Raft group. Its replicas share the log, the connections
+//! to other nodes, and what is known about those nodes. [`Groups`] owns all that.
+//!
+//! To start a replica, it restores the state machine from its checkpoints, and gives openraft a
+//! [`Store`], an [`Adapter`] and a [`PeerFactory`]. A replica that has voted before begins on
+//! *probation*: it stays out of elections while a leader's lease may still depend on it.
+//!
+//! If the log or any replica fails, [`Groups::failed`] resolves, and the process must end.
 
 use std::{
     collections::BTreeMap,
@@ -59,10 +68,12 @@ struct Inner {
     changing: tokio::sync::Mutex<()>,
     /// Held until the disk has answered a probe, so that probes of a hanging disk do not pile up.
     probing: Arc<tokio::sync::Mutex<()>>,
+    /// The reason for the first fatal failure, once there is one.
     failure: watch::Sender<Option<String>>,
     peer_headroom: Arc<PeerHeadroom>,
     peers: Arc<Peers>,
     links: Arc<Links>,
+    /// See [`Groups::abstain`].
     abstains: Arc<AtomicBool>,
     ends: Arc<LogEnds>,
     damage_registry: Arc<DamageRegistry>,
@@ -444,6 +455,7 @@ impl Groups {
         WeakGroups(Arc::downgrade(&self.inner))
     }
 
+    /// Returns the callback with which a store has a damaged entry replaced by a checkpoint.
     fn dispenser(&self, id: GroupId) -> Dispenser {
         let groups = self.downgrade();
         Box::new(move |index| {

@@ -1,4 +1,14 @@
 //! One replica of one group, as the rest of the node uses it.
+//!
+//! [`Group`] wraps openraft's handle. It proposes entries, reads them back, takes checkpoints, and
+//! answers questions about leadership, which has two degrees:
+//!
+//! - A replica *leads* once it is elected and has applied an entry of its term. It may have been
+//!   replaced without knowing it.
+//! - It has the *lease* while a majority has answered so recently that no other leader can have been
+//!   elected. Only then may it do what must not happen twice, such as completing a delivery.
+//!
+//! Changes of the voters and of the leader are in `membership.rs` and `transfer.rs`.
 
 use std::{
     sync::{
@@ -73,6 +83,7 @@ struct Inner {
     transferring: tokio::sync::Mutex<()>,
     /// Held by the checkpoint under way.
     checkpointing: tokio::sync::Mutex<()>,
+    /// The task that reports changes of leadership to the machine.
     watcher: Mutex<Option<JoinHandle<()>>>,
     /// The highest index up to which some node wants the log to be freed.
     trim_wanted: watch::Sender<Option<u64>>,
@@ -215,6 +226,7 @@ impl Group {
         self.has_lease_with(limits::LEASE_GAP_MAX)
     }
 
+    /// Whether this replica would have the lease if that lasted longer by `gap`.
     fn has_lease_with(&self, gap: Duration) -> bool {
         let inner = &self.inner;
         let promises = &inner.parts.peers.promises;
@@ -276,6 +288,7 @@ impl Group {
         self.inner.diverged_from.get().copied()
     }
 
+    /// Marks this replica as diverged from a leader, and keeps it from campaigning.
     pub(super) fn diverge(&self, leader: Ballot) {
         if self.inner.diverged_from.set(leader).is_ok() {
             self.raft().runtime_config().elect(false);
@@ -526,6 +539,7 @@ impl Group {
         parts.probation.left(parts.clock.instant()).is_some()
     }
 
+    /// Sets the term in which this replica leads, or 0 if it does not.
     pub(super) fn set_led_term(&self, term: u64) {
         let before = self.inner.led_term.swap(term, Ordering::AcqRel);
         if term == 0 && before != 0 {
@@ -534,6 +548,7 @@ impl Group {
         }
     }
 
+    /// Ends the lease for the rest of a term, because a handover begins.
     pub(super) fn give_up_lease(&self, term: u64) {
         self.inner.handed_over.fetch_max(term, Ordering::AcqRel);
     }
@@ -571,6 +586,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Converts the error with which openraft has answered a proposal `after` this much time.
 pub(super) fn propose_error(
     error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
     after: Duration,

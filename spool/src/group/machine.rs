@@ -1,5 +1,13 @@
 //! Adapts a [`Machine`] to openraft. The machine is volatile, and a checkpoint says where its
 //! replay begins.
+//!
+//! At a start, the machine is restored from the checkpoint in the log, which is Raft's snapshot. If
+//! the node also has a *local* checkpoint that fits the log, that one is loaded to shorten the
+//! replay. openraft then passes on the committed entries that follow.
+//!
+//! Unlike a usual snapshot, a checkpoint may end long before the last applied entry, because queued
+//! messages still need their entries. So the adapter remembers the terms and memberships since the
+//! last checkpoint, in order to describe any index in between.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -108,7 +116,7 @@ impl Adapter {
         if let Some(bytes) = adapter.store.log().state(adapter.store.group()).checkpoint {
             adapter.load_checkpoint(bytes)?;
         }
-        adapter.recall();
+        adapter.load_local_checkpoint();
         Ok(adapter)
     }
 
@@ -145,7 +153,7 @@ impl Adapter {
     }
 
     /// Loads the machine's local checkpoint, if it fits this group's log.
-    fn recall(&self) {
+    fn load_local_checkpoint(&self) {
         let mut accepted = None;
         let is_loaded = self.machine.recall(&mut |note| {
             accepted = self.check_note(note);
@@ -336,7 +344,7 @@ impl Adapter {
     /// The checkpoint that the machine offers now, or `None` if it is not later than the last one.
     /// Must not run while entries are applied: the machine's state would be newer than the end of
     /// the checkpoint.
-    fn offer(&self) -> Option<SavedCheckpoint> {
+    fn next_checkpoint(&self) -> Option<SavedCheckpoint> {
         let applied = self.state().applied?;
         if self.store.sources().has_applied(applied.index + 1) {
             // The machine has adopted a later checkpoint.
@@ -392,6 +400,7 @@ impl Adapter {
         }
         self.store.save_checkpoint(&stored).await?;
 
+        // No later checkpoint needs the terms and memberships before this one.
         let mut state = self.state();
         if let Some(id) = &new.meta.last_log_id {
             let Position { term, index } = types::position(id);
@@ -481,7 +490,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     // openraft calls this in the task that applies entries, so the offer matches exactly what has
     // been applied.
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { adapter: self.clone(), offered: self.offer() }
+        SnapshotBuilder { adapter: self.clone(), offered: self.next_checkpoint() }
     }
 
     async fn install_snapshot(

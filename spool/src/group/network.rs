@@ -2,6 +2,11 @@
 //!
 //! Entries go through a bidirectional stream on the bulk connection; heartbeats, votes and
 //! transfers are single calls on the control connection, which entries cannot delay.
+//!
+//! A stream has two halves. [`RequestEncoder`] paces and encodes the requests, and notes when each
+//! was sent. [`ReplyReader`] pairs each reply with the oldest of these notes, because the lease
+//! counts from the time of sending. Every failure is reported to openraft as an unreachable peer,
+//! which makes it pause before it tries again.
 
 use std::{
     future::{Future, ready},
@@ -59,10 +64,12 @@ pub(crate) struct PeerFactory {
     pub(super) store: Store,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) peer_headroom: Arc<PeerHeadroom>,
+    /// Tracks which peers do not answer, for the log.
     pub(super) peers: Arc<Peers>,
     pub(super) links: Arc<Links>,
     /// See [`super::Groups::abstain`].
     pub(super) abstains: Arc<AtomicBool>,
+    /// Limits the rate at which lagging followers are sent old entries.
     pub(super) catch_up: Arc<RateLimit>,
     pub(super) ends: Arc<LogEnds>,
     pub(super) promises: Arc<Promises>,
@@ -79,7 +86,7 @@ impl PeerFactory {
     }
 
     /// Notes the promise, the free space and the end of the log that a reply reports.
-    fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
+    fn note_reply(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
         self.promises.note(node, sent, reply);
         self.peer_headroom.note(node, reply.headroom, self.clock.instant());
         // An error means that this node's log is an old copy. The log has then failed, which stops
@@ -188,7 +195,7 @@ impl Peer {
         if took >= self.shared.lease {
             return Err(unreachable(format!("node {} has answered after {took:.1?}", self.node)));
         }
-        self.shared.note(self.node, sent, &reply);
+        self.shared.note_reply(self.node, sent, &reply);
         reply_from_wire(&reply)
     }
 
@@ -239,6 +246,7 @@ impl Peer {
             wire::propose_reply::Kind::Value => Ok(Reply::Value(reply.value)),
             wire::propose_reply::Kind::Refused => Ok(Reply::Refused(reply.why)),
             wire::propose_reply::Kind::NotLeader => Err(ProposeError::NotLeader {
+                // On the wire, 0 stands for an unknown leader.
                 leader: Some(reply.leader).filter(|node| *node != 0),
             }),
             wire::propose_reply::Kind::Unknown => Err(ProposeError::Timeout(deadline)),
@@ -371,12 +379,13 @@ impl ReplyReader {
     /// The next reply, or an error if a request has waited too long for it. `None` if the peer has
     /// ended the stream.
     async fn next(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
-        let reply = self.reply().await?;
+        let reply = self.receive().await?;
         let reply = self.shared.track_result(self.node, PeerChannel::Bulk, reply);
         Some(reply.and_then(|reply| reply_from_wire(&reply)))
     }
 
-    async fn reply(&mut self) -> Option<RpcResult<wire::AppendReply>> {
+    /// Waits for a reply, and credits it to the oldest unanswered request.
+    async fn receive(&mut self) -> Option<RpcResult<wire::AppendReply>> {
         let mut waiting = std::pin::pin!(self.replies.message());
         let mut oldest = self.sent.try_recv().ok();
         let message = loop {
@@ -398,7 +407,7 @@ impl ReplyReader {
             return Some(Err(incomplete_reply()));
         };
         self.shared.links.note(self.node, unanswered.bytes, || self.shared.clock.instant());
-        self.shared.note(self.node, sent, &reply);
+        self.shared.note_reply(self.node, sent, &reply);
         Some(Ok(reply))
     }
 }

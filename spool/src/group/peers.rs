@@ -210,20 +210,20 @@ mod tests {
     fn lost_peer_is_reported_once_for_all_groups_and_once_when_it_is_back() {
         let (peers, start) = (Peers::default(), SystemClock.instant());
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let mut logged_at = Vec::new();
+        let mut events = Vec::new();
         for ms in (0..1_300_000).step_by(500) {
-            logged_at.extend(peers.failed(2, (0, HEARTBEAT), at(ms)));
+            events.extend(peers.failed(2, (0, HEARTBEAT), at(ms)));
             // This node takes over a second group a little later.
             if ms >= 2_000 {
-                logged_at.extend(peers.failed(2, (7, HEARTBEAT), at(ms)));
-                logged_at.extend(peers.failed(2, (7, PeerChannel::Bulk), at(ms)));
+                events.extend(peers.failed(2, (7, HEARTBEAT), at(ms)));
+                events.extend(peers.failed(2, (7, PeerChannel::Bulk), at(ms)));
             }
         }
         let silent = Duration::from_secs;
         let lost = |secs| (silent(secs), vec![0, 7]);
         let (first, second, third) = (lost(3), lost(603), lost(1_203));
         assert_eq!(
-            logged_at,
+            events,
             [
                 PeerEvent::Lost { silent: first.0, groups: first.1 },
                 PeerEvent::StillLost { silent: second.0, groups: second.1 },
@@ -258,13 +258,13 @@ mod tests {
     #[test]
     fn refused_entries_are_reported_although_heartbeats_are_answered() {
         let (peers, start) = (Peers::default(), SystemClock.instant());
-        let mut logged_at = Vec::new();
+        let mut events = Vec::new();
         for seconds in 0..10 {
             let now = start + Duration::from_secs(seconds);
-            logged_at.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
-            logged_at.extend(peers.answered(3, (1, HEARTBEAT), now));
+            events.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
+            events.extend(peers.answered(3, (1, HEARTBEAT), now));
         }
-        assert_eq!(logged_at, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
+        assert_eq!(events, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
     }
 
     #[test]

@@ -3,6 +3,10 @@
 //! A replica first tries to correct an entry by itself, and then asks the other nodes for a copy or
 //! for a checkpoint that covers it. It skips the entry only if no node can help.
 //!
+//! [`Store::repair`] is one such attempt, and [`Store::recover`] repeats it for as long as there are
+//! *holders*: nodes that have the entry or its effect, or that have not ruled it out. A leader that
+//! needs the entry only for a follower may *dispense* with it, by sending a checkpoint instead.
+//!
 //! Term and index identify an entry, so any replica's copy will do, even if the entry is not
 //! committed. The log checks that the bytes are those that it wrote.
 
@@ -207,7 +211,8 @@ impl Store {
                 Dispensable::Soon => false,
                 Dispensable::No => true,
             };
-            if is_needed && holders == Holders::default() {
+            let is_lost = holders == Holders::default();
+            if is_needed && is_lost {
                 return self.give_up(index, need);
             }
             self.unless_stopped(sleep(REPAIR_PAUSE).map(Ok)).await?;

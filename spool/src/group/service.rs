@@ -1,4 +1,11 @@
 //! The receiving side: the gRPC service that other nodes' replicas call.
+//!
+//! Each request names a node and a group. The service finds that replica, passes the request to
+//! openraft, and encodes the result. Entries arrive on a stream; everything else is a single call.
+//!
+//! Raft assumes that a disk never loses what it has synced. So before openraft sees entries, the
+//! service checks that this node's log is not an old copy ([`super::ends`]), and that the leader has
+//! all that this replica knows to be committed ([`divergence`]).
 
 use std::{
     pin::Pin,
@@ -44,7 +51,7 @@ impl Service {
     }
 
     /// The group that a request is for, which may not run here.
-    fn group(&self, target: Option<wire::Target>) -> Result<GroupId, Status> {
+    fn target_group(&self, target: Option<wire::Target>) -> Result<GroupId, Status> {
         let target = target.ok_or_else(|| Status::invalid_argument("no target"))?;
         if target.version != PROTOCOL_VERSION {
             return Err(Status::failed_precondition(format!(
@@ -65,7 +72,7 @@ impl Service {
 
     /// The replica that a request is for.
     fn replica(&self, target: Option<wire::Target>) -> Result<Group, Status> {
-        let id = self.group(target)?;
+        let id = self.target_group(target)?;
         let Some(group) = self.groups.get(id) else {
             return Err(Status::unavailable(format!("group {id} does not run here")));
         };
@@ -163,6 +170,7 @@ impl Service {
             }
         }
 
+        // The stream has ended. If this side has ended it, tell the leader why.
         if group.is_stopping() {
             let _ = replies.send(Err(stopping_status())).await;
         } else if let Err(status) = divergence::require_agreement(&group) {
@@ -342,6 +350,7 @@ impl raft_server::Raft for Service {
                 reply.set_kind(wire::propose_reply::Kind::NotLeader);
                 reply.leader = leader.unwrap_or(0);
             }
+            // The reply keeps its default kind, which says that the result is unknown.
             Err(ProposeError::Timeout(_) | ProposeError::Stopped(_)) => {}
         }
         Ok(Response::new(reply))
@@ -355,6 +364,8 @@ impl raft_server::Raft for Service {
         let group = self.replica(request.target)?;
         let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let stored = request.checkpoint.ok_or_else(incomplete)?;
+
+        // The check for divergence takes an append request, so describe the checkpoint as one.
         let history = wire::AppendRequest {
             vote: request.vote,
             previous: stored.last,
@@ -377,7 +388,7 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<wire::ReadReply>, Status> {
         let wire::ReadRequest { target, log_id, feature_level } = request.into_inner();
         // The group may wait for an entry itself before it can run.
-        let group = self.group(target)?;
+        let group = self.target_group(target)?;
         let position = types::position_from_wire(log_id.ok_or_else(incomplete)?);
         let reply = supply::entry(self.groups.log(), group, position, feature_level, || {
             self.may_contain(group, position.index)
@@ -391,7 +402,7 @@ impl raft_server::Raft for Service {
         request: Request<wire::GreetRequest>,
     ) -> Result<Response<wire::GreetReply>, Status> {
         let wire::GreetRequest { target, ends } = request.into_inner();
-        self.group(target)?;
+        self.target_group(target)?;
         self.check_ends(ends.as_ref())?;
         Ok(Response::new(wire::GreetReply {
             ends: self.groups.ends().for_request(caller(ends.as_ref())),

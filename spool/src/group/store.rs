@@ -1,4 +1,12 @@
 //! Stores a group's Raft log for openraft, in the node's log.
+//!
+//! Writes go straight to the [`Log`]. Reads differ in how they treat a damaged entry:
+//!
+//! - At the start, openraft only looks for the voters, so a stand-in will often do
+//!   ([`Store::read_at_start`]).
+//! - An entry that is to be applied is awaited until it is repaired, covered by the checkpoint of
+//!   another node, or known to be lost ([`Store::read_committed_entries`]).
+//! - A follower can be sent this node's checkpoint instead ([`Store::read_present`]).
 
 use std::{
     collections::BTreeMap,
@@ -35,6 +43,7 @@ use crate::{
 pub(crate) struct Store {
     log: Log,
     group: GroupId,
+    /// Where damaged entries can be recovered from.
     sources: Arc<Sources>,
     /// The last entry that the machine contained when the group started.
     restored: Option<u64>,
@@ -99,7 +108,7 @@ impl Store {
     ) -> io::Result<Read<Entry>> {
         let read = self.read_repaired(range.start, range.end, Need::Own).await;
         match read.map_err(io::Error::other)? {
-            Read::Entries(entries) => Self::entries(entries).map(Read::Entries),
+            Read::Entries(entries) => Self::decode_entries(entries).map(Read::Entries),
             Read::Covered(checkpoint) => Ok(Read::Covered(checkpoint)),
         }
     }
@@ -142,6 +151,7 @@ impl Store {
     ) -> Result<Read<log::Entry>, LogError> {
         loop {
             match self.read(start, end, limits::APPEND_BYTES_MAX).await {
+                // Return the intact entries before the damaged one first.
                 Err(LogError::DamagedEntry { index, .. }) if index > start => end = index,
                 Err(LogError::DamagedEntry { .. }) => match self.recover(start, need).await? {
                     Recovered::Repaired => {}
@@ -190,7 +200,7 @@ impl Store {
         }
     }
 
-    fn entries(read: Vec<log::Entry>) -> io::Result<Vec<Entry>> {
+    fn decode_entries(read: Vec<log::Entry>) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::with_capacity(read.len());
         for entry in read {
             entries.push(types::entry(entry.position, &entry.payload).map_err(io::Error::other)?);
@@ -205,11 +215,11 @@ impl Store {
     }
 
     /// Runs a write and waits until it is durable.
-    async fn durable(write: impl FnOnce(Done)) -> io::Result<()> {
+    async fn write_durably(write: impl FnOnce(Done)) -> io::Result<()> {
         Self::written(write).await.map_err(io::Error::other)
     }
 
-    /// Like [`Self::durable`], with the log's own error.
+    /// Like [`Self::write_durably`], with the log's own error.
     pub(crate) async fn written(write: impl FnOnce(Done)) -> Result<(), LogError> {
         let (sender, receiver) = oneshot::channel();
         write(Box::new(move |result| {
@@ -222,7 +232,7 @@ impl Store {
     /// Passes a write to the log and does not wait for the disk. Otherwise openraft's core would
     /// stand still for a sync that nothing depends on. The log keeps its order, so later writes
     /// become durable only together with this one. If the disk fails later, the process ends.
-    fn queued(&self, write: impl FnOnce(Done)) -> io::Result<()> {
+    fn write_without_waiting(&self, write: impl FnOnce(Done)) -> io::Result<()> {
         let (sender, mut receiver) = oneshot::channel();
         write(Box::new(move |result| {
             // Usually fails, because nobody waits for the result.
@@ -236,7 +246,7 @@ impl Store {
 
     /// Drops the entries up to a position, unless they were dropped already.
     pub(super) fn purge_upto(&self, upto: log::Position) -> io::Result<()> {
-        self.queued(|done| self.log.purge(self.group, upto, done))
+        self.write_without_waiting(|done| self.log.purge(self.group, upto, done))
     }
 
     /// Saves a checkpoint; it is durable when this returns.
@@ -245,7 +255,7 @@ impl Store {
         checkpoint: &wire::StoredCheckpoint,
     ) -> io::Result<()> {
         let bytes = checkpoint.encode_to_vec().into();
-        Self::durable(|done| self.log.save_checkpoint(self.group, bytes, done)).await
+        Self::write_durably(|done| self.log.save_checkpoint(self.group, bytes, done)).await
     }
 
     /// Whether this replica has ever voted or followed.
@@ -318,13 +328,13 @@ impl RaftLogReader<TypeConfig> for Store {
         }
         match self.read(start, end, usize::MAX).await {
             Err(LogError::DamagedEntry { .. }) => {}
-            read => return Self::entries(read.map_err(io::Error::other)?),
+            read => return Self::decode_entries(read.map_err(io::Error::other)?),
         }
         let mut entries = Vec::new();
         for index in start..end {
             entries.extend(self.read_at_start(index).await.map_err(io::Error::other)?);
         }
-        Self::entries(entries)
+        Self::decode_entries(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -368,7 +378,7 @@ impl RaftLogReader<TypeConfig> for Store {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let read = self.read_present(start, end).await;
-        Self::entries(read.map_err(io::Error::other)?)
+        Self::decode_entries(read.map_err(io::Error::other)?)
     }
 }
 
@@ -389,7 +399,7 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = vote_to_wire(vote).encode_to_vec().into();
-        Self::durable(|done| self.log.save_vote(self.group, bytes, done)).await
+        Self::write_durably(|done| self.log.save_vote(self.group, bytes, done)).await
     }
 
     /// There is no `read_committed`, because openraft would then apply entries while it starts, and
@@ -432,7 +442,7 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let last = last_log_id.as_ref().map(types::position);
-        self.queued(|done| self.log.truncate_after(self.group, last, done))
+        self.write_without_waiting(|done| self.log.truncate_after(self.group, last, done))
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {

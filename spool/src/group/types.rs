@@ -1,4 +1,8 @@
 //! openraft's types as this crate uses them, and their formats on the wire and on disk.
+//!
+//! The payload of an entry is one byte for its kind, followed by the proposal or the membership.
+//! Everything else is converted to the protobuf messages in `wire`, which serve for both the
+//! network and the disk. So no format depends on openraft's own serialisation.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -145,6 +149,7 @@ pub(crate) fn proposal_of(bytes: &Bytes) -> Option<Bytes> {
 }
 
 pub(crate) fn log_id(position: Position) -> LogId {
+    // A log id keeps only the term, so the node does not matter.
     let leader_id = leader_id_std::LeaderId { term: position.term, voted_for: 0_u64 };
     let leader_id = openraft::vote::RaftLeaderId::to_committed(&leader_id);
     LogId { leader_id, index: position.index }

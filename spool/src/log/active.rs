@@ -1,5 +1,9 @@
 //! The segment that is being written: its flushes, its seal, and the beginning of the next one
 //! (docs/internals/log-format.md §3, §4).
+//!
+//! The writer collects records in a [`Frame`]. [`ActiveSegment::write`] adds the commit marker,
+//! writes the frame, and syncs. When the segment is full, its successor is made durable first, and
+//! only then is it sealed. So a seal proves that there must be a next segment.
 
 use std::{
     collections::VecDeque,
@@ -52,8 +56,11 @@ pub(super) struct Frame {
     check: u32,
 }
 
+/// A part of a frame.
 enum Piece {
+    /// A range of [`Frame::staged`].
     Staged(Range<usize>),
+    /// A long payload, which is not copied.
     Shared(Bytes),
 }
 

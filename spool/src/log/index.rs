@@ -1,9 +1,12 @@
 //! The index in memory: for each group, the state that callers see, and the durable records with
 //! their places.
 //!
-//! The two differ by the records that wait for the writer. Callers update the first part when they
-//! call; the writer updates the second after each sync. Only the second decides which segments are
-//! still needed.
+//! The two differ by the records that wait for the writer. A caller's method, such as
+//! [`Index::append`], changes the [`View`] and returns the record to write. After the sync, the
+//! writer applies that record to the [`Durable`] state with [`Index::place`]. Recovery does the same
+//! with the records on disk, and then derives the view from the result.
+//!
+//! Only the durable state decides which segments are still needed: those with a *live* entry.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -62,6 +65,7 @@ struct Durable {
     committed: Option<Position>,
     checkpoint: Option<Bytes>,
     purged: Option<Position>,
+    /// The place of each entry on disk.
     slots: Slots,
     /// First index of a group from which nothing was purged, according to the flag of its first
     /// entry.
@@ -81,6 +85,7 @@ struct View {
     /// Entries have the indexes `first..next`.
     first: u64,
     next: u64,
+    /// The newest entries, including all that are not on disk yet.
     recent: Recent,
 }
 
@@ -94,7 +99,9 @@ struct Group {
 #[derive(Default)]
 pub(super) struct Index {
     groups: BTreeMap<GroupId, Group>,
+    /// The segments by generation.
     segments: BTreeMap<u64, Segment>,
+    /// Numbers the appended entries of all groups, so that the cache can evict the oldest.
     ticket: Ticket,
 }
 
@@ -371,7 +378,7 @@ impl Index {
             Kind::Forget => std::mem::take(durable).slots.drop_from(0),
             Kind::Commit | Kind::Head | Kind::Release | Kind::Seal => Dropped::new(),
         };
-        self.release(&dropped);
+        self.subtract_live(&dropped);
         if record.kind == Kind::Forget {
             self.groups.retain(|id, g| *id != record.group || g.view.exists());
         }
@@ -520,7 +527,8 @@ impl Index {
         Ok(())
     }
 
-    fn release(&mut self, dropped: &Dropped) {
+    /// Takes dropped entries out of the live counts of their segments.
+    fn subtract_live(&mut self, dropped: &Dropped) {
         for (generation, entries) in dropped {
             if let Some(segment) = self.segments.get_mut(generation) {
                 segment.live = segment.live.saturating_sub(*entries);

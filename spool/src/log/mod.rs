@@ -7,6 +7,10 @@
 //! Each segment is a file with a number, its *generation*. A *flush* is a batch of records that is
 //! synced at once and ends with a commit marker. A segment begins with a *head*, which repeats the
 //! state of all groups, and ends with a *seal*. It is *released* when no group needs its entries.
+//!
+//! A write has two steps. The caller updates the index in memory and queues the records, so the
+//! change is visible at once. The writer thread then flushes the queue and calls each [`Done`].
+//! Writes become durable in the order in which they were queued.
 
 mod active;
 mod cache;
@@ -106,7 +110,7 @@ pub struct GroupState {
     pub checkpoint: Option<Bytes>,
 }
 
-/// New state of a group, for [`Log::succeed`].
+/// New state of a group, for [`Log::apply_atomically`].
 #[derive(Clone, Debug)]
 pub struct Succession {
     pub group: GroupId,
@@ -254,8 +258,8 @@ impl Log {
         let identity = identity::identity(&*disk, &options.dir);
         let inner = Inner { shared, identity, threads: Mutex::default(), driven: false };
         let log = Self { inner: Arc::new(inner) };
-        log.start("ppsw-log", || writer.run())?;
-        log.start("ppsw-spare", || spare.run())?;
+        log.spawn_thread("ppsw-log", || writer.run())?;
+        log.spawn_thread("ppsw-spare", || spare.run())?;
         Ok(log)
     }
 
@@ -273,7 +277,11 @@ impl Log {
         Ok((Self { inner: Arc::new(inner) }, Driver::new(writer, spare)))
     }
 
-    fn start(&self, name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), LogError> {
+    fn spawn_thread(
+        &self,
+        name: &str,
+        run: impl FnOnce() + Send + 'static,
+    ) -> Result<(), LogError> {
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(run)
@@ -557,6 +565,7 @@ impl Log {
 
         let shared = &*self.inner.shared;
         let mut state = shared.lock();
+        // A `Done` callback may write too, and the writer thread must not wait for itself.
         let on_writer = shared.thread.get() == Some(&std::thread::current().id());
         while state.failed.is_none() && state.queue.is_full() && !on_writer {
             state.has_blocked_caller = true;

@@ -1,4 +1,8 @@
 //! Reads entries from their segments, and handles damage (docs/internals/log-format.md §6).
+//!
+//! Files are read on the caller's thread, without the log's lock. A failed read is repeated a few
+//! times. If the bytes are still wrong, only that entry counts as damaged, and awaits repair. If
+//! the file cannot be read at all, the whole log ends.
 
 use std::{ops::Range, sync::atomic::Ordering};
 

@@ -1,4 +1,10 @@
 //! Records on disk (docs/internals/log-format.md §2). All numbers are little-endian.
+//!
+//! A record is a fixed header, a payload, and zeros up to a multiple of [`ALIGN`]. Its [`Kind`]
+//! decides what the fields `term` and `index` mean. Files are reused without being erased, so a
+//! record is valid only with the [`Stamp`] of its segment.
+//!
+//! This module encodes and parses records, and uses the checksum to correct a single flipped bit.
 
 use bytes::Bytes;
 
@@ -340,6 +346,7 @@ fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> 
 
         let has_copies = head[field::KIND] == Kind::Entry as u8 && !is_last_copy;
         let longest = if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
+        // Bits are counted from the end, so skipping those of the payload leaves the header.
         let first = if len <= longest { 0 } else { len * 8 };
         if let Some(from_end) = flipped::find(difference, first..(HEADER - field::LEN + len) * 8) {
             return Some((HEADER + len) * 8 - 1 - from_end);

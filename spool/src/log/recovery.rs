@@ -1,5 +1,12 @@
 //! Opens the log: reads and checks the files, and makes their content durable
 //! (docs/internals/log-format.md §5).
+//!
+//! 1. Find the *tail*, which is the last segment with a valid head. It names the oldest segment that
+//!    is still needed.
+//! 2. Check that no segment between the two is missing, and replay them all into the index. A closed
+//!    segment is not read if its index file (*sidecar*) is valid.
+//! 3. Write the last flush again and sync it, and erase what a torn flush has left behind it.
+//! 4. Finish the cleaning up that a crash may have interrupted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,6 +48,7 @@ pub(super) struct Recovered {
 struct Tail {
     image: Image,
     scan: Scan,
+    /// The oldest generation that is still needed.
     released: u64,
 }
 
@@ -86,7 +94,8 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
 
     tail.image.store_corrected(tail.scan.end)?;
 
-    let active = make_tail_durable(disk, dir, &tail, ends.get(&(last.wrapping_sub(1))).copied())?;
+    let previous_end = ends.get(&last.wrapping_sub(1)).copied();
+    let active = make_tail_durable(disk, dir, &tail, previous_end)?;
     for &generation in segments.range(..tail.released) {
         let len = file_len(disk, &dir.join(name(generation))).map_err(|e| disk_error(dir, &e))?;
         free.extend(recycle_segment(disk, dir, generation, len)?);
@@ -228,6 +237,8 @@ fn find_tail(
         let next = dir.join(name(image.generation + 1));
         return Err(damaged(&next, "the segment is missing, the one before says it was begun"));
     }
+
+    // The two kinds of record keep the oldest needed generation in different fields.
     let released = scan.records.iter().rev().find_map(|found| match found.parsed.kind {
         Kind::Release => Some(found.parsed.index),
         Kind::Head => Some(found.parsed.term),
@@ -315,7 +326,7 @@ fn make_tail_durable(
     disk: &dyn Disk,
     dir: &Path,
     tail: &Tail,
-    before: Option<u64>,
+    previous_end: Option<u64>,
 ) -> Result<ActiveSegment, LogError> {
     let Tail { image, scan, .. } = tail;
     let active = ActiveSegment {
@@ -337,7 +348,7 @@ fn make_tail_durable(
     disk.sync_dir(dir).map_err(|e| LogError::Disk(format!("syncing {}: {e}", dir.display())))?;
 
     if scan.flushes == 1
-        && let Some(end) = before
+        && let Some(end) = previous_end
     {
         seal_before(disk, dir, image.generation - 1, end)?;
     }

@@ -2,6 +2,10 @@
 //!
 //! Unlike `recovery`, this changes nothing, and continues past damage. A record counts if its own
 //! checksum is valid, even if its flush is incomplete.
+//!
+//! The segments are scanned from the oldest to the newest. After an invalid record, the scan tries
+//! every aligned offset until it finds a valid one, and reports the bytes in between as [`Damage`].
+//! Only the places of entries are kept in memory; their payloads are read again on demand.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +41,7 @@ pub(crate) struct SalvageReader {
     segments: BTreeMap<u64, Segment>,
     groups: BTreeMap<GroupId, Group>,
     damage: Vec<Damage>,
-    /// The oldest generation that was needed.
+    /// The oldest generation that was needed, or 0 until a record names it.
     released: u64,
 }
 
@@ -286,6 +290,7 @@ impl SalvageReader {
         }
     }
 
+    /// Reports the segments that should exist, but are not among `generations`.
     fn find_missing(&mut self, generations: &BTreeSet<u64>) {
         let Some((&first, &last)) = generations.first().zip(generations.last()) else { return };
         let needed = if self.released == 0 { first } else { self.released };

@@ -4,6 +4,10 @@
 //! opening: header, every flush with its marker, and seal. In the last segment it stops at the last
 //! synced flush. It repairs what this node can repair alone, and notes damaged entries, which the
 //! groups get from other nodes.
+//!
+//! When a check fails, the segment is first read again, up to [`LOG_READ_TRIES`] times in all. Then
+//! the fault is repaired or noted, and the check of the segment starts over. If neither is possible,
+//! the log ends as damaged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -111,6 +115,7 @@ pub(super) struct ScrubTarget {
     damaged: BTreeMap<u64, usize>,
 }
 
+/// How the end of a segment's records is found.
 enum End {
     /// The segment ends where the first record of the next one says, with a seal.
     Sealed { next: Arc<dyn DiskFile>, stamp: Stamp },
@@ -127,7 +132,7 @@ impl Scrub {
             }
             let now = self.clock.now();
             date = ScrubDate { basis: Basis::Completed, at: now };
-            self.remember(date);
+            self.store_date(date);
             // Written first, because a caller that sees the new status may end the process.
             self.shared.lock().scrub.status.completed = Some(now);
             metrics::gauge!("ppsw_log_scrub_completed_timestamp_seconds").set(now.0 as f64 / 1e3);
@@ -144,7 +149,7 @@ impl Scrub {
             let ago = self.period.mul_f64(rand::random());
             let at = UnixMs(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(now.0)));
             let date = ScrubDate { basis: Basis::Begun, at };
-            self.remember(date);
+            self.store_date(date);
             return date;
         };
         if found.basis == Basis::Completed {
@@ -156,7 +161,7 @@ impl Scrub {
     }
 
     /// Stores the date. Failures are only logged: the next scrub comes too early or too late.
-    fn remember(&self, date: ScrubDate) {
+    fn store_date(&self, date: ScrubDate) {
         if let Err(error) = date.write(&*self.shared.disk, &self.shared.dir) {
             tracing::warn!(%error, "cannot record the time of the last scrub");
         }
@@ -202,7 +207,7 @@ impl Scrub {
             let Some(generation) = self.shared.lock().index.segment_from(next) else {
                 break Ok(());
             };
-            if let Err(stop) = self.segment(generation) {
+            if let Err(stop) = self.scrub_segment(generation) {
                 break Err(stop);
             }
             next = generation + 1;
@@ -212,12 +217,13 @@ impl Scrub {
     }
 
     /// Checks one segment. Skips it if it is released meanwhile.
-    fn segment(&self, generation: u64) -> Result<(), Stop> {
+    fn scrub_segment(&self, generation: u64) -> Result<(), Stop> {
         let mut tries = 1;
         let mut repaired = BTreeSet::new();
         while let Some(target) = self.target(generation)? {
             let Err(stop) = self.check(&target) else { return Ok(()) };
             let Stop::Fault { generation: at, offset, fault } = stop else { return Err(stop) };
+            // The file may have been released and reused while it was read.
             if self.target(generation)?.is_none() {
                 return Ok(());
             }
@@ -315,18 +321,19 @@ impl Scrub {
         }))
     }
 
+    /// Reads a segment once, up to its first fault.
     pub(super) fn check(&self, target: &ScrubTarget) -> Result<(), Stop> {
         let ScrubTarget { file, stamp, end, damaged } = target;
         let mut check = SegmentCheck::new(self, &**file, *stamp);
-        check.header()?;
+        check.check_header()?;
         match end {
-            End::Synced(end) => check.flushes(*end, damaged),
+            End::Synced(end) => check.check_flushes(*end, damaged),
             End::Sealed { next, stamp } => {
                 // The next segment is checked later. Here only its head is needed, to find the end
                 // of this one.
                 let head = SegmentCheck::new(self, &**next, *stamp).head()?;
-                check.flushes(head.index, damaged)?;
-                check.seal()
+                check.check_flushes(head.index, damaged)?;
+                check.check_seal()
             }
         }
     }
@@ -365,7 +372,9 @@ struct SegmentCheck<'a> {
     at: u64,
     /// Do not read beyond this offset.
     limit: u64,
+    /// The part of the file that was read last.
     window: Vec<u8>,
+    /// Offset of `window` in the file.
     window_at: u64,
 }
 
@@ -375,7 +384,7 @@ impl<'a> SegmentCheck<'a> {
         Self { scrub, file, stamp, at, limit: at, window: Vec::new(), window_at: 0 }
     }
 
-    fn header(&mut self) -> Result<(), Stop> {
+    fn check_header(&mut self) -> Result<(), Stop> {
         let mut bytes = [0; SEGMENT_HEADER];
         self.at = 0;
         self.read(&mut bytes)?;
@@ -390,12 +399,12 @@ impl<'a> SegmentCheck<'a> {
     /// Reads the segment's first record.
     fn head(&mut self) -> Result<RecordHeader, Stop> {
         self.limit = self.at + padded(0) as u64;
-        let (parsed, _) = self.record()?;
+        let (parsed, _) = self.read_record()?;
         if parsed.kind == Kind::Head { Ok(parsed) } else { Err(self.wrong("it is no head")) }
     }
 
     /// Checks all flushes up to `end`, except for the entries that are known to be damaged.
-    fn flushes(&mut self, end: u64, damaged: &BTreeMap<u64, usize>) -> Result<(), Stop> {
+    fn check_flushes(&mut self, end: u64, damaged: &BTreeMap<u64, usize>) -> Result<(), Stop> {
         self.limit = end;
         let mut flush = FlushSummary::new(0, self.at);
         let mut is_whole = true;
@@ -407,7 +416,7 @@ impl<'a> SegmentCheck<'a> {
                 continue;
             }
 
-            let (parsed, bytes) = self.record()?;
+            let (parsed, bytes) = self.read_record()?;
             if parsed.kind != Kind::Commit {
                 flush.add(bytes);
                 self.at += padded(parsed.len) as u64;
@@ -432,9 +441,9 @@ impl<'a> SegmentCheck<'a> {
         }
     }
 
-    fn seal(&mut self) -> Result<(), Stop> {
+    fn check_seal(&mut self) -> Result<(), Stop> {
         self.limit = self.at + padded(0) as u64;
-        let (parsed, _) = self.record()?;
+        let (parsed, _) = self.read_record()?;
         if parsed.kind == Kind::Seal && parsed.index == self.at {
             return Ok(());
         }
@@ -442,10 +451,10 @@ impl<'a> SegmentCheck<'a> {
     }
 
     /// The record at the current offset, with its bytes.
-    fn record(&mut self) -> Result<(RecordHeader, &[u8]), Stop> {
-        let len = u32_at(self.bytes(HEADER)?, field::LEN) as usize;
+    fn read_record(&mut self) -> Result<(RecordHeader, &[u8]), Stop> {
+        let len = u32_at(self.peek(HEADER)?, field::LEN) as usize;
         // A longer record is invalid, and `parse` reports that without the payload.
-        let bytes = self.bytes(padded(len.min(LOG_RECORD_BYTES_MAX + ALIGN)))?.len();
+        let bytes = self.peek(padded(len.min(LOG_RECORD_BYTES_MAX + ALIGN)))?.len();
         let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
         let bytes = self.window.get(from..).and_then(|b| b.get(..bytes)).unwrap_or_default();
         match parse(self.stamp, bytes) {
@@ -461,7 +470,7 @@ impl<'a> SegmentCheck<'a> {
     }
 
     /// Returns `wanted` bytes at the current offset, or fewer if the limit comes first.
-    fn bytes(&mut self, wanted: usize) -> Result<&[u8], Stop> {
+    fn peek(&mut self, wanted: usize) -> Result<&[u8], Stop> {
         let left = self.limit.saturating_sub(self.at);
         let wanted = wanted.min(usize::try_from(left).unwrap_or(usize::MAX));
         let window_end = self.window_at + self.window.len() as u64;

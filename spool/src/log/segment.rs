@@ -1,5 +1,12 @@
 //! One segment file: its names, its header, and the scan of its flushes
 //! (docs/internals/log-format.md §1, §5).
+//!
+//! Recovery loads a file as an [`Image`], and collects its records in a [`Scan`], one whole flush
+//! at a time. What an invalid record means depends on whether its flush is known to be synced:
+//!
+//! - It is if the segment has a successor, or if a later flush follows. The record is then damaged.
+//!   A single flipped bit is corrected, an entry is noted for repair, and the rest is an error.
+//! - Otherwise, unless only one bit is wrong, a crash has torn the flush, and the log ends before it.
 
 use std::{
     collections::BTreeMap,
@@ -24,6 +31,12 @@ use crate::env::{Disk, DiskFile};
 pub(super) const SEGMENT_HEADER: usize = 64;
 
 const MAGIC: &[u8; 8] = b"ppswlog\n";
+
+// Offsets of the fields that follow the magic number in the header.
+const VERSION_AT: usize = 8;
+const SALT_AT: usize = 12;
+const GENERATION_AT: usize = 16;
+const PADDING_AT: usize = 24;
 
 /// Offset of the checksum over the rest of the header.
 const HEADER_CRC: usize = SEGMENT_HEADER - 4;
@@ -65,10 +78,10 @@ pub(super) const fn place(generation: u64, offset: u64) -> u64 {
 /// The header of a segment.
 pub(super) fn header(stamp: Stamp) -> [u8; SEGMENT_HEADER] {
     let mut head = [0; SEGMENT_HEADER];
-    head[..8].copy_from_slice(MAGIC);
-    head[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    head[12..16].copy_from_slice(&stamp.salt.to_le_bytes());
-    head[16..24].copy_from_slice(&stamp.generation.to_le_bytes());
+    head[..VERSION_AT].copy_from_slice(MAGIC);
+    head[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
+    head[SALT_AT..GENERATION_AT].copy_from_slice(&stamp.salt.to_le_bytes());
+    head[GENERATION_AT..PADDING_AT].copy_from_slice(&stamp.generation.to_le_bytes());
     let crc = crc32c::crc32c(&head[..HEADER_CRC]);
     head[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
     head
@@ -177,7 +190,7 @@ impl Image {
         while (scan.end as u64) < end {
             let start = scan.end;
             if let Err((at, fault)) = self.scan_flush(&mut scan) {
-                if self.can_skip(stamp, at, &fault) {
+                if self.correct_or_note(stamp, at, &fault) {
                     continue;
                 }
                 return Err(self.fault(at, fault));
@@ -215,7 +228,7 @@ impl Image {
             let Err((at, fault)) = self.scan_flush(&mut scan) else { continue };
             // A torn write never looks like a single wrong bit, so this flush was complete.
             let can_continue = match self.later_marker(Some(stamp), scan.end) {
-                Some(_) => self.can_skip(stamp, at, &fault),
+                Some(_) => self.correct_or_note(stamp, at, &fault),
                 None => self.correct(stamp, at, true),
             };
             if !can_continue {
@@ -284,12 +297,12 @@ impl Image {
             *head = right;
             self.corrected.push(0..SEGMENT_HEADER);
         }
-        let version = u32_at(head, 8);
+        let version = u32_at(head, VERSION_AT);
         if version != VERSION {
             let file = self.path.display().to_string();
             return Err(LogError::Version { file, found: version, supported: VERSION });
         }
-        let stamp = Stamp { salt: u32_at(head, 12), generation: u64_at(head, 16) };
+        let stamp = Stamp { salt: u32_at(head, SALT_AT), generation: u64_at(head, GENERATION_AT) };
         Ok(if stamp.generation == self.generation { Some(stamp) } else { None })
     }
 
@@ -362,7 +375,7 @@ impl Image {
 
     /// Corrects an invalid record, or marks it as an entry that other replicas may have. Returns
     /// whether the scan can go on. Only for flushes that were synced: a torn one has no such entry.
-    fn can_skip(&mut self, stamp: Stamp, at: usize, fault: &ParseError) -> bool {
+    fn correct_or_note(&mut self, stamp: Stamp, at: usize, fault: &ParseError) -> bool {
         if matches!(fault, ParseError::Unknown(_)) {
             return false;
         }

@@ -23,8 +23,27 @@ const VERSION: u32 = 1;
 /// generation and end, and the length of the records. The rest is zero.
 const FILE_HEADER: usize = 64;
 
+// Offsets of the fields that follow the magic number in the file's header.
+const VERSION_AT: usize = 8;
+const SALT_AT: usize = 12;
+const GENERATION_AT: usize = 16;
+const END_AT: usize = 24;
+const LENGTH_AT: usize = 32;
+const PADDING_AT: usize = 40;
+
 /// Length of a record's fields. The payload follows, except for entries.
 const RECORD: usize = 32;
+
+/// Offsets of a record's fields.
+mod field {
+    pub(super) const KIND: usize = 0;
+    pub(super) const FLAG: usize = 1;
+    pub(super) const GROUP: usize = 4;
+    pub(super) const TERM: usize = 8;
+    pub(super) const INDEX: usize = 16;
+    pub(super) const OFFSET: usize = 24;
+    pub(super) const LEN: usize = 28;
+}
 
 /// Length of the checksum at the end of the file.
 const CRC: usize = 4;
@@ -91,16 +110,16 @@ impl Builder {
         }
 
         let mut fields = [0; RECORD];
-        fields[0] = record.kind as u8;
-        fields[1] = u8::from(record.flag);
-        fields[4..8].copy_from_slice(&record.group.to_le_bytes());
-        fields[8..16].copy_from_slice(&record.term.to_le_bytes());
-        fields[16..24].copy_from_slice(&record.index.to_le_bytes());
+        fields[field::KIND] = record.kind as u8;
+        fields[field::FLAG] = u8::from(record.flag);
+        fields[field::GROUP..field::TERM].copy_from_slice(&record.group.to_le_bytes());
+        fields[field::TERM..field::INDEX].copy_from_slice(&record.term.to_le_bytes());
+        fields[field::INDEX..field::OFFSET].copy_from_slice(&record.index.to_le_bytes());
         // Segments and records are far shorter than 4 GiB.
         let offset = u32::try_from(offset).unwrap_or(u32::MAX);
         let len = u32::try_from(record.len).unwrap_or(u32::MAX);
-        fields[24..28].copy_from_slice(&offset.to_le_bytes());
-        fields[28..32].copy_from_slice(&len.to_le_bytes());
+        fields[field::OFFSET..field::LEN].copy_from_slice(&offset.to_le_bytes());
+        fields[field::LEN..].copy_from_slice(&len.to_le_bytes());
 
         self.records.extend_from_slice(&fields);
         self.records.extend_from_slice(payload);
@@ -114,12 +133,12 @@ impl Builder {
         }
         let path = dir.join(name(self.stamp.generation));
         let mut head = [0; FILE_HEADER];
-        head[..8].copy_from_slice(MAGIC);
-        head[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        head[12..16].copy_from_slice(&self.stamp.salt.to_le_bytes());
-        head[16..24].copy_from_slice(&self.stamp.generation.to_le_bytes());
-        head[24..32].copy_from_slice(&end.to_le_bytes());
-        head[32..40].copy_from_slice(&(self.records.len() as u64).to_le_bytes());
+        head[..VERSION_AT].copy_from_slice(MAGIC);
+        head[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
+        head[SALT_AT..GENERATION_AT].copy_from_slice(&self.stamp.salt.to_le_bytes());
+        head[GENERATION_AT..END_AT].copy_from_slice(&self.stamp.generation.to_le_bytes());
+        head[END_AT..LENGTH_AT].copy_from_slice(&end.to_le_bytes());
+        head[LENGTH_AT..PADDING_AT].copy_from_slice(&(self.records.len() as u64).to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head), &self.records).to_le_bytes();
 
         let written =
@@ -179,11 +198,11 @@ fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<Scan
     let (head, records) = content.split_at_checked(FILE_HEADER)?;
     let is_valid = u32::from_le_bytes(*crc) == crc32c::crc32c(content)
         && head.starts_with(MAGIC)
-        && u32_at(head, 8) == VERSION
-        && u32_at(head, 12) == stamp.salt
-        && u64_at(head, 16) == stamp.generation
-        && u64_at(head, 24) == end
-        && u64_at(head, 32) == records.len() as u64;
+        && u32_at(head, VERSION_AT) == VERSION
+        && u32_at(head, SALT_AT) == stamp.salt
+        && u64_at(head, GENERATION_AT) == stamp.generation
+        && u64_at(head, END_AT) == end
+        && u64_at(head, LENGTH_AT) == records.len() as u64;
     if is_valid { parse_records(records, end) } else { None }
 }
 
@@ -192,14 +211,14 @@ fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<ScannedRecord>> {
     while !bytes.is_empty() {
         let (fields, rest) = bytes.split_at_checked(RECORD)?;
         let parsed = RecordHeader {
-            kind: Kind::from_byte(fields[0])?,
-            flag: fields[1] != 0,
-            group: u32_at(fields, 4),
-            term: u64_at(fields, 8),
-            index: u64_at(fields, 16),
-            len: u32_at(fields, 28) as usize,
+            kind: Kind::from_byte(fields[field::KIND])?,
+            flag: fields[field::FLAG] != 0,
+            group: u32_at(fields, field::GROUP),
+            term: u64_at(fields, field::TERM),
+            index: u64_at(fields, field::INDEX),
+            len: u32_at(fields, field::LEN) as usize,
         };
-        let offset = u32_at(fields, 24) as usize;
+        let offset = u32_at(fields, field::OFFSET) as usize;
         if (offset + padded(parsed.len)) as u64 > end {
             return None;
         }

@@ -1,6 +1,9 @@
 //! Free space: measures it, prepares a spare file for the next segment, and deletes surplus free
 //! files (docs/internals/log-format.md §10).
 //!
+//! A *free file* is a released segment that waits for reuse. If there is none, a *spare* is
+//! allocated in advance, so that a full disk is noticed while the current segment still has room.
+//!
 //! This runs on its own thread, so that neither an allocation nor a hanging file system blocks the
 //! writer.
 
@@ -114,7 +117,8 @@ impl SpaceWatch {
     /// Waits for [`Self::wake`], for at most `time`.
     fn wait(&self, time: Duration) {
         let waited = self.wake.wait_timeout_while(self.lock(), time, |state| !state.woken);
-        waited.unwrap_or_else(PoisonError::into_inner).0.woken = false;
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.woken = false;
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
@@ -223,13 +227,13 @@ impl SpareMaker {
     /// Makes a spare if one is needed, continues to delete surplus free files, and measures.
     pub(super) fn maintain(&mut self) {
         let short = self.ensure_spare();
-        let deletion = self.deletion.take().or_else(|| self.surplus());
+        let deletion = self.deletion.take().or_else(|| self.take_surplus_file());
         self.deletion = deletion.and_then(|deletion| deletion.shorten(&*self.shared.disk));
         self.measure(short);
     }
 
     /// Takes a free file to delete, if there are too many.
-    fn surplus(&self) -> Option<Deletion> {
+    fn take_surplus_file(&self) -> Option<Deletion> {
         let max_bytes = self.shared.disk_space.lock().max_bytes?;
         // Without a margin, a log that is too long for a moment would delete files and then create
         // them again.
@@ -263,7 +267,7 @@ impl SpareMaker {
         if !wanted || self.shared.disk_space.has_spare() {
             return false;
         }
-        match self.make() {
+        match self.make_spare() {
             SpareResult::Ready(path) => {
                 self.has_warned = false;
                 self.shared.disk_space.lock().spare = Some(path);
@@ -274,7 +278,8 @@ impl SpareMaker {
         }
     }
 
-    fn make(&mut self) -> SpareResult {
+    /// Allocates and syncs a spare. Reuses that of an earlier process, if there is one.
+    fn make_spare(&mut self) -> SpareResult {
         let Shared { disk, dir, segment_bytes, .. } = &*self.shared;
         let leftover = self.leftover.take();
         // Check first: a failing allocation would take all free space for a moment, from other

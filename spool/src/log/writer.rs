@@ -1,5 +1,15 @@
 //! The writer thread: writes all queued records as one flush, syncs once, then reports to all
 //! callers.
+//!
+//! Records that arrive during a sync form the next flush (group commit). The writer also
+//!
+//! - *rotates* to a new segment when the next record does not fit;
+//! - *releases* the segments without live entries. It writes that down first, and only then makes
+//!   their files available for reuse;
+//! - *confirms* the last flush with an empty one when it is idle. Recovery can tell damage from a
+//!   torn write only in a flush that another one follows.
+//!
+//! A write to a full disk is repeated until there is space. Any other error ends the log.
 
 use std::{
     cell::Cell,
@@ -186,7 +196,7 @@ impl Shared {
     }
 
     /// Notes that the log is synced up to an offset of its newest segment.
-    fn reached(&self, state: &mut State, offset: u64) {
+    fn set_synced(&self, state: &mut State, offset: u64) {
         state.synced = offset;
         self.end.store(place(state.index.newest(), offset), Ordering::Release);
     }
@@ -205,7 +215,8 @@ impl Shared {
     /// Waits for `time`, or until the log is closed. Returns whether it is closed.
     pub(super) fn pause(&self, time: Duration) -> bool {
         let waited = self.closing.wait_timeout_while(self.lock(), time, |state| !state.closed);
-        waited.unwrap_or_else(PoisonError::into_inner).0.closed
+        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.closed
     }
 }
 
@@ -404,7 +415,7 @@ impl Writer {
             }
         }
         state.index.evict(self.cache_bytes);
-        self.shared.reached(&mut state, self.active.offset);
+        self.shared.set_synced(&mut state, self.active.offset);
         state.left_bytes = self.active.size.saturating_sub(self.active.offset);
         Ok(())
     }
@@ -449,7 +460,7 @@ impl Writer {
         {
             let mut state = self.shared.lock();
             state.index.begin(next.stamp, Arc::clone(&next.file), next.size);
-            self.shared.reached(&mut state, next.offset);
+            self.shared.set_synced(&mut state, next.offset);
         }
         let begun = sidecar::Builder::begin(next.stamp, released, self.active.offset, &records);
         let full = std::mem::replace(&mut self.sidecar, begun);
@@ -488,7 +499,8 @@ impl Writer {
     pub(super) fn report(&self) {
         let mut state = self.shared.lock();
         state.left_bytes = self.active.size.saturating_sub(self.active.offset);
-        metrics::gauge!("ppsw_log_segments").set(state.index.usage().0 as f64);
+        let (segments, _) = state.index.usage();
+        metrics::gauge!("ppsw_log_segments").set(segments as f64);
         drop(state);
         // The need for a spare may have changed.
         self.shared.disk_space.wake();
@@ -533,6 +545,7 @@ pub(super) fn recycle_segment(
 /// One wait for space on a full disk. The pauses between tries grow.
 struct SpaceBackoff<'a> {
     shared: &'a Shared,
+    /// The next pause. While it is still the shortest one, there has been no wait.
     next: Cell<Duration>,
 }
 

@@ -3,6 +3,10 @@
 //!
 //! The entry with which a message is rewritten is a `Carry`, and to *carry* a message means to
 //! rewrite it. A message *pins* the log from the oldest entry that it needs.
+//!
+//! A rewrite copies the body first, and then proposes the `Carry` with the current state of the
+//! message. Deliveries go on meanwhile. If the message changes before the `Carry` is applied, every
+//! replica refuses it, and a later round tries again.
 
 use std::{
     collections::VecDeque,
@@ -157,6 +161,7 @@ async fn carry_upto(replica: &Arc<Replica>, upto: u64, rate: &RateLimit) -> Resu
         .await
 }
 
+/// Rewrites a message if it still pins the log up to `upto`. Only a failed proposal is an error.
 async fn carry_one(
     replica: &Arc<Replica>,
     id: MessageId,

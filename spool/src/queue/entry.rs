@@ -1,5 +1,9 @@
 //! The log entries of a partition: conversion between our types and bytes.
 //!
+//! [`decode`] turns an entry into a [`Change`]. Each function that is named after a kind of entry,
+//! such as [`accept`], encodes one. A typical message has an `Accept`, preceded by chunks if it is
+//! large, and then a `Begin` and an `Outcome` for each delivery attempt.
+//!
 //! Each entry is written with the lowest format version that can express it, so that nodes of older
 //! releases can read as much as possible during a rolling upgrade.
 
@@ -59,20 +63,35 @@ const CHECKPOINT_VERSION: u32 = 2;
 /// A decoded entry. It contains only the length of a body: the bytes stay in the log.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
+    /// A part of the body of a large message.
     Chunk { id: MessageId, number: u32, bytes: u64 },
+    /// A part of the recipients of a `Carry` that is too long for one entry.
     RecordChunk { id: MessageId, number: u32, data: Bytes },
+    /// Adds a message to the queue.
     Accept { id: MessageId, envelope: Envelope, body: NewBody },
+    /// Discards the pending chunks of a message and, unless `upload_only`, the untried message.
     Abort { id: MessageId, upload_only: bool },
+    /// The results of a delivery attempt.
     Outcome(AttemptOutcome),
+    /// Adds the recipients to which an address expands.
     Expand(Expand),
+    /// Stops attempts for a message.
     Hold { id: MessageId, quarantine: Option<Quarantine> },
+    /// Ends a hold.
     Release { id: MessageId, due: Option<UnixMs> },
+    /// Sets the due time of some addresses, or of all if none is listed.
     Wake { id: MessageId, addresses: Vec<FinalAddress>, due: UnixMs },
+    /// Redirects a recipient to another address.
     Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
+    /// Rewrites a message as it was after the entry `made_at`, so that its old entries can go.
     Carry { id: MessageId, made_at: u64, record: Record, rest: Option<RecordChunks>, body: NewBody },
+    /// Announces a planned change of leader.
     Handover { to: NodeId },
+    /// Declares that no later entry depends on those up to `upto`.
     Settle { upto: u64 },
+    /// Marks messages as having an attempt in progress.
     Begin { ids: Vec<MessageId> },
+    /// Adds a message that was salvaged from another cluster.
     Import { id: MessageId, former: FormerId, at: UnixMs, record: Record, body: NewBody },
 }
 
@@ -247,7 +266,10 @@ fn is_id(stored: Option<pb::MessageId>, id: MessageId) -> bool {
 pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes, FormatError> {
     use pb::spool_entry::Kind;
     let found = match part {
-        Part::Whole => contents_of(payload, id)?.1,
+        Part::Whole => {
+            let (_, inline_body) = contents_of(payload, id)?;
+            inline_body
+        }
         Part::Chunk(number) => match pb::SpoolEntry::decode(payload)?.kind {
             Some(Kind::Chunk(e)) if e.number == number && !e.of_record && is_id(e.message, id) => {
                 Some(e.data)
@@ -515,6 +537,7 @@ pub(super) fn checkpoint_state(
     pb::CheckpointState { version, highest, imports }.encode_to_vec().into()
 }
 
+/// Reverses [`checkpoint_state`].
 pub(super) fn read_checkpoint_state(
     state: &Bytes,
 ) -> Result<(Vec<MessageId>, Vec<pb::Imported>), EntryError> {
@@ -558,6 +581,7 @@ fn required_version(kind: &pb::spool_entry::Kind) -> u32 {
     let envelope = envelope.or_else(|| record.and_then(|record| record.envelope.as_ref()));
     let requires_tls = envelope.is_some_and(|envelope| envelope.tls() == pb::TlsDemand::Required);
 
+    // The arms go from the highest version to the lowest, because the first match wins.
     match kind {
         Kind::Wake(_) => WAITS_VERSION,
         Kind::Outcome(e) if has_waits(e) => WAITS_VERSION,

@@ -5,6 +5,9 @@
 //! The *window* holds the recent entries on which a decision may depend. A *start* is an index
 //! after which a replay begins. A `Settle` entry shortens the window, so that the log of an idle
 //! partition can be trimmed.
+//!
+//! For example, an `Accept` is refused if an `Abort` of its message came first. A replay that began
+//! between the two would accept the message, so [`History::start`] never chooses such an index.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -42,6 +45,7 @@ struct Settled {
 /// Entries about one message in the window.
 #[derive(Clone, Copy, Debug)]
 struct Touched {
+    /// The last entry about the message.
     last: u64,
     /// The last abort of the message.
     ended: Option<u64>,
@@ -116,6 +120,7 @@ impl History {
         self.settled.filter(|settled| made_at < settled.upto).map(|settled| settled.at)
     }
 
+    /// Removes the entries up to `last` from the window.
     fn drop_to(&mut self, last: u64) {
         while let Some(&(old, id)) = self.window.front() {
             if old > last {
@@ -146,6 +151,7 @@ impl History {
         self.entry(index, id).made = Some(index);
     }
 
+    /// Adds an entry to the window, and returns what is known about its message.
     fn entry(&mut self, index: u64, id: MessageId) -> &mut Touched {
         self.window.push_back((index, Some(id)));
         let new = Touched { last: index, ended: None, made: None };

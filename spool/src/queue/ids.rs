@@ -1,4 +1,7 @@
 //! Creates message ids.
+//!
+//! An id consists of the time in seconds, a counter, and the number of the node. So nodes need not
+//! coordinate, and ids sort roughly by the time of arrival.
 
 use std::sync::Mutex;
 
@@ -22,7 +25,9 @@ const AHEAD_MAX: u64 = 3_600;
 /// ids are not continued.
 #[derive(Debug)]
 pub(super) struct IdGenerator {
+    /// The number of this node, unless it is too large for ids.
     node: Option<u16>,
+    /// The random number of this start of the process.
     start: u64,
     last: Mutex<Sequence>,
 }
@@ -81,11 +86,12 @@ impl IdGenerator {
             last.number = 0;
         }
 
-        let counter = self.start(&last) << NUMBER_BITS | last.number;
+        let counter = self.counter_prefix(&last) << NUMBER_BITS | last.number;
         Some(MessageId { second: last.second, counter, node })
     }
 
-    fn start(&self, last: &Sequence) -> u64 {
+    /// The upper part of the counter in the current sequence.
+    fn counter_prefix(&self, last: &Sequence) -> u64 {
         (self.start + last.resets) & ((1 << START_BITS) - 1)
     }
 
@@ -95,7 +101,7 @@ impl IdGenerator {
             return;
         }
         let mut last = self.last.locked();
-        if id.counter >> NUMBER_BITS != self.start(&last) {
+        if id.counter >> NUMBER_BITS != self.counter_prefix(&last) {
             last.floor = last.floor.max(id.second.saturating_add(1));
         }
     }

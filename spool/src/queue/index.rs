@@ -6,6 +6,10 @@
 //! An *upload* is a message that has chunks in the log, but is not accepted yet. The *pin* of
 //! a message or upload is the oldest entry that it needs. The *grace* is the time for which a new
 //! leader holds back the messages that its predecessor may still be delivering.
+//!
+//! Each message is stored once, encoded in a [`Slot`]. The due times, pins, holds and totals are
+//! derived from the slots, and [`Index::add`], [`Index::replace`] and [`Index::remove`] keep them in
+//! step. The rules for each kind of entry are in [`apply`].
 
 mod apply;
 mod backlog;
@@ -60,6 +64,7 @@ use crate::group::Position;
 /// The queue after a certain entry of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
+    /// Index of the last applied entry.
     applied: Option<u64>,
     /// Term of the last applied entry.
     term: u64,
@@ -71,17 +76,23 @@ pub(super) struct Index {
     /// Messages that have an attempt without an outcome; the same as the flags in their slots.
     begun: BTreeSet<Key>,
     grace: Grace,
+    /// Messages that the deliverer has taken.
     loans: Loans,
+    /// Counts the due messages that nobody has tried yet.
     backlog: Backlog,
     /// Index of the oldest record of every message and upload.
     pins: Pins,
+    /// The recent entries on which the treatment of later ones depends.
     history: History,
+    /// Approximate size of the log, by index.
     volume: Volume,
+    /// Total size of all messages.
     bytes: u64,
     /// Approximate size of the log entries that the messages need.
     live: u64,
     /// Messages on hold.
     held: BTreeSet<Key>,
+    /// The held messages again, by who may release them.
     holds: Holds,
     totals: Totals,
     /// Highest id seen from each node.
@@ -252,6 +263,7 @@ impl Index {
         Key::of(id).is_some_and(|key| self.begun.contains(&key))
     }
 
+    /// Whether any message has an attempt without an outcome.
     pub(super) fn has_marks(&self) -> bool {
         !self.begun.is_empty()
     }
@@ -384,6 +396,7 @@ impl Index {
         self.head(id)?.due_entry(Key::of(id)?)
     }
 
+    /// Decodes a message.
     fn open(&self, id: MessageId) -> Option<(Head, QueuedMessage)> {
         self.messages.get(&Key::of(id)?)?.open(id)
     }
@@ -396,6 +409,7 @@ impl Index {
         self.add(key, &head, Slot::new(&head, message));
     }
 
+    /// Stores an encoded message, and enters it in everything that is derived from the messages.
     fn add(&mut self, key: Key, head: &Head, slot: Slot) {
         self.bytes += head.size;
         self.live += slot.weight(head);

@@ -1,5 +1,11 @@
 //! The state machine of a partition, as its Raft group sees it: the index, the leadership and the
 //! metrics.
+//!
+//! On every replica, [`QueueMachine`] decodes each committed entry and applies it to the [`Index`].
+//! The leader then notifies its watchers, and a follower reports the change to the [`Observer`].
+//!
+//! At a start, the spool *offers* the machine a local checkpoint, which is a saved copy of the index.
+//! The group *recalls* it if it fits the log. Otherwise the index is rebuilt from the entries.
 
 use std::{
     sync::{
@@ -47,6 +53,7 @@ pub(super) struct QueueMachine {
     change: watch::Sender<QueueChange>,
     /// Counts the changes of leadership in all partitions of the node.
     elections: watch::Sender<u64>,
+    /// Wakes the partition's upkeep task.
     upkeep: Notify,
     gauges: Gauges,
 }
@@ -214,6 +221,8 @@ impl QueueMachine {
         self.gauges.bytes.set(summary.bytes as f64);
     }
 
+    /// Takes the queue over. Unless the former leader has handed it over, that node may still be
+    /// delivering, so messages with an attempt in progress wait for the takeover grace.
     fn begin_leading(&self, state: &mut State, term: u64) {
         state.index.end_loans();
         let planned = state
@@ -278,7 +287,7 @@ impl Machine for QueueMachine {
                 // A follower's queue concerns nobody until it leads.
                 if leading {
                     self.publish(state);
-                    count(effects);
+                    count_effects(effects);
                 }
                 Reply::Done
             }
@@ -297,6 +306,7 @@ impl Machine for QueueMachine {
     fn checkpoint(&self, applied: Position) -> Checkpoint {
         let mut state = self.lock();
         let upto = state.index.checkpoint(applied.index);
+        // This is 0, unless a test has enabled the deliberate bug that purges one entry too many.
         let late = u64::from(faults::active(Fault::TruncateEarly));
         let upto = upto.map(|upto| upto.saturating_add(late).min(applied.index));
         let imports = upto.map(|upto| state.index.checkpoint_imports(upto)).unwrap_or_default();
@@ -390,7 +400,7 @@ pub fn accepted_total() -> u64 {
     ACCEPTED.load(Ordering::Relaxed)
 }
 
-fn count(effects: Effects) {
+fn count_effects(effects: Effects) {
     if effects.accepted > 0 {
         counter!("ppsw_messages_accepted_total").increment(effects.accepted);
         ACCEPTED.fetch_add(effects.accepted, Ordering::Relaxed);

@@ -1,4 +1,12 @@
 //! A queued message as plain data, shared by the SMTP server, the deliverer and operators.
+//!
+//! A [`QueuedMessage`] has one [`RecipientEntry`] for each recipient, which others refer to by its
+//! position. A recipient is *open* until it is delivered or has failed for good. Aliases may lead
+//! it to several addresses, and an *expansion* ([`Expand`]) stores such addresses as recipients of
+//! their own.
+//!
+//! A delivery attempt yields an [`AttemptOutcome`]. It has an [`AddressOutcome`] for each address
+//! that was tried, and the messages that are [`Created`] as a result, such as bounces.
 
 use std::{
     any::Any,
@@ -234,7 +242,8 @@ pub struct AttemptOutcome {
     pub obsolete: Vec<FinalAddress>,
 }
 
-/// A message that is made from another one. It enters the queue with the [`AttemptOutcome`] that lists it.
+/// A message that is made from another one. It enters the queue with the [`AttemptOutcome`] that
+/// lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
     pub id: MessageId,

@@ -1,4 +1,8 @@
 //! Records the outcome of an attempt, in several entries if one is not enough.
+//!
+//! After a timeout, the deliverer cannot know whether its entry was committed, so it records the
+//! outcome again. A repetition must therefore create no second bounce, and must count as a success
+//! even if the queue refuses it.
 
 use std::{
     borrow::{Borrow, Cow},
@@ -56,23 +60,23 @@ impl Replica {
             shared = outcome.with_shared_due_times();
             &shared
         };
-        let whole = self.guarded(outcome);
+        let whole = self.make_repeatable(outcome);
         let payload = entry::outcome(&whole);
         if payload.len() <= ENTRY_BYTES_MAX {
             let reply = self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await?;
-            return self.check(&whole, reply);
+            return self.check_reply(&whole, reply);
         }
 
         for part in parts_of(whole.into_owned()) {
-            let part = self.guarded(&part);
+            let part = self.make_repeatable(&part);
             let reply = self.propose(entry::outcome(&part), deadline).await?;
-            self.check(&part, reply)?;
+            self.check_reply(&part, reply)?;
         }
         Ok(())
     }
 
     /// Makes sure that a repetition of the outcome creates no messages, whatever their ids.
-    fn guarded<'a>(&self, outcome: &'a AttemptOutcome) -> Cow<'a, AttemptOutcome> {
+    fn make_repeatable<'a>(&self, outcome: &'a AttemptOutcome) -> Cow<'a, AttemptOutcome> {
         if outcome.creates.is_empty() {
             return Cow::Borrowed(outcome);
         }
@@ -89,7 +93,7 @@ impl Replica {
     }
 
     /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
-    fn check(&self, outcome: &AttemptOutcome, reply: Reply) -> Result<(), RecordError> {
+    fn check_reply(&self, outcome: &AttemptOutcome, reply: Reply) -> Result<(), RecordError> {
         let Reply::Refused(why) = reply else { return Ok(()) };
         let is_needed =
             self.get(outcome.message).is_some_and(|message| !is_superseded(outcome, &message));
@@ -169,8 +173,11 @@ fn parts_of(outcome: AttemptOutcome) -> Vec<AttemptOutcome> {
 
 /// The parts of an outcome while it is being split.
 struct Parts {
+    /// The parts that are full.
     done: Vec<AttemptOutcome>,
+    /// The part that is being filled.
     last: AttemptOutcome,
+    /// The template for a new part.
     empty: AttemptOutcome,
     /// Size of what `last` contains.
     bytes: usize,

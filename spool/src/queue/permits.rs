@@ -1,6 +1,9 @@
 //! Permits for chunks of large messages that are not yet committed. In every queue, from the
 //! batches to the disks of all replicas, small messages wait behind these chunks. So there are
 //! fewer permits while small messages arrive, and very few if many long uploads compete with them.
+//!
+//! The semaphore has a fixed size. The limit is lowered by charging each chunk a multiple of its
+//! length, which depends on the current [`Pace`].
 
 use std::{
     sync::{Arc, Mutex},
@@ -104,15 +107,14 @@ impl ChunkPermits {
 
     fn pace(&self) -> Pace {
         let last = *self.short_at.locked();
-        if last.is_none_or(|at| {
-            self.clock.instant().saturating_duration_since(at) >= SHORT_MESSAGE_WINDOW
-        }) {
-            Pace::Free
-        } else if Arc::strong_count(&self.long_uploads.0) - 1 < LONG_UPLOADS_THROTTLED {
-            Pace::Shared
-        } else {
-            Pace::Throttled
+        let silence = last.map(|at| self.clock.instant().saturating_duration_since(at));
+        if silence.is_none_or(|silence| silence >= SHORT_MESSAGE_WINDOW) {
+            return Pace::Free;
         }
+
+        // One of the references is our own.
+        let long_uploads = Arc::strong_count(&self.long_uploads.0) - 1;
+        if long_uploads < LONG_UPLOADS_THROTTLED { Pace::Shared } else { Pace::Throttled }
     }
 }
 

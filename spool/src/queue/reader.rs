@@ -1,4 +1,8 @@
 //! Reads the bytes of a message from the log.
+//!
+//! The header fields that we have added are in the entry with the envelope. The body is either in
+//! that entry too, or in chunks. A reader does not keep these entries from being purged: if
+//! compaction moves the message meanwhile, the reader looks it up again and continues there.
 
 use std::sync::Arc;
 
@@ -75,6 +79,7 @@ impl BodyReader {
         self.find(|index, id| index.get(id).zip(index.record_of(id)))
     }
 
+    /// Runs a query for this message on the index that contains it.
     fn find<T>(&self, find: impl FnOnce(&Index, MessageId) -> Option<T>) -> Option<T> {
         match &self.copy {
             Some(copy) => find(&copy.index, self.id),
@@ -124,12 +129,13 @@ impl BodyReader {
             return Ok(Some(body));
         }
 
-        let Some((index, part)) = self.piece() else { return Ok(None) };
+        let Some((index, part)) = self.next_part() else { return Ok(None) };
         let bytes = match self.replica.raft.read(index).await {
             Ok(payload) => self.extract(index, payload, part)?,
             // The message was rewritten meanwhile: the same parts have other indexes.
             Err(LogError::Missing { .. }) if self.relocate_body(index) => {
-                let (index, part) = self.piece().ok_or_else(|| self.misuse(index, "no piece"))?;
+                let (index, part) =
+                    self.next_part().ok_or_else(|| self.misuse(index, "no piece"))?;
                 let payload = self.replica.raft.read(index).await?;
                 self.extract(index, payload, part)?
             }
@@ -140,7 +146,7 @@ impl BodyReader {
     }
 
     /// Place of the next part.
-    fn piece(&self) -> Option<(u64, Part)> {
+    fn next_part(&self) -> Option<(u64, Part)> {
         match &self.body {
             Body::Inline { index } if self.parts_read == 0 => Some((*index, Part::Whole)),
             Body::Inline { .. } => None,
@@ -163,7 +169,7 @@ impl BodyReader {
     fn relocate_body(&mut self, index: u64) -> bool {
         let Some((message, _)) = self.look_up() else { return false };
         self.body = message.body.clone();
-        self.piece().is_some_and(|(now, _)| now != index)
+        self.next_part().is_some_and(|(now, _)| now != index)
     }
 
     fn extract(&self, index: u64, payload: Bytes, part: Part) -> Result<Bytes, LogError> {

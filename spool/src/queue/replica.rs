@@ -1,4 +1,10 @@
 //! One replica of a partition: its queue, and the messages that are being written here.
+//!
+//! Queries read the local index. Changes, such as [`Replica::hold`], are proposed to the Raft group,
+//! and take effect when their entry is applied.
+//!
+//! The deliverer *borrows* due messages with [`Replica::lend`], and gives them back afterwards.
+//! Before a planned change of leader, the replica is *quiesced*, so that no new attempt begins.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -31,15 +37,19 @@ pub struct Replica {
     pub(super) machine: Arc<QueueMachine>,
     pub(super) raft: Arc<dyn Proposals>,
     pub(super) clock: Arc<dyn Clock>,
+    /// Attempt marks that wait to be written.
     pub(super) marks: Marks,
     /// Permits for chunks that are not yet committed.
     pub(super) permits: ChunkPermits,
+    /// A cached copy of the queue that includes the entries not known to be committed.
     pub(super) copy: LastCopy,
+    /// Returns the highest format of entries that all nodes can read.
     entry_version: EntryVersion,
     witness: bool,
     sessions: Mutex<Sessions>,
 }
 
+/// The state of a replica that is not replicated.
 #[derive(Debug, Default)]
 struct Sessions {
     /// Messages that are being written.
@@ -419,6 +429,7 @@ impl Replica {
         self.sessions().pending_aborts.iter().copied().collect()
     }
 
+    /// Notes that the abort of a message is no longer pending.
     pub(super) fn aborted(&self, id: MessageId) {
         self.sessions().pending_aborts.remove(&id);
     }

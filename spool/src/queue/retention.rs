@@ -1,5 +1,10 @@
 //! Limits the length of this node's log, and reports what pins it (docs/internals/spool.md,
 //! "Retention").
+//!
+//! All groups share the log, so one old entry *pins* its segment and all later ones. The log may
+//! grow to twice the size of the queued mail, or to a configured floor if that is more. Beyond that
+//! *bound*, each group with entries in the oldest segments takes a checkpoint. If messages still
+//! need those entries, its leader is asked to rewrite them ([`super::carry`]).
 
 use std::sync::Weak;
 
@@ -82,7 +87,7 @@ impl Spool {
         let retention = log.retention();
         let live_bytes = self.live_bytes();
         let mut kept: Vec<PinnedRange> =
-            retention.holds.iter().map(|hold| self.kept(*hold, &retention)).collect();
+            retention.holds.iter().map(|hold| self.pinned_range(*hold, &retention)).collect();
         kept.sort_by_key(|kept| (std::cmp::Reverse(kept.segments), kept.group));
         LogReport { usage, live_bytes, bound_bytes: self.bound_bytes(live_bytes), kept }
     }
@@ -107,14 +112,14 @@ impl Spool {
         let Some(needed) = first_needed(&retention, bound) else { return false };
         for hold in retention.holds.iter().filter(|hold| hold.generation < needed) {
             let Some(upto) = self.groups().log().last_before(hold.group, needed) else { continue };
-            self.release(*hold, upto).await;
+            self.trim_group(*hold, upto).await;
         }
         true
     }
 
     /// Lets a group free its entries up to `upto`, as far as it can, and asks its leader for the
     /// rest.
-    async fn release(&self, hold: Hold, upto: u64) {
+    async fn trim_group(&self, hold: Hold, upto: u64) {
         let Some(group) = self.groups().get(hold.group) else { return };
         if let Err(error) = group.finish_purge() {
             warn!(group = hold.group, "the log is too long and was not trimmed: {error}");
@@ -147,13 +152,14 @@ impl Spool {
         self.partitions().iter().map(Partition::live_bytes).sum()
     }
 
-    fn kept(&self, hold: Hold, retention: &Retention) -> PinnedRange {
+    fn pinned_range(&self, hold: Hold, retention: &Retention) -> PinnedRange {
         let (segments, bytes) = kept_segments(hold, retention);
-        let reason = self.reason(hold);
+        let reason = self.pin_reason(hold);
         PinnedRange { group: hold.group, first: hold.first, segments, bytes, reason }
     }
 
-    fn reason(&self, hold: Hold) -> PinReason {
+    /// Finds out why a group still has its oldest entry.
+    fn pin_reason(&self, hold: Hold) -> PinReason {
         let Some(partition) = self.get(hold.group) else { return PinReason::Other };
         if let Some(reason) = voter_that_lags(&partition.group(), hold.first) {
             return reason;

@@ -1,4 +1,8 @@
 //! The partitions of a node, and the choice of a partition for each new message.
+//!
+//! A *partition* is a part of the cluster's queue with a Raft group of its own. A node stores new
+//! mail only in a partition that it leads, and only while it has the lease and a majority has disk
+//! space. It prefers its *home* partition, which has the same number as the node.
 
 use std::{
     collections::BTreeMap,
@@ -69,6 +73,7 @@ pub(super) struct Inner {
     clock: Arc<dyn Clock>,
     takeover_grace: Duration,
     ids: Arc<IdGenerator>,
+    /// Counts the changes of leadership in all partitions, which wakes [`Spool::begin`].
     elections: watch::Sender<u64>,
     checkpoints: Option<Checkpoints>,
     observer: Option<Arc<dyn Observer>>,
@@ -77,6 +82,7 @@ pub(super) struct Inner {
     partitions: Mutex<BTreeMap<PartitionId, Partition>>,
     /// Locked while a partition is opened or closed.
     changing: tokio::sync::Mutex<()>,
+    /// See [`Spool::set_log_floor`].
     log_floor: AtomicU64,
     last_usable: LastUsable,
     /// Tasks that limit the length of the log and measure outages. They start with the first
@@ -153,6 +159,7 @@ impl Spool {
         let continued = self.offer_checkpoint(&machine).await;
         let group = inner.groups.open(id, Arc::clone(&machine) as Arc<dyn Machine>).await?;
         if let Some(checkpoints) = &inner.checkpoints {
+            // The old file is continued only if the group has accepted its content.
             let continued = continued.filter(|_| machine.has_recalled());
             let noting = group.clone();
             let note = Box::new(move |at| noting.note(at));
@@ -281,6 +288,7 @@ impl Spool {
         }
     }
 
+    /// Begins a message in the best partition that can take it now.
     fn try_begin(&self) -> Result<MessageWriter, AcceptError> {
         let inner = &self.inner;
         let mut led: Vec<_> =
@@ -359,7 +367,7 @@ impl Spool {
         self.partitions().iter().filter(|p| p.accepts_messages()).map(Partition::group).collect()
     }
 
-    /// Returns a new message id, for a message that an [`super::Outcome`] creates. `None` if the
+    /// Returns a new id, for a message that an [`super::AttemptOutcome`] creates. `None` if the
     /// node's number is too large for ids.
     pub fn new_id(&self) -> Option<ppsw_base::MessageId> {
         self.inner.ids.next(self.inner.clock.now())

@@ -173,6 +173,7 @@ impl RecipientEntry {
         self.reason = result.reason;
     }
 
+    /// Notes that an address was delivered, or has failed for good.
     fn note_end(&mut self, result: &AddressOutcome) {
         self.done.insert(result.address.clone());
         if result.verdict == AddressStatus::Failed {
@@ -210,6 +211,7 @@ impl RecipientEntry {
             return;
         }
 
+        // The results concern the whole recipient, so its own fields replace any waits.
         self.waits.clear();
         // The remaining addresses inherit this count, so a delivery to another address must not
         // raise it.
@@ -233,6 +235,7 @@ impl RecipientEntry {
         self.next_due = due.unwrap_or(self.next_due);
     }
 
+    /// Closes the recipient, and drops the state that only further attempts would need.
     fn finish(&mut self) {
         let own = &self.recipient.address;
         self.state =

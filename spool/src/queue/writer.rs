@@ -1,4 +1,11 @@
 //! Writes a message into its partition while it arrives.
+//!
+//! A small message is buffered, and written as a single `Accept` entry. A large one is proposed in
+//! chunks, several at a time, and its `Accept` follows when all of them are committed. Only the
+//! `Accept` puts the message into the queue.
+//!
+//! If the writer is dropped after it has proposed something, but without success, it leaves an abort
+//! pending. The partition's upkeep proposes that later.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,9 +40,11 @@ pub struct MessageWriter {
     /// The term in which the message began. If leadership was lost and won again, the message
     /// fails.
     term: u64,
+    /// The bytes that are not in a chunk yet.
     buffer: BytesMut,
     /// Total size of the chunks so far.
     chunked_bytes: u64,
+    /// Number of chunks so far.
     chunks: u32,
     /// Set once the message counts as a long upload.
     long: Option<LongUpload>,
@@ -83,7 +92,7 @@ impl MessageWriter {
     /// `CHUNK_COMMIT_MAX`, `NoSpace` if the disks of a majority are low. Then the message is lost,
     /// and all further calls return the same error.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), AcceptError> {
-        self.check()?;
+        self.check_usable()?;
         let mut rest = bytes;
         while !rest.is_empty() {
             let buffered = self.buffer.len();
@@ -113,7 +122,7 @@ impl MessageWriter {
         while !self.in_flight.is_empty() {
             self.wait_for_chunk().await?;
         }
-        self.check()?;
+        self.check_usable()?;
         let indexes = self.replica.machine.lock().index.chunks(self.id, self.chunks);
         // Another leader has aborted the upload meanwhile.
         let Some(indexes) = indexes else { return Err(self.fail(AcceptError::Moved)) };
@@ -134,7 +143,7 @@ impl MessageWriter {
         // Without the box, each of the nested futures would have room for the envelope.
         let envelope = Box::new(envelope);
         let reply = self.finish(deadline, |id, body| entry::accept(id, *envelope, body)).await?;
-        self.committed(Ok(reply))?;
+        self.require_committed(Ok(reply))?;
         // Nothing is left to abort.
         self.proposed = false;
         Ok(self.id)
@@ -171,7 +180,7 @@ impl MessageWriter {
         deadline: Duration,
         entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
     ) -> Result<Reply, AcceptError> {
-        self.check()?;
+        self.check_usable()?;
         let finished = tokio::time::timeout(deadline, self.propose_last(deadline, entry)).await;
         finished.unwrap_or(Err(AcceptError::NoMajority))
     }
@@ -195,7 +204,7 @@ impl MessageWriter {
             return Err(self.fail(AcceptError::TooLarge { bytes, limit: ENTRY_BYTES_MAX }));
         }
 
-        self.check()?;
+        self.check_usable()?;
         self.check_space()?;
         self.proposed = true;
         if faults::active(Fault::AckBeforeCommit) {
@@ -205,7 +214,7 @@ impl MessageWriter {
         }
         match self.replica.raft.propose(payload, deadline).await {
             Ok(reply) => Ok(reply),
-            failed => self.committed(failed).map(|()| Reply::Done),
+            failed => self.require_committed(failed).map(|()| Reply::Done),
         }
     }
 
@@ -213,7 +222,7 @@ impl MessageWriter {
     /// number. From now on the writer must not abort the message, as an outcome may create it.
     /// If none does, the sweep of uploads removes the chunks after the writer is dropped.
     pub(super) async fn commit_chunks(&mut self, deadline: Duration) -> Result<u32, AcceptError> {
-        self.check()?;
+        self.check_usable()?;
         let flushed = tokio::time::timeout(deadline, self.flush_all()).await;
         flushed.unwrap_or(Err(AcceptError::NoMajority))?;
         self.proposed = false;
@@ -239,7 +248,7 @@ impl MessageWriter {
         let permit = self.replica.permits.take(self.chunks, self.buffer.len()).await;
 
         // Check only after the wait, because the state may have changed meanwhile.
-        self.check()?;
+        self.check_usable()?;
         self.check_space()?;
         if self.chunks >= CHUNKS_PER_MESSAGE_MAX {
             let limit = usize::try_from(self.chunked_bytes).unwrap_or(usize::MAX - 1);
@@ -270,14 +279,14 @@ impl MessageWriter {
     async fn wait_for_chunk(&mut self) -> Result<(), AcceptError> {
         match self.in_flight.join_next().await {
             None => Ok(()),
-            Some(Ok(result)) => self.committed(result),
+            Some(Ok(result)) => self.require_committed(result),
             Some(Err(error)) => Err(self.fail(AcceptError::Stopped(error.to_string()))),
         }
     }
 
     /// Fails if the message has failed, or if this node no longer leads in the term in which it
     /// began.
-    fn check(&mut self) -> Result<(), AcceptError> {
+    fn check_usable(&mut self) -> Result<(), AcceptError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -295,7 +304,11 @@ impl MessageWriter {
         }
     }
 
-    fn committed(&mut self, result: Result<Reply, ProposeError>) -> Result<(), AcceptError> {
+    /// Fails the message unless a proposal was committed and applied.
+    fn require_committed(
+        &mut self,
+        result: Result<Reply, ProposeError>,
+    ) -> Result<(), AcceptError> {
         match result {
             Ok(Reply::Done | Reply::Value(_)) => Ok(()),
             // Another leader has aborted the upload meanwhile.
@@ -309,6 +322,7 @@ impl MessageWriter {
         }
     }
 
+    /// Remembers an error, so that all further calls return it too.
     fn fail(&mut self, error: AcceptError) -> AcceptError {
         self.failed = Some(error.clone());
         error

@@ -35,6 +35,16 @@ const VERSION: u32 = 1;
 const HEADER: usize = 64;
 const HEADER_CRC: usize = HEADER - 4;
 
+/// Offsets of the fields in the file's header. Each field ends where the next one begins.
+mod header_field {
+    pub(super) const VERSION: usize = 8;
+    pub(super) const SALT: usize = 12;
+    pub(super) const NODE: usize = 16;
+    pub(super) const PARTITION: usize = 24;
+    pub(super) const IDENTITY: usize = 28;
+    pub(super) const PADDING: usize = 44;
+}
+
 /// Length of a frame's header: checksum, length, kind, padding and sequence number.
 const FRAME: usize = 16;
 
@@ -108,7 +118,7 @@ pub(super) struct Writer {
     cursor: Cursor,
     /// Bytes written since the last sync.
     unsynced: u64,
-    /// Approximate size of a new file with the same messages.
+    /// Approximate size of a new file with the same messages; 0 until the first round is complete.
     base: u64,
     /// The value of `Imports::changes` at the last mark.
     imports: Option<u64>,
@@ -118,12 +128,14 @@ impl Writer {
     /// Creates a file.
     pub(super) fn create(disk: &dyn Disk, path: PathBuf, owner: &Owner) -> io::Result<Self> {
         let mut head = [0; HEADER];
-        head[..8].copy_from_slice(MAGIC);
-        head[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        head[12..16].copy_from_slice(&rand::random::<[u8; 4]>());
-        head[16..24].copy_from_slice(&owner.node.to_le_bytes());
-        head[24..28].copy_from_slice(&owner.partition.to_le_bytes());
-        head[28..44].copy_from_slice(&owner.identity);
+        head[..header_field::VERSION].copy_from_slice(MAGIC);
+        head[header_field::VERSION..header_field::SALT].copy_from_slice(&VERSION.to_le_bytes());
+        head[header_field::SALT..header_field::NODE].copy_from_slice(&rand::random::<[u8; 4]>());
+        head[header_field::NODE..header_field::PARTITION]
+            .copy_from_slice(&owner.node.to_le_bytes());
+        head[header_field::PARTITION..header_field::IDENTITY]
+            .copy_from_slice(&owner.partition.to_le_bytes());
+        head[header_field::IDENTITY..header_field::PADDING].copy_from_slice(&owner.identity);
         let crc = crc32c::crc32c(&head[..HEADER_CRC]);
         head[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
 
@@ -153,6 +165,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends a frame, and syncs after every [`LOCAL_SYNC_BYTES`].
     fn push(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         if payload.len() > LOCAL_FRAME_BYTES_MAX {
@@ -267,15 +280,17 @@ impl Frames {
             return Err(FormatError::Invalid("its header is not valid").into());
         }
 
-        let found = u32_at(&head, 8);
+        let found = u32_at(&head, header_field::VERSION);
         if found != VERSION {
             return Err(LoadError::Version { found });
         }
 
         let mut identity = [0; 16];
-        identity.copy_from_slice(&head[28..44]);
-        let node = u64::from(u32_at(&head, 16)) | u64::from(u32_at(&head, 20)) << 32;
-        let found = Owner { node, partition: u32_at(&head, 24), identity };
+        identity.copy_from_slice(&head[header_field::IDENTITY..header_field::PADDING]);
+        let mut node = [0; 8];
+        node.copy_from_slice(&head[header_field::NODE..header_field::PARTITION]);
+        let partition = u32_at(&head, header_field::PARTITION);
+        let found = Owner { node: u64::from_le_bytes(node), partition, identity };
         if found != *owner {
             return Err(LoadError::Foreign { found, expected: *owner });
         }

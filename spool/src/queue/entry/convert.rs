@@ -1,4 +1,8 @@
 //! Conversion between our types and the parts of entries.
+//!
+//! Each `write_` function builds a protobuf message of `queue.proto`, and the `read_` function of
+//! the same name reverses it. They are named after the stored types: an `Attempt` stores a
+//! [`RecipientEntry`], and a `Delivered` an [`AddressOutcome`].
 
 use bytes::Bytes;
 use ppsw_base::{
@@ -284,6 +288,7 @@ pub(in crate::queue) fn write_progress(attempt: &RecipientEntry) -> pb::Attempt 
         done: attempt.done.iter().cloned().collect(),
         failed: attempt.failed.iter().cloned().collect(),
         waits: attempt.waits.iter().map(write_wait).collect(),
+        // Stored numbers count from 1, so that 0 can stand for none.
         expansion: attempt.expansion.map_or(0, |number| number.saturating_add(1)),
     }
 }

@@ -1,5 +1,9 @@
 //! The effect of each kind of entry on the index.
 //!
+//! [`Index::apply`] passes an entry to the method for its kind, which changes the queue or returns
+//! a refusal. Either way, the entry *touches* its message: the history notes it, which invalidates
+//! any rewrite of the message that was prepared earlier.
+//!
 //! Every replica must reach the same decisions, including one that replays only the end of the log.
 //! So whenever a refusal depends on an earlier entry, the history is told, and no checkpoint will
 //! then fall between the two.
@@ -35,32 +39,32 @@ impl Index {
         self.pass(at.index, bytes);
         match change {
             Change::Chunk { id, number, bytes } => {
-                let upload = self.upload(at, id, number);
+                let upload = self.upload_for_chunk(at, id, number);
                 let result = upload.map(|upload| upload.chunks.insert(number, (at.index, bytes)));
                 self.touch(at.index, id, false);
                 result.map(|_| Effects::default())
             }
             Change::RecordChunk { id, number, data } => {
-                let upload = self.upload(at, id, number);
+                let upload = self.upload_for_chunk(at, id, number);
                 let result =
                     upload.map(|upload| upload.record_chunks.insert(number, (at.index, data)));
                 self.touch(at.index, id, false);
                 result.map(|_| Effects::default())
             }
             Change::Accept { id, envelope, body } => {
-                let result = self.accept(at.index, id, envelope, body);
+                let result = self.apply_accept(at.index, id, envelope, body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
             Change::Abort { id, upload_only } => {
-                let result = self.abort(id, upload_only);
+                let result = self.apply_abort(id, upload_only);
                 self.touch(at.index, id, true);
                 result.map(|()| Effects { aborted: 1, ..Effects::default() })
             }
             Change::Outcome(outcome) => {
                 let id = outcome.message;
                 let created = created_ids(&outcome);
-                let result = self.outcome(at.index, outcome);
+                let result = self.apply_outcome(at.index, outcome);
                 for made in created {
                     self.touch(at.index, made, false);
                 }
@@ -68,12 +72,12 @@ impl Index {
                 result
             }
             Change::Carry { id, made_at, record, rest, body } => {
-                let result = self.carry(at.index, id, made_at, record, rest, body);
+                let result = self.apply_carry(at.index, id, made_at, record, rest, body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects::default())
             }
             Change::Import { id, former, at: time, record, body } => {
-                let result = self.import(at.index, id, &former, time, record, body);
+                let result = self.apply_import(at.index, id, &former, time, record, body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
@@ -91,7 +95,7 @@ impl Index {
                 }
                 Ok(Effects::default())
             }
-            Change::Settle { upto } => self.settle(at.index, upto),
+            Change::Settle { upto } => self.apply_settle(at.index, upto),
             Change::Expand(Expand { message: id, .. })
             | Change::Hold { id, .. }
             | Change::Release { id, .. }
@@ -105,7 +109,7 @@ impl Index {
     }
 
     /// Returns the upload to which a chunk belongs. The first chunk begins it.
-    fn upload(
+    fn upload_for_chunk(
         &mut self,
         at: Position,
         id: MessageId,
@@ -124,7 +128,7 @@ impl Index {
         }))
     }
 
-    fn accept(
+    fn apply_accept(
         &mut self,
         index: u64,
         id: MessageId,
@@ -137,7 +141,7 @@ impl Index {
             return Err(format!("{id} has no recipient"));
         }
 
-        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
         self.insert(fresh(id, envelope, body, bytes), pin, index, AttemptFlags::default());
         Ok(())
     }
@@ -155,7 +159,7 @@ impl Index {
         Ok(())
     }
 
-    fn import(
+    fn apply_import(
         &mut self,
         index: u64,
         id: MessageId,
@@ -179,14 +183,15 @@ impl Index {
             return Err(format!("the record of {former} has no unfinished recipient"));
         }
 
-        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
-        let (message, tried) = recorded(id, record, body, bytes);
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
+        let (message, tried) = message_from_record(id, record, body, bytes);
         self.insert(message, pin, index, tried);
         self.imports.take(index, former, at);
         Ok(())
     }
 
-    fn abort(&mut self, id: MessageId, upload_only: bool) -> Result<(), Refusal> {
+    /// Discards an upload. Unless `upload_only`, also removes the message if it is still untried.
+    fn apply_abort(&mut self, id: MessageId, upload_only: bool) -> Result<(), Refusal> {
         let upload = self.take_upload(id).is_some();
         match self.head(id) {
             Some(head) if !upload_only && (head.tried.recorded || head.tried.begun) => {
@@ -201,8 +206,11 @@ impl Index {
         }
     }
 
-    fn outcome(&mut self, index: u64, outcome: AttemptOutcome) -> Result<Effects, Refusal> {
+    /// Records the results of an attempt, and queues the messages that it creates, such as bounces.
+    fn apply_outcome(&mut self, index: u64, outcome: AttemptOutcome) -> Result<Effects, Refusal> {
         let id = outcome.message;
+
+        // Usually all recipients are finished, and the message need not be decoded.
         let slot = Key::of(id).and_then(|key| self.messages.get(&key));
         if outcome.creates.is_empty() && slot.is_some_and(|slot| slot.is_finished_by(&outcome)) {
             self.remove(id);
@@ -267,7 +275,8 @@ impl Index {
             if let Some(because) = present.or_else(|| self.history.created(id)) {
                 self.history.refused(index, because);
             } else if !created.envelope.recipients.is_empty() && ids.insert(id) {
-                let PlacedBody { body, bytes, pin } = place(index, id, created.into(), upload)?;
+                let PlacedBody { body, bytes, pin } =
+                    locate_body(index, id, created.into(), upload)?;
                 new.push((fresh(id, created.envelope.clone(), body, bytes), pin));
             }
         }
@@ -350,7 +359,7 @@ impl Index {
     }
 
     /// Replaces a message by its rewritten copy.
-    fn carry(
+    fn apply_carry(
         &mut self,
         index: u64,
         id: MessageId,
@@ -364,7 +373,8 @@ impl Index {
 
         let mut first = index;
         if let Some(rest) = rest {
-            let found = partial.as_ref().and_then(|upload| joined(&upload.record_chunks, rest));
+            let found =
+                partial.as_ref().and_then(|upload| join_record_chunks(&upload.record_chunks, rest));
             let (bytes, at) =
                 found.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
             record.complete(&bytes).map_err(|error| error.to_string())?;
@@ -373,7 +383,7 @@ impl Index {
         if !record.recipients.iter().any(RecipientEntry::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
-        let PlacedBody { body, bytes, pin } = place(index, id, body, partial)?;
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
         let pin = pin.min(first);
 
         // The state that only the leader has must survive the replacement.
@@ -384,7 +394,7 @@ impl Index {
         if let Some(key) = lent {
             self.loans.resume(key);
         }
-        let (message, tried) = recorded(id, record, body, bytes);
+        let (message, tried) = message_from_record(id, record, body, bytes);
         self.insert(message, pin, index, tried);
         if was_tried {
             self.note_tried(id);
@@ -397,7 +407,7 @@ impl Index {
         Ok(())
     }
 
-    fn settle(&mut self, index: u64, upto: u64) -> Result<Effects, Refusal> {
+    fn apply_settle(&mut self, index: u64, upto: u64) -> Result<Effects, Refusal> {
         if upto >= index {
             return Err(format!("a settle at {index} cannot reach up to {upto}"));
         }
@@ -408,7 +418,10 @@ impl Index {
 
 /// Joins the record chunks of a rewrite, and also returns the lowest index among them. Returns
 /// `None` if one is missing, or belongs to another rewrite.
-fn joined(chunks: &BTreeMap<u32, (u64, Bytes)>, rest: RecordChunks) -> Option<(Vec<u8>, u64)> {
+fn join_record_chunks(
+    chunks: &BTreeMap<u32, (u64, Bytes)>,
+    rest: RecordChunks,
+) -> Option<(Vec<u8>, u64)> {
     let mut all = Vec::new();
     let mut first = u64::MAX;
     for number in 0..rest.count {
@@ -428,7 +441,7 @@ struct PlacedBody {
 }
 
 /// Finds the body of the entry at `index`, and checks that it is complete.
-fn place(
+fn locate_body(
     index: u64,
     id: MessageId,
     body: NewBody,
@@ -487,7 +500,7 @@ pub(super) fn fresh(
 }
 
 /// Returns a message with the state of a record.
-fn recorded(
+fn message_from_record(
     id: MessageId,
     record: Record,
     body: Body,
@@ -506,6 +519,7 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         return Err(format!("{} has no recipient {}", message.id, from.recipient));
     };
     if from.address.is_empty() {
+        // In format 1, an expansion names no address, and replaces the whole recipient.
         attempt.state = RecipientState::Delivered;
         attempt.done.clear();
         message.recipients.extend(into.into_iter().map(|to| RecipientEntry::untried(to, due)));

@@ -2,6 +2,10 @@
 //!
 //! The logs may be damaged, and are never changed. All entries count, committed or not: mail whose
 //! client never got its `250` may be delivered twice, but none is lost.
+//!
+//! For each partition, [`Merged`] takes the most advanced log and fills its gaps from the others.
+//! The entries are replayed into an ordinary [`Index`], and what is left in it was waiting. Bodies
+//! stay in the files until they are asked for.
 
 mod merged;
 
@@ -233,11 +237,12 @@ impl Salvage {
         Ok(entry::record(&message, tried, body_bytes).encode_to_vec().into())
     }
 
+    /// Reads the entry at `index`. A failure is reported as damage to the message `id`.
     fn payload(&self, partition: PartitionId, id: MessageId, index: u64) -> Result<Bytes, Damage> {
         let queue = self.queues.get(&partition);
         match queue.and_then(|queue| queue.entries.proposal(index)) {
             Some((_, Ok(payload))) => Ok(payload),
-            Some((_, Err(damage))) => Err(place(damage, Some(id))),
+            Some((_, Err(damage))) => Err(file_damage(damage, Some(id))),
             None => Err(Damage::Message { id, what: "a part of it is missing".to_owned() }),
         }
     }
@@ -250,11 +255,11 @@ impl Salvage {
                 // Messages that lack a chunk are reported by their ids, below.
                 let id = damaged_subject(log, damage);
                 if id.is_none_or(|id| !losses.broken.contains(&id)) {
-                    all.push(place(damage.clone(), id));
+                    all.push(file_damage(damage.clone(), id));
                 }
             }
         }
-        all.extend(losses.unreadable.into_iter().map(|damage| place(damage, None)));
+        all.extend(losses.unreadable.into_iter().map(|damage| file_damage(damage, None)));
 
         for id in losses.broken {
             let is_saved = self.queues.values().any(|queue| queue.index.get(id).is_some());
@@ -285,6 +290,7 @@ struct Losses {
 }
 
 impl Queue {
+    /// Rebuilds the queue of a group from its checkpoint and all readable entries after it.
     fn replay(
         logs: &Arc<[SalvageReader]>,
         group: GroupId,
@@ -390,7 +396,7 @@ fn subject(change: &Change) -> Option<MessageId> {
     }
 }
 
-fn place(damage: salvage_reader::Damage, id: Option<MessageId>) -> Damage {
+fn file_damage(damage: salvage_reader::Damage, id: Option<MessageId>) -> Damage {
     let salvage_reader::Damage { file, offset, bytes, what, .. } = damage;
     Damage::Place { file, offset, bytes, what, id }
 }
