@@ -209,18 +209,18 @@ fn run_command(command: Command) -> Result<(), Failure> {
     match command {
         Command::Run { config, die_with_parent } => {
             run::die_with_parent(die_with_parent);
-            read(&config).and_then(run::node)
+            read_config(&config).and_then(run::node)
         }
         Command::Init(args) => run::blocking(setup::init(args)),
         Command::Join(args) => run::blocking(setup::join(args)),
         Command::Rejoin { config } => run::blocking(async {
-            let config = read(&config)?;
+            let config = read_config(&config)?;
             let node = for_owner(&config.data, run::rejoin(&config)).await?;
             println!("rejoined as node {node}; start it with `ppswd run`");
             Ok(())
         }),
         Command::Recover { config, cluster } => run::blocking(async {
-            let config = read(&config)?;
+            let config = read_config(&config)?;
             let recovered =
                 for_owner(&config.data, run::recover(&config, cluster.as_deref())).await?;
             print!("{}", describe_recovery(&recovered));
@@ -228,7 +228,7 @@ fn run_command(command: Command) -> Result<(), Failure> {
         }),
         Command::Salvage(args) => run::blocking(salvage(args)),
         Command::Credentials { name, config, out, role, lifetime } => {
-            credentials(&config, &name, role, lifetime, &out)
+            create_credential(&config, &name, role, lifetime, &out)
         }
         // These have their own exit codes, so `main` runs them.
         Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
@@ -241,7 +241,7 @@ fn run_command(command: Command) -> Result<(), Failure> {
             let _ = std::io::stdout().lock().write_all(text.as_bytes());
             Ok(())
         }
-        Command::Man { dir } => man(&dir),
+        Command::Man { dir } => write_man_pages(&dir),
         Command::Dev(args) => run::blocking(async { dev::dev(args).await }),
         Command::Sink { smtp, lmtp, maildir, die_with_parent } => {
             run::die_with_parent(die_with_parent);
@@ -275,7 +275,7 @@ fn report_result(ended: &explode::Ended) -> ExitCode {
     ExitCode::from(ended.code)
 }
 
-fn list(numbers: &[impl ToString]) -> String {
+fn comma_separated(numbers: &[impl ToString]) -> String {
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -292,23 +292,23 @@ fn describe_recovery(recovered: &Recovered) -> String {
          Never start the nodes {} again: they are refused. Keep their disks.\n\
          What may be missing:\n\
          - in partitions {}: messages that only lost nodes had on disk\n",
-        list(lost),
-        list(kept),
+        comma_separated(lost),
+        comma_separated(kept),
     );
     if !outdated.is_empty() {
         text += &format!(
             "- in partitions {}: everything since this node lost its vote there. Mail that was delivered since may be sent again\n",
-            list(outdated)
+            comma_separated(outdated)
         );
     }
     if !missing.is_empty() {
-        text += &format!("- partitions {}: this node has no copy\n", list(missing));
+        text += &format!("- partitions {}: this node has no copy\n", comma_separated(missing));
     }
     text += "`ppswd salvage DATA… --into` adds what is left on other disks.\n";
     if !answering.is_empty() {
         text += &format!(
             "The nodes {} still answer: stop them first, and save their mail.\n",
-            list(answering)
+            comma_separated(answering)
         );
     }
     if !can_admit {
@@ -317,32 +317,32 @@ fn describe_recovery(recovered: &Recovered) -> String {
     text
 }
 
-fn read(path: &Path) -> Result<NodeConfig, Failure> {
+fn read_config(path: &Path) -> Result<NodeConfig, Failure> {
     Ok(NodeConfig::read(path)?)
 }
 
-fn credentials(
+fn create_credential(
     config: &Path,
     name: &str,
     role: Role,
     lifetime: Option<Duration>,
     out: &Path,
 ) -> Result<(), Failure> {
-    let config = read(config)?;
+    let config = read_config(config)?;
     ppsw_control::make_credential(&config.data, name, role, lifetime, out)?;
     println!("credential {name} ({}) is in {}", role.as_str(), out.display());
     Ok(())
 }
 
 fn list_programs(path: &Path) -> Result<(), Failure> {
-    for program in run::programs(&read(path)?)? {
+    for program in run::programs(&read_config(path)?)? {
         writeln!(std::io::stdout(), "{program}")?;
     }
     Ok(())
 }
 
 fn check(path: &Path) -> Result<(), Failure> {
-    let config = read(path)?;
+    let config = read_config(path)?;
     let problems = futures::executor::block_on(Configuration::problems(&config.config));
     for problem in &problems {
         eprintln!("{}", problem.report);
@@ -376,7 +376,7 @@ fn check(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn man(dir: &Path) -> Result<(), Failure> {
+fn write_man_pages(dir: &Path) -> Result<(), Failure> {
     // This also creates the directory.
     files::write(&dir.join("ppswd.toml.5"), &ppsw_config::page()?)?;
     clap_mangen::generate_to(Args::command().name("ppswd"), dir)?;

@@ -1,4 +1,10 @@
 //! Implements the calls that the control plane makes to its node.
+//!
+//! The control plane does not depend on the crates that receive and deliver mail. It reaches them
+//! through traits, one for each subject, which [`Hooks`] implements mostly by forwarding.
+//!
+//! The control plane starts first, so a call may arrive before the [`Services`] exist. It then gets
+//! an empty answer, or the error [`Starting`].
 
 use std::sync::{
     Arc, OnceLock,
@@ -65,6 +71,7 @@ pub(super) struct Services {
 pub(super) struct Hooks {
     draining: AtomicBool,
     pub(super) services: OnceLock<Services>,
+    /// Messages that are suspected of having crashed a node.
     pub(super) suspects: Suspects,
     pub(super) tagged: BatvSenders,
     pub(super) tickets: Tickets,
@@ -102,11 +109,13 @@ impl Hooks {
         }
     }
 
+    /// Makes the services available, and passes on a drain that was requested before.
     pub(super) fn attach(&self, services: Services) {
         let services = self.services.get_or_init(|| services);
         services.front.activity.drain(self.draining.load(Ordering::Acquire));
     }
 
+    /// Returns the services, or fails if the node is still starting.
     pub(super) fn started(&self) -> Result<&Services, HookError> {
         self.services.get().ok_or(Starting)
     }
@@ -301,17 +310,18 @@ impl QueueHooks for Hooks {
 
     fn forget_hosts(&self) {
         if let Some(Services { deliverer, .. }) = self.services.get() {
+            // The empty name stands for all destinations.
             deliverer.list_or_clear_hints("", DestinationAction::Forget);
         }
     }
 
-    fn destination(&self, name: &str, recall: DestinationAction) -> Vec<pb::Remembered> {
+    fn destination(&self, name: &str, action: DestinationAction) -> Vec<pb::Remembered> {
         let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
         let Some(services) = self.services.get() else { return Vec::new() };
-        let mut found = services.deliverer.list_or_clear_hints(name, recall);
-        found.extend(services.callouts.list_or_clear_hints(name, recall));
+        let mut found = services.deliverer.list_or_clear_hints(name, action);
+        found.extend(services.callouts.list_or_clear_hints(name, action));
         let flow = &services.front.activity.flow;
-        found.extend(flow.bouncing(name, recall == DestinationAction::Forget, SystemClock.now()));
+        found.extend(flow.bouncing(name, action == DestinationAction::Forget, SystemClock.now()));
         found
     }
 

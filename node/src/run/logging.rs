@@ -52,6 +52,7 @@ fn filter(levels: &str) -> Option<EnvFilter> {
             if let Some(below) = directive.strip_prefix(module) {
                 directives.push(format!("{name}{below}"));
             } else if !name.starts_with(target) && module.starts_with(target) {
+                // A target such as `ppsw_node` covered the module, but does not cover the crate.
                 inherited.push((target.len(), format!("{name}{level}")));
             }
         }

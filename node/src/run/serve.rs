@@ -1,4 +1,8 @@
 //! Runs a node: starts its parts, waits for a reason to stop, and stops them in the right order.
+//!
+//! The control plane starts first, because it brings up the spool and knows which configuration to
+//! run. The mail services follow ([`Node::start`]). The node stops in the reverse order, so that
+//! sessions and deliveries can still record their results.
 
 use std::{sync::Arc, time::Duration};
 
@@ -75,7 +79,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     systemd::ready();
 
     let ended = tokio::select! {
-        ended = serve(&config, &hooks.live, &front, &plane, &log, files, &mut tasks) => ended,
+        ended = run_until_stop(&config, &hooks.live, &front, &plane, &log, files, &mut tasks) => ended,
         () = systemd::watchdog() => Ok(()),
     };
 
@@ -96,7 +100,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
 
 /// Waits for a reason to stop. On SIGHUP, reopens the log files, and reloads the configuration and
 /// the certificates. The certificates are also reloaded when their files change.
-async fn serve(
+async fn run_until_stop(
     config: &NodeConfig,
     live: &Live,
     front: &FrontEnd,

@@ -1,4 +1,11 @@
 //! Creates the parts of a node, connects them with each other, and starts their background tasks.
+//!
+//! The control plane, and with it the spool, already runs by then. [`Node::start`] goes on in three
+//! stages:
+//!
+//! 1. It builds the outgoing clients, the SMTP front end, the deliverer and the web pages.
+//! 2. It attaches them to the [`Hooks`], through which the control plane calls them.
+//! 3. It opens the listeners, and starts the periodic work on certificates and the queue.
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -95,6 +102,7 @@ impl Tasks {
         });
     }
 
+    /// Starts a server, whose failure stops the node.
     fn serve<E: Into<Failure>>(
         &mut self,
         server: impl Future<Output = Result<(), E>> + Send + 'static,
@@ -181,14 +189,17 @@ impl Node<'_> {
         });
         let certificates = Certificates::load(&self.config.certificates)?;
         let (loaded, has_certificates) = watch::channel(false);
-        let outgoing = self.client(certificates.clone(), has_certificates.clone(), tasks)?;
-        let (keys, page_keys) = self.auth(tasks);
+        let outgoing =
+            self.start_outgoing(certificates.clone(), has_certificates.clone(), tasks)?;
+        let (keys, page_keys) = self.follow_keys(tasks);
         let front = self.front_end(&outgoing, &keys, certificates, Arc::clone(&load));
-        let deliverer = self.deliverer(&outgoing, &keys, &load, front.activity.flow.clone());
-        let rate_file = self.rate_file(&front, tasks);
+        let deliverer = self.start_deliverer(&outgoing, &keys, &load, front.activity.flow.clone());
+        let rate_file = self.open_rate_file(&front, tasks);
         let traffic = Arc::new(self.traffic());
-        let (cache, broadcast) = self.shared(&front, &deliverer, &outgoing, &traffic, tasks);
-        let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web.clone(), tasks)?;
+        let (cache, broadcast) =
+            self.start_state_sharing(&front, &deliverer, &outgoing, &traffic, tasks);
+        let pages =
+            self.start_lists_and_pages(&front, keys, page_keys, outgoing.web.clone(), tasks)?;
         let explainer =
             Explainer::new(front.clone(), self.configuration.clone(), Some(outgoing.sts.clone()));
 
@@ -200,7 +211,7 @@ impl Node<'_> {
             sources: self.config.sources(),
             log: self.log.clone(),
             explainer: explainer.with_local_smtp(self.config.local_smtp),
-            domains: self.table_updates(&front, &outgoing.web, tasks),
+            domains: self.start_table_updates(&front, &outgoing.web, tasks),
             callouts: outgoing.callouts.clone(),
             dns_checker: self.dns_checker(&front, &outgoing)?,
             broadcast,
@@ -211,14 +222,15 @@ impl Node<'_> {
 
         self.plane.spool().reset_outage();
         tasks.spawn(check_daily(self.plane.clone()));
-        self.certificates(&front.certificates, loaded, &outgoing.web, tasks);
-        self.smtp(&front, &has_certificates, tasks)?;
-        self.queue_upkeep(&front, &deliverer, &outgoing, tasks);
-        self.http(pages.router, &front.certificates, tasks)?;
+        self.start_certificate_tasks(&front.certificates, loaded, &outgoing.web, tasks);
+        self.start_smtp(&front, &has_certificates, tasks)?;
+        self.start_queue_upkeep(&front, &deliverer, &outgoing, tasks);
+        self.start_http(pages.router, &front.certificates, tasks)?;
         Ok(Running { front, deliverer, cache, rate_file, traffic })
     }
 
-    fn client(
+    /// Sets up outgoing HTTPS and SMTP connections, MTA-STS, OAuth tokens and callouts.
+    fn start_outgoing(
         &self,
         certificates: Certificates,
         has_certificates: watch::Receiver<bool>,
@@ -249,10 +261,11 @@ impl Node<'_> {
 
         let tokens =
             Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
-        let callouts = CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.name())
-            .with_sts(self.dns.clone(), sts.clone())
-            .with_tokens(tokens.clone())
-            .with_tracer(self.hooks.tracer.clone());
+        let callouts =
+            CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.host_name())
+                .with_sts(self.dns.clone(), sts.clone())
+                .with_tokens(tokens.clone())
+                .with_tracer(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
         let cached = Arc::clone(&callouts);
@@ -261,7 +274,7 @@ impl Node<'_> {
     }
 
     /// Returns the keys that sign mail, and those that sign links and sessions.
-    fn auth(&self, tasks: &mut Tasks) -> (sign::Keys, TokenKeys) {
+    fn follow_keys(&self, tasks: &mut Tasks) -> (sign::Keys, TokenKeys) {
         let (keys, sender) = sign::Keys::new();
         let page_keys = TokenKeys::default();
         let return_paths = self.hooks.live.return_paths();
@@ -270,7 +283,7 @@ impl Node<'_> {
         (keys, page_keys)
     }
 
-    fn deliverer(
+    fn start_deliverer(
         &self,
         outgoing: &Outgoing,
         keys: &sign::Keys,
@@ -279,7 +292,7 @@ impl Node<'_> {
     ) -> Deliverer {
         let Self { config, hooks, plane, .. } = *self;
         let own = Addresses::of(config);
-        let host = SendingHost::new(self.name(), move || own.outgoing());
+        let host = SendingHost::new(self.host_name(), move || own.outgoing());
         let router = ConfiguredRouter::new(self.configuration.clone(), self.dns.clone())
             .with_retry(config.retry.as_ref())
             .with_grace(hooks.grace.clone())
@@ -288,7 +301,7 @@ impl Node<'_> {
             .with_batv_senders(hooks.tagged.clone());
         let parts = DeliveryDeps {
             flow,
-            own_hostname: self.name(),
+            own_hostname: self.host_name(),
             queues: Arc::new(plane.spool()),
             router: Arc::new(router),
             connector: outgoing.connector.clone(),
@@ -328,7 +341,7 @@ impl Node<'_> {
 
     fn programs(&self) -> Programs {
         Programs {
-            host: self.name(),
+            host: self.host_name(),
             input_dir: self.config.data.join(PROGRAMS_DIR),
             local_smtp: self.config.local_smtp,
             is_confined: self.dialer.is_confined(),
@@ -345,7 +358,7 @@ impl Node<'_> {
         let plane = self.plane;
         Arc::new(FrontEnd {
             cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
-            host_name: self.name(),
+            host_name: self.host_name(),
             rules: Arc::new(CurrentRules {
                 configuration: self.configuration.clone(),
                 grace: self.hooks.grace.clone(),
@@ -402,14 +415,19 @@ impl Node<'_> {
     }
 
     /// Starts the updates of tables from web servers and commands.
-    fn table_updates(&self, front: &FrontEnd, web: &HttpsFetcher, tasks: &mut Tasks) -> Domains {
+    fn start_table_updates(
+        &self,
+        front: &FrontEnd,
+        web: &HttpsFetcher,
+        tasks: &mut Tasks,
+    ) -> Domains {
         let domains = Domains::new(domains::DomainDeps {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             clock: Arc::new(SystemClock),
             log: self.log.clone(),
-            host_name: self.name(),
+            host_name: self.host_name(),
             settings: self.config.https_domains,
             web: web.clone(),
         });
@@ -423,7 +441,7 @@ impl Node<'_> {
             own: self.own_mail(),
             flow: front.activity.flow.clone(),
             clock: Arc::new(SystemClock),
-            host_name: self.name(),
+            host_name: self.host_name(),
         };
         tasks.spawn(async move { sources.follow().await });
         domains
@@ -431,7 +449,7 @@ impl Node<'_> {
 
     /// Starts the tasks that follow and renew the cluster's certificates. `loaded` turns true once
     /// the node presents them.
-    fn certificates(
+    fn start_certificate_tasks(
         &self,
         presented: &Certificates,
         loaded: watch::Sender<bool>,
@@ -465,7 +483,8 @@ impl Node<'_> {
         }
     }
 
-    fn smtp(
+    /// Opens the SMTP listeners. They serve clients once the cluster's certificates are loaded.
+    fn start_smtp(
         &self,
         front: &Arc<FrontEnd>,
         has_certificates: &watch::Receiver<bool>,
@@ -494,7 +513,7 @@ impl Node<'_> {
     }
 
     /// Loads the state cache, and then exchanges soft state with the other nodes.
-    fn shared(
+    fn start_state_sharing(
         &self,
         front: &FrontEnd,
         deliverer: &Deliverer,
@@ -554,7 +573,7 @@ impl Node<'_> {
         (cache, broadcast)
     }
 
-    fn rate_file(&self, front: &FrontEnd, tasks: &mut Tasks) -> RateFile {
+    fn open_rate_file(&self, front: &FrontEnd, tasks: &mut Tasks) -> RateFile {
         let path = self.config.data.join(LEARNED_DIR).join("rates");
         let file = RateFile::open(path, front.eval_context.rates.clone(), Arc::new(SystemClock));
         tasks.spawn(file.clone().upkeep());
@@ -573,7 +592,7 @@ impl Node<'_> {
     }
 
     /// Starts the TLS and DMARC reports, and the expiry and rechecks of held mail.
-    fn queue_upkeep(
+    fn start_queue_upkeep(
         &self,
         front: &FrontEnd,
         deliverer: &Deliverer,
@@ -611,7 +630,7 @@ impl Node<'_> {
         tasks.spawn(expiry.run());
 
         let rechecker = Rechecker {
-            host_name: self.name(),
+            host_name: self.host_name(),
             spool: self.plane.spool(),
             deliverer: deliverer.clone(),
             configuration: self.configuration.clone(),
@@ -622,7 +641,7 @@ impl Node<'_> {
     }
 
     /// Starts the list program, and returns the web pages.
-    fn lists_and_pages(
+    fn start_lists_and_pages(
         &self,
         front: &Arc<FrontEnd>,
         keys: sign::Keys,
@@ -652,7 +671,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
             spool: self.plane.spool(),
             keys,
-            host_name: self.name(),
+            host_name: self.host_name(),
             rates: Arc::clone(&front.eval_context.rates),
             own_mail: self.own_mail(),
             log: self.log.clone(),
@@ -661,7 +680,7 @@ impl Node<'_> {
     }
 
     /// Starts the servers for balancers and monitoring, and that with the pages for managers.
-    fn http(
+    fn start_http(
         &self,
         pages: axum::Router,
         certificates: &Certificates,
@@ -691,6 +710,7 @@ impl Node<'_> {
         Ok(())
     }
 
+    /// Serves the pages for managers over HTTPS, at an address of their own.
     fn pages_with_tls(
         &self,
         address: SocketAddr,
@@ -724,7 +744,7 @@ impl Node<'_> {
         OwnMail { spool: self.plane.spool(), log: self.log.clone(), clock: Arc::new(SystemClock) }
     }
 
-    fn name(&self) -> String {
+    fn host_name(&self) -> String {
         self.config.name.clone()
     }
 }

@@ -1,4 +1,9 @@
 //! A dry run: a real session on one end of a pipe, and an operator's lines on the other.
+//!
+//! The session runs the ordinary SMTP server, on a [`FrontEnd`] that discards the message and
+//! records how the policy reached each decision. [`Dialogue`] plays the client. It sends a line,
+//! reads the reply, and returns it with these explanations. It has to track DATA and BDAT itself,
+//! because the lines of a message get no reply.
 
 use std::{
     future::{Future, poll_fn},

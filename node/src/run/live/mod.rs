@@ -1,5 +1,11 @@
 //! The configuration that this node runs: its own directory, or a version of the cluster
 //! (docs/internals/consensus.md).
+//!
+//! A *version* is a policy with its tables, as pushed to the cluster. The control plane has its
+//! files compiled into a [`Prepared`], inspects that, and may then activate it. From then on, the
+//! node ignores its own directory. Sessions and deliveries follow through [`Live::watch`].
+//!
+//! Tables can be large, so a file that has not changed is parsed once and shared between versions.
 
 mod diff;
 mod listeners;
@@ -75,6 +81,7 @@ impl Running {
         self.compare_with_listeners();
     }
 
+    /// Finds the listeners that the configuration does not serve, and logs the new ones.
     fn compare_with_listeners(&mut self) {
         let Some(configuration) = &self.configuration else { return };
         let now = self.listeners.unconfigured(configuration);
@@ -96,7 +103,7 @@ impl Live {
     }
 
     /// Sets the listeners that every configuration has to serve.
-    pub(super) fn serve(&self, listeners: Listeners) {
+    pub(super) fn set_listeners(&self, listeners: Listeners) {
         let mut running = self.lock();
         running.listeners = listeners;
         running.compare_with_listeners();
@@ -159,7 +166,7 @@ impl Live {
                 tracing::debug!(%error, "cannot lower the priority of the compiler thread");
             }
             // Fails if the caller no longer waits.
-            let _ = sender.send(live.compile_here(&files));
+            let _ = sender.send(live.compile_blocking(&files));
         });
         thread.map_err(|error| {
             CompileError::Unread(format!("cannot start a thread to compile in: {error}"))
@@ -167,7 +174,8 @@ impl Live {
         receiver.await.map_err(|error| CompileError::Unread(error.to_string()))?
     }
 
-    fn compile_here(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {
+    /// Parses the tables, compiles and reviews the policy, and offers the tables for reuse.
+    fn compile_blocking(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {
         let mut policy = None;
         let mut tables = Vec::new();
         let mut errors = Vec::new();
@@ -178,7 +186,7 @@ impl Live {
                 continue;
             }
             let key = (path.clone(), *hash);
-            let parsed = match self.known(&key) {
+            let parsed = match self.cached_table(&key) {
                 Some(parsed) => Ok(parsed),
                 None => {
                     let content = files.read(hash).map_err(|error| read_error(path, &error))?;
@@ -226,7 +234,8 @@ impl Live {
         Ok(configuration)
     }
 
-    fn known(&self, key: &(String, BlobHash)) -> Option<Parsed> {
+    /// Returns the parsed form of a file, if some configuration still uses it.
+    fn cached_table(&self, key: &(String, BlobHash)) -> Option<Parsed> {
         self.0.known.locked().get(key)?.upgrade()
     }
 
