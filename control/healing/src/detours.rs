@@ -6,6 +6,9 @@
 //!
 //! A *detour* is such a server, together with the *lender*: the peer whose address it accepts. A
 //! peer *rests* when it is not asked about a server for a while, because it had trouble there too.
+//!
+//! A detour begins when a server accepts a message from a peer's address ([`Detours::carried`]). It
+//! ends when the direct path works again, or when no message has needed it for [`CURRENT_FOR`].
 
 use std::{
     cmp::Reverse,
@@ -68,7 +71,9 @@ pub struct Carried<T> {
 
 #[derive(Debug)]
 struct Detour<T> {
+    /// The last message that has taken the detour.
     last: Carried<T>,
+    /// When that message was accepted.
     used: Instant,
     /// How many checks or refusals in a row have pointed to a fault of this node.
     evidence: u32,
@@ -279,6 +284,7 @@ impl<T: Clone> Detours<T> {
 
         let had_peer_failed = std::mem::replace(&mut detour.has_peer_failed, !has_peer_passed);
         if !has_peer_passed {
+            // The server may be down for everybody. But a confirmed fault stays confirmed.
             if detour.evidence < CHECKS_FOR_FAULT {
                 detour.evidence = 0;
             }
@@ -302,8 +308,10 @@ impl<T: Clone> Detours<T> {
     fn has_fault(&self, obstacle: Obstacle, now: Instant) -> bool {
         let detours = self.detours.values().filter(|detour| detour.avoids(obstacle, now));
         let mut evidence = detours.map(|detour| detour.evidence);
+        if is_broken(Rule::Difference) {
+            return evidence.next().is_some();
+        }
         match obstacle {
-            _ if is_broken(Rule::Difference) => evidence.next().is_some(),
             Obstacle::Unreachable => evidence.any(|checks| checks >= CHECKS_FOR_FAULT),
             Obstacle::Blocked => evidence.fold(0, u32::saturating_add) >= REFUSALS_FOR_FAULT,
         }

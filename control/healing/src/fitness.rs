@@ -3,6 +3,10 @@
 //! It does so only while its own mail is stuck, and a check of its disk or its links explains why. It gives way only to a
 //! peer that is ready and passes these checks. So no node stands aside if all have the same trouble, and the last ready node stays.
 //! Other failed checks are only reported, because they hinder only some of the mail.
+//!
+//! The caller reports each *round* of checks to [`Fitness::update`], with the results of the peers.
+//! A node that stands aside returns when its checks have passed for [`RECOVERY`] or longer, or as
+//! soon as several rounds have shown that no peer can take its place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +31,9 @@ const RELAPSE_TIME: Duration = Duration::from_secs(3_600);
 
 /// The subject of the check that a resolver does not invent addresses. This name cannot exist (RFC 6761 §6.5).
 pub const MISSING_NAME: &str = "resolver-check.ppswitch.example";
+
+/// The subject of the check that a resolver finds the root of the DNS.
+const ROOT_ZONE: &str = ".";
 
 /// The last answers of a node's peers.
 pub type Checkups = BTreeMap<NodeId, CheckupReply>;
@@ -87,6 +94,7 @@ pub struct Fitness {
     outdone: Streak,
     /// How long no peer has been able to take its place.
     needed: Streak,
+    /// How often in a row the node had to stand aside again soon after its return.
     relapses: u32,
     /// When the node last came back.
     returned: Option<Instant>,
@@ -178,7 +186,8 @@ pub fn stops_all_mail(check: &SelfCheck) -> bool {
 
 /// Whether a failure of this check shows a fault without a majority. Our own domain may rightly be missing from the DNS.
 fn is_conclusive(check: &SelfCheck) -> bool {
-    check.kind() != FaultKind::Resolver || matches!(check.subject.as_str(), "." | MISSING_NAME)
+    check.kind() != FaultKind::Resolver
+        || matches!(check.subject.as_str(), ROOT_ZONE | MISSING_NAME)
 }
 
 /// Returns the conclusive checks that one node fails although the other passes them.
@@ -199,6 +208,7 @@ fn passes(checks: &[SelfCheck], wanted: &SelfCheck) -> bool {
     checks.iter().any(|it| it.passed && it.kind == wanted.kind && it.subject == wanted.subject)
 }
 
+/// Describes a failed check in words that continue "This node".
 fn problem(check: &SelfCheck) -> String {
     let name = check.subject.as_str();
     match check.kind() {
@@ -208,11 +218,12 @@ fn problem(check: &SelfCheck) -> String {
         _ if name == MISSING_NAME => {
             "has a resolver that invents addresses for missing names".to_owned()
         }
-        _ if name == "." => "has a resolver that cannot find the root zone".to_owned(),
+        _ if name == ROOT_ZONE => "has a resolver that cannot find the root zone".to_owned(),
         _ => format!("has a resolver that cannot find {name}"),
     }
 }
 
+/// Reports a failed check, and names the peers that pass it where that is informative.
 fn describe(check: &SelfCheck, passing: &BTreeSet<NodeId>) -> NodeFault {
     let text = match check.kind() {
         FaultKind::Disk => problem(check),

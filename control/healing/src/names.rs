@@ -2,6 +2,10 @@
 //!
 //! The node then asks up to two peers. A *denial* says that the name or its records do not exist. It
 //! is *fatal* if mail would be refused or returned because of it.
+//!
+//! The [`Health`] of the node's resolver decides where the burden of proof lies. An answer that is
+//! *believed* is replaced only if both peers agree against it. One that is *doubted* gives way to a
+//! single peer. In neither case does the denial of a peer alone make mail fail.
 
 use ppsw_base::NodeId;
 
@@ -35,6 +39,7 @@ pub enum Health {
 /// A question for which a node's own resolver has no records.
 #[derive(Clone, Copy, Debug)]
 pub struct Question {
+    /// The answer of the node's own resolver.
     pub own: DnsAnswer,
     pub health: Health,
     /// Mail is refused or returned if the name does not exist.
