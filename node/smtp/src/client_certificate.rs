@@ -107,7 +107,7 @@ impl RecordingVerifier {
     }
 
     /// Remembers the first reason against the certificate.
-    fn refuse(&self, why: &Error) {
+    fn record_error(&self, why: &Error) {
         let mut shown = self.shown.locked();
         let shown = shown.get_or_insert_default();
         shown.verification_error.get_or_insert_with(|| why.to_string());
@@ -116,7 +116,7 @@ impl RecordingVerifier {
     /// Records a bad handshake signature, and lets the handshake continue anyway.
     fn tolerate(&self, result: Result<HandshakeSignatureValid, Error>) -> HandshakeSignatureValid {
         result.unwrap_or_else(|why| {
-            self.refuse(&why);
+            self.record_error(&why);
             HandshakeSignatureValid::assertion()
         })
     }
@@ -140,7 +140,7 @@ impl ClientCertVerifier for RecordingVerifier {
         let certificate = read(end_entity);
         *self.shown.locked() = Some(certificate);
         if let Err(why) = self.authorities.verify(end_entity, intermediates, now, self.usage) {
-            self.refuse(&why);
+            self.record_error(&why);
         }
         Ok(ClientCertVerified::assertion())
     }

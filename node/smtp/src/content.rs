@@ -1,5 +1,13 @@
 //! The content of one message on its way from the connection to the spool. Memory holds the header,
 //! whose size is limited, and one buffer of received bytes, but never the whole body.
+//!
+//! [`Content::feed`] removes dot-stuffing, and collects bytes until the header is complete. That is
+//! then edited and stored, and the body streams to the spool behind it. If rules *inspect* the
+//! message, the header is held back so that they can change it, and the body is hashed and scanned
+//! on its way.
+//!
+//! After a [`Failure`], the rest is read and discarded, because SMTP allows no reply before the end
+//! of the content or of its chunk.
 
 use std::sync::Arc;
 
@@ -96,7 +104,9 @@ pub(super) struct Content {
     reader: ContentReader,
     /// `None` after a failure: the rest of the message is discarded.
     writer: Option<Box<dyn Incoming>>,
+    /// Looks for the end of the header.
     scan: HeaderScan,
+    /// The bytes that were collected before the end of the header was found.
     header: Vec<u8>,
     /// The buffer that [`Self::feed`] reuses for the output of the reader.
     decoded: Vec<u8>,
@@ -109,7 +119,7 @@ pub(super) struct Content {
     /// The maximum size of the content, in bytes.
     limit: u64,
     /// Bytes received, before decoding.
-    raw: u64,
+    received_bytes: u64,
     failure: Option<Failure>,
     ends_with_crlf: bool,
     /// The number of decoded bytes. After [`Self::finish`], it is the number of stored bytes.
@@ -142,7 +152,7 @@ impl Content {
             filtering,
             inspected: None,
             limit,
-            raw: 0,
+            received_bytes: 0,
             failure: None,
             ends_with_crlf: true,
             size: 0,
@@ -158,7 +168,7 @@ impl Content {
         let mut decoded = std::mem::take(&mut self.decoded);
         decoded.clear();
         let used = self.reader.read(input, &mut decoded);
-        self.raw = self.raw.saturating_add(used as u64);
+        self.received_bytes = self.received_bytes.saturating_add(used as u64);
         self.add_decoded(&decoded).await;
         self.decoded = decoded;
         used
@@ -176,7 +186,7 @@ impl Content {
 
     /// Whether the client is so far beyond the limit that reading on is a waste.
     pub(super) fn is_far_over_limit(&self) -> bool {
-        self.raw > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
+        self.received_bytes > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
 
     /// Whether a line end was converted that not every client may send.

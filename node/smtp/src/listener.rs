@@ -1,5 +1,8 @@
 //! Accepts TCP connections, and either starts a session for each or turns it away with `421`.
 //! Behind a load balancer, the real addresses are read from the PROXY header first.
+//!
+//! A connection is turned away while the node drains, is overloaded, or has reached its limits for
+//! sessions. An admitted one holds a [`Ticket`] for its place until its task ends.
 
 use std::{
     io,
@@ -76,7 +79,7 @@ impl Listener {
     pub async fn run(self, front: Arc<FrontEnd>) {
         loop {
             match descriptors::accept(&self.socket).await {
-                Ok((stream, client)) => self.welcome(&front, stream, client).await,
+                Ok((stream, client)) => self.handle_connection(&front, stream, client).await,
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept SMTP connections; retrying");
@@ -87,7 +90,13 @@ impl Listener {
         }
     }
 
-    async fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
+    /// Passes a new connection on to admission, by way of its PROXY header if one is required.
+    async fn handle_connection(
+        &self,
+        front: &Arc<FrontEnd>,
+        stream: TcpStream,
+        client: SocketAddr,
+    ) {
         // The client has already gone.
         let Ok(server) = stream.local_addr() else { return };
         let connection = Connected {
@@ -242,7 +251,7 @@ impl Connected {
                 return self.turn_away(front, refusal.label(), &text);
             }
         };
-        count(&personality, "accepted");
+        count_connection(&personality, "accepted");
         self.spawn_session(front, ticket);
     }
 
@@ -268,7 +277,7 @@ impl Connected {
     /// Sends `text` and closes the connection. `result` is the label under which it is counted.
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
         let personality = front.rules.current().personality_of(self.endpoints());
-        count(&personality, result);
+        count_connection(&personality, result);
         if !self.is_health_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());
         }
@@ -278,7 +287,7 @@ impl Connected {
     }
 }
 
-fn count(personality: &Personality, result: &'static str) {
+fn count_connection(personality: &Personality, result: &'static str) {
     metrics::counter!("ppsw_smtp_connections_total",
         "personality" => personality.label(), "result" => result)
     .increment(1);

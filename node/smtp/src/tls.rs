@@ -2,6 +2,10 @@
 //!
 //! Each personality name has one certificate, which comes from a local file or is shared by the
 //! cluster. A name without one offers neither STARTTLS nor AUTH with passwords.
+//!
+//! [`Certificates`] can be reloaded while sessions run. Each handshake takes an [`Acceptor`] from
+//! it. Most acceptors share the rustls configuration of their name. A client that is asked for a
+//! certificate gets one of its own, whose verifier records what the client shows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -88,13 +92,16 @@ pub struct Certificates {
 
 #[derive(Default)]
 struct Store {
+    /// The certificates in use, by name in lower case.
     by_name: BTreeMap<String, Identity>,
     /// The certificates of the cluster. In `by_name`, they take the place of files.
     shared: BTreeMap<String, CertifiedKey>,
     /// The certificates from local files that a shared one currently overrides.
     displaced: BTreeMap<String, Identity>,
     keys: Keys,
+    /// The CAs that verify the certificates of clients.
     clients: Option<Authorities>,
+    /// The validity periods of those CAs, for the status report.
     client_cas: Vec<Validity>,
     dir: PathBuf,
     /// Why the files that are there now could not be loaded.
@@ -135,7 +142,7 @@ impl Identity {
         let validity = Validity::of(key.end_entity_cert()?, name);
         let chain = key.cert.clone();
         let key = Arc::new(SingleCertAndKey::from(key));
-        let config = Arc::new(config(&key, keys, None)?);
+        let config = Arc::new(server_config(&key, keys, None)?);
         Ok(Self { key, config, validity, chain })
     }
 }
@@ -208,14 +215,15 @@ impl Certificates {
         let mut errors = Vec::new();
         for entry in entries {
             match entry {
-                Ok(entry) => errors.extend(self.read_one(&entry.path()).err()),
+                Ok(entry) => errors.extend(self.load_file(&entry.path()).err()),
                 Err(source) => errors.push(TlsError::Directory { dir: dir.to_owned(), source }),
             }
         }
         errors
     }
 
-    fn read_one(&self, chain_file: &Path) -> Result<(), TlsError> {
+    /// Loads the CAs for clients, or a chain with its key. Any other file is ignored.
+    fn load_file(&self, chain_file: &Path) -> Result<(), TlsError> {
         if chain_file.file_name().is_some_and(|name| name == CLIENTS_FILE) {
             let cas = certificates_in(chain_file)?;
             return self.trust_clients(cas).map_err(|error| TlsError::Clients {
@@ -395,7 +403,7 @@ impl Certificates {
             let verifier = Arc::new(RecordingVerifier::new(clients.clone(), usage));
             // This key has already worked without a verifier, and a verifier cannot make it fail.
             if let Ok(mut config) =
-                config(&identity.key, &store.keys, Some(Arc::clone(&verifier) as _))
+                server_config(&identity.key, &store.keys, Some(Arc::clone(&verifier) as _))
             {
                 // In a resumed session the client would show no certificate.
                 config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -428,7 +436,8 @@ fn unusable(name: &str, source: Error) -> TlsError {
     }
 }
 
-fn config(
+/// Builds a configuration that shows `key`, unless the client asks for another name among `keys`.
+fn server_config(
     key: &Arc<SingleCertAndKey>,
     keys: &Keys,
     verifier: Option<Arc<dyn ClientCertVerifier>>,

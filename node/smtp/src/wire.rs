@@ -1,5 +1,9 @@
 //! The byte stream of a session: reads lines and writes replies. Both are buffered, and every wait
 //! has a limit.
+//!
+//! Replies are sent when the session has to wait for input, so a pipelined group of commands is
+//! answered with one write. The read buffer is small for commands. It doubles while content keeps
+//! filling it, and is freed after the message or when the client pauses.
 
 use std::{future::Future, io, time::Duration};
 
@@ -104,7 +108,7 @@ pub(super) struct Wire {
     output: BytesMut,
     pub(super) lines: LineReader,
     /// Number of bytes that the next read of content asks for.
-    block: usize,
+    read_size: usize,
     /// Once this is cancelled, waiting for input fails with [`Lost::Revoked`].
     revoked: Option<CancellationToken>,
 }
@@ -116,7 +120,7 @@ impl Wire {
             input: BytesMut::new(),
             output: BytesMut::with_capacity(SESSION_REPLY_BYTES_FIRST),
             lines: LineReader::default(),
-            block: SESSION_READ_BYTES_FIRST,
+            read_size: SESSION_READ_BYTES_FIRST,
             revoked: None,
         }
     }
@@ -179,7 +183,7 @@ impl Wire {
     pub(super) async fn content(&mut self, on_pause: impl FnOnce()) -> Result<&[u8], Lost> {
         if self.input.is_empty() {
             self.flush().await?;
-            let bytes = self.block;
+            let bytes = self.read_size;
             if bytes > SESSION_READ_BYTES_FIRST {
                 // Usually more of a long message is already waiting: let other sessions go first.
                 tokio::task::yield_now().await;
@@ -188,6 +192,7 @@ impl Wire {
             let mut filled =
                 unless_revoked(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(bytes))).await?;
             if filled.is_err() {
+                // The client has paused, so wait for the rest of the time with small buffers.
                 self.shrink();
                 on_pause();
                 let left = DATA_BLOCK_TIMEOUT.saturating_sub(DATA_PAUSE);
@@ -200,7 +205,7 @@ impl Wire {
             filled.map_err(|_| Lost::TimedOut)??;
 
             if self.input.len() >= bytes {
-                self.block = (2 * bytes).min(SESSION_READ_BYTES_MAX);
+                self.read_size = (2 * bytes).min(SESSION_READ_BYTES_MAX);
             }
         }
         Ok(&self.input)
@@ -213,7 +218,7 @@ impl Wire {
 
     /// Frees the memory that a message needed, if the input is empty.
     pub(super) fn shrink(&mut self) {
-        self.block = SESSION_READ_BYTES_FIRST;
+        self.read_size = SESSION_READ_BYTES_FIRST;
         if self.input.is_empty() {
             self.input = BytesMut::new();
         }
@@ -276,6 +281,7 @@ impl Wire {
         let _ = timeout(CLOSE_LINGER, leave).await;
     }
 
+    /// Reads once, after making room for at least `bytes` in the input buffer.
     async fn fill(&mut self, bytes: usize) -> Result<(), Lost> {
         self.input.reserve(bytes);
         match self.stream.read_buf(&mut self.input).await? {

@@ -3,6 +3,10 @@
 //! PLAIN and LOGIN contain the password in clear, so they need TLS. Passwords are wiped from memory
 //! after use and never logged. EXTERNAL has none: it is for clients that are trusted to name their
 //! users (section 3.3 of Finch's paper, see README.md).
+//!
+//! An [`Exchange`] turns each line of the client into the next [`Step`], and does no I/O. For PLAIN
+//! and LOGIN it ends with [`Credentials`], which the session then checks against the password table
+//! or a *login server* (Dovecot or saslauthd).
 
 pub(super) mod guessing;
 mod md5_crypt;
@@ -183,20 +187,20 @@ impl Exchange {
 
         match self {
             Self::Plain => {
-                let Some((user, password)) = plain(&response) else { return malformed() };
-                let user = match user_name(user) {
+                let Some((user, password)) = parse_plain(&response) else { return malformed() };
+                let user = match parse_user_name(user) {
                     Ok(user) => user,
                     Err(reply) => return Step::Failed(reply),
                 };
                 let password = Zeroizing::new(password.to_vec());
                 Step::Credentials(Credentials { mechanism: "PLAIN", user, password })
             }
-            Self::External => match user_name(&response) {
+            Self::External => match parse_user_name(&response) {
                 Ok(user) => Step::Trusted(user),
                 Err(reply) => Step::Failed(reply),
             },
             Self::Scram => match ClientFirst::parse(&response) {
-                Some(first) => match user_name(first.user.as_bytes()) {
+                Some(first) => match parse_user_name(first.user.as_bytes()) {
                     Ok(_) => Step::Scram(first),
                     Err(reply) => Step::Failed(reply),
                 },
@@ -210,7 +214,7 @@ impl Exchange {
                 None => Step::Proved(challenged, false),
             },
             Self::ScramEnd(challenged) => Step::Proved(challenged, true),
-            Self::LoginUser => match user_name(&response) {
+            Self::LoginUser => match parse_user_name(&response) {
                 Ok(user) => {
                     let exchange = Self::LoginPassword { user };
                     let challenge = exchange.challenge();
@@ -244,7 +248,7 @@ fn malformed() -> Step {
 
 /// Returns user and password of `[authzid] NUL authcid NUL password` (RFC 4616 §2). Nobody may act
 /// for another user.
-fn plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
+fn parse_plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = response.split(|b| *b == 0);
     let authzid = parts.next()?;
     let user = parts.next()?;
@@ -257,7 +261,7 @@ fn plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Accepts any name that the password table may contain.
-fn user_name(bytes: &[u8]) -> Result<String, Reply> {
+fn parse_user_name(bytes: &[u8]) -> Result<String, Reply> {
     if let Ok(name) = str::from_utf8(bytes)
         && (1..=USER_BYTES_MAX).contains(&name.len())
         && !name.chars().any(char::is_control)
@@ -271,6 +275,7 @@ fn user_name(bytes: &[u8]) -> Result<String, Reply> {
 }
 
 impl Credentials {
+    /// Returns the fingerprint by which a repeat of this attempt is recognised.
     pub(super) fn as_guess(&self, front: &FrontEnd) -> Guess {
         front.activity.guessing.guess(&self.user, &self.password)
     }

@@ -1,5 +1,12 @@
 //! SCRAM-SHA-256 (RFC 5802, RFC 7677): the client proves that it knows the password without sending
 //! it, and the server proves that it knows the user.
+//!
+//! 1. The client sends its user name and a nonce ([`ClientFirst`]).
+//! 2. The server extends the nonce, and sends it with the user's salt and iteration count.
+//! 3. The client sends its proof: its key, masked with an HMAC of the exchange.
+//! 4. [`Challenged::check`] unmasks the key, compares its hash, and returns the server's signature.
+//!
+//! An unknown user gets a made-up *decoy* salt, so that the challenge does not reveal who exists.
 
 use std::num::NonZeroU32;
 

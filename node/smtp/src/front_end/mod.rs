@@ -1,4 +1,7 @@
 //! State that all sessions of a node share.
+//!
+//! [`FrontEnd`] holds the services that the node gives to its sessions, such as the rules and the
+//! spool. [`Activity`] holds what the sessions themselves count and limit.
 
 pub(super) mod logins;
 
@@ -67,6 +70,7 @@ pub struct FrontEnd {
     /// The DKIM keys, to tell whether a message will be signed.
     pub keys: Keys,
     pub filters: Filters,
+    /// Stores messages in the spool.
     pub intake: Arc<dyn Intake>,
     pub events: Arc<dyn Events>,
     pub certificates: Certificates,
@@ -120,16 +124,20 @@ pub struct Activity {
     pub(super) draining: watch::Sender<bool>,
     /// Limits the CPU time that password checks take.
     pub(super) hashing: Semaphore,
+    /// The failed logins of each host.
     pub(super) guessing: Arc<Guessing>,
     pub(super) logins: Logins,
+    /// The messages that a content filter may hand back.
     pub(super) tickets: Tickets,
     pub password_uses: PasswordUses,
     /// The number of recipients of each sender.
     pub senders: Senders,
+    /// Recent successes and failures, by which the cluster judges whether mail flows.
     pub flow: FlowRecords,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
     pub(super) pending_proxy_headers: Arc<Semaphore>,
     pub(super) admission: Arc<Admission>,
+    /// How far this node is overloaded.
     pub(super) pressure: Pressure,
     pub(super) replies: ReplyCounts,
     pub(super) tasks: TaskTracker,

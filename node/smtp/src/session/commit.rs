@@ -1,5 +1,12 @@
 //! Commits a message that the rules have accepted: applies their edits, builds the envelope, stores
 //! it in the spool, and logs the arrival.
+//!
+//! The content is already in the spool, so our `Received` field and a header that rules have edited
+//! are stored with the envelope. So is the *provenance*: who has sent the message and what was
+//! verified, by which delivery later decides about signing and bounces.
+//!
+//! A *reinjected* message is one that a content filter hands back. It takes over the origin of its
+//! original, and does not count against its sender again.
 
 use std::time::{Duration, Instant};
 

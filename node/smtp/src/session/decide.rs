@@ -2,6 +2,9 @@
 //!
 //! The rules may decide differently for different recipients. Each decision with its recipients is
 //! a [`Part`], and each accepted part becomes a message of its own in the spool.
+//!
+//! A client that uses PRDR gets a reply for each recipient. Any other gets only one reply, so if
+//! some parts are accepted, the sender learns of the refused ones from a bounce.
 
 use std::sync::Arc;
 
@@ -33,7 +36,7 @@ use crate::{content::Failure, new_body::NewBody};
 
 /// Returns the mildest treatment of any part, in the terms of DMARC. Returns `None` if a part is
 /// deferred, because the client will send the message again.
-fn treatment(parts: &[Part]) -> Option<Policy> {
+fn mildest_treatment(parts: &[Part]) -> Option<Policy> {
     parts.iter().map(treatment_of_part).min()?
 }
 
@@ -97,7 +100,7 @@ impl Session {
             _ => None,
         };
         let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
-        let treatment = treatment(&parts);
+        let treatment = mildest_treatment(&parts);
 
         let result = if parts.len() > 1 {
             let recipients = mail.recipients.clone();
@@ -149,12 +152,13 @@ impl Session {
 
         let count = parts.len();
         parts.sort_by_key(processing_order);
-        let mut copies = copies(receiving, inspection, &mut parts).await?.into_iter();
+        let mut copies = copy_for_each_part(receiving, inspection, &mut parts).await?.into_iter();
         let recipients = std::mem::take(&mut receiving.mail.recipients);
         let sender = receiving.mail.facts.sender.clone();
         let mut replies =
             vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
 
+        // The transaction is narrowed to each part in turn, and handled like a whole message.
         for Part { fate, groups, bad_mail } in parts {
             receiving.mail.bad_mail = bad_mail;
             receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
@@ -247,7 +251,7 @@ impl Session {
 
 /// Copies the message if it is accepted in several forms, so that each has its own. All are
 /// written before the first is accepted: a later failure would make the client repeat it.
-async fn copies(
+async fn copy_for_each_part(
     receiving: &mut Receiving,
     inspection: Option<&Inspection>,
     parts: &mut [Part],

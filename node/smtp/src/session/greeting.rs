@@ -1,4 +1,10 @@
 //! Steps outside transactions: banner, HELO, STARTTLS, AUTH.
+//!
+//! [`Dialogue`] runs the rules of each step. This file adds what needs I/O: the lookup of the
+//! client's name, the TLS handshake, milters and password checks.
+//!
+//! AUTH may take several lines. [`Session::auth`] checks that it is allowed, and
+//! [`Session::auth_step`] handles each response until the login is accepted or refused.
 
 use std::{sync::Arc, time::Duration};
 
@@ -160,6 +166,7 @@ impl Session {
         self.front.certificates.acceptor(&self.dialogue.personality.name, client_usage)
     }
 
+    /// Performs the handshake, and records its result for the rules.
     async fn begin_tls(&mut self, acceptor: &Acceptor) -> Result<(), Lost> {
         let negotiated = self.wire.start_tls(acceptor).await?;
         self.note(&format!("TLS: {}", negotiated.description));
@@ -188,6 +195,7 @@ impl Session {
         if self.dialogue.connection.helo.is_some() {
             self.end_greeting_of_milters().await;
         }
+        // Nothing that the client has said in plaintext counts any more (RFC 3207 §4.2).
         self.dialogue.forget_plaintext();
         self.login = None;
         self.wire.set_revocation(None);
@@ -243,13 +251,13 @@ impl Session {
         match step.with_canonical_login(&self.policy()) {
             Step::Challenge(exchange, reply) => self.say(reply, State::Auth(exchange)).await,
             Step::Failed(reply) => self.protocol_error(reply, State::Ready).await,
-            Step::Credentials(credentials) => self.authenticate(credentials).await,
+            Step::Credentials(credentials) => self.check_credentials(credentials).await,
             Step::Trusted(user)
                 if (self.front.is_locked)(&user) || self.policy().is_shut_out(&user) =>
             {
-                self.not_authenticated(EXTERNAL, &user, None).await
+                self.refuse_login(EXTERNAL, &user, None).await
             }
-            Step::Trusted(user) => self.authenticated(EXTERNAL, user, Proof::Elsewhere).await,
+            Step::Trusted(user) => self.accept_login(EXTERNAL, user, Proof::Elsewhere).await,
             Step::Scram(first) => {
                 let login = self.policy().login_for(&first.user);
                 let hash = self
@@ -264,20 +272,21 @@ impl Session {
                 let reply = Reply::plain(334, STANDARD.encode(text));
                 self.say(reply, State::Auth(Exchange::ScramProof(Box::new(challenged)))).await
             }
-            Step::Proved(challenged, right) => {
+            Step::Proved(challenged, is_proof_valid) => {
                 let Challenged { user, hash, .. } = *challenged;
                 let user = self.policy().login_for(&user).unwrap_or(user);
-                let is_same = self.policy().password_hash(&user) == hash.as_deref();
-                if right && is_same && !(self.front.is_locked)(&user) {
-                    return self.authenticated(scram::NAME, user, hash.into()).await;
+                // The password may have been changed during the exchange.
+                let is_hash_current = self.policy().password_hash(&user) == hash.as_deref();
+                if is_proof_valid && is_hash_current && !(self.front.is_locked)(&user) {
+                    return self.accept_login(scram::NAME, user, hash.into()).await;
                 }
-                self.not_authenticated(scram::NAME, &user, None).await
+                self.refuse_login(scram::NAME, &user, None).await
             }
         }
     }
 
     /// Logs the user in, and tells the client.
-    async fn authenticated(
+    async fn accept_login(
         &mut self,
         mechanism: &'static str,
         user: String,
@@ -306,7 +315,7 @@ impl Session {
     }
 
     /// Checks a password, first as an application password and then as the user's main one.
-    async fn authenticate(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
+    async fn check_credentials(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
         let mechanism = credentials.mechanism;
         let user = credentials.user.clone();
         let guess = credentials.as_guess(&self.front);
@@ -320,16 +329,16 @@ impl Session {
             && password.validity.allows_client(client, self.front.clock.now().0)
         {
             let proof = Proof::Application(Arc::new(password));
-            return self.authenticated(mechanism, account, proof).await;
+            return self.accept_login(mechanism, account, proof).await;
         }
 
         let ends = (client, Some(self.dialogue.connection.server.ip()));
         match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
             Answer::Right(user) => {
                 let hash = policy.password_hash(&user).map(str::to_owned);
-                self.authenticated(mechanism, user, hash.into()).await
+                self.accept_login(mechanism, user, hash.into()).await
             }
-            Answer::Wrong => self.not_authenticated(mechanism, &user, Some(guess)).await,
+            Answer::Wrong => self.refuse_login(mechanism, &user, Some(guess)).await,
             // After 535, mail programs forget the password, and servers bounce their mail.
             Answer::Unavailable | Answer::UnavailableForUser => {
                 let text = "Passwords cannot be checked now, try again later";
@@ -339,7 +348,7 @@ impl Session {
     }
 
     /// Refuses a login. The reply is the same for a wrong password and for a locked user.
-    async fn not_authenticated(
+    async fn refuse_login(
         &mut self,
         mechanism: &'static str,
         user: &str,

@@ -1,4 +1,9 @@
 //! Lets rules check a whole message, and applies the changes that they want.
+//!
+//! At the end of the content, [`Session::inspect`] starts the scanners and builds an
+//! [`Inspection`], which answers the questions of the rules. The rules only list their edits.
+//! [`Inspection::apply`] makes them on a copy of the header, because each group of recipients may
+//! get different ones.
 
 use std::sync::Arc;
 
@@ -42,10 +47,11 @@ pub(super) struct Changes {
 
 impl Session {
     pub(super) fn start_spf(&self, sender: &str) -> SpfCheck {
-        SpfCheck::start(Arc::clone(&self.front.eval_context.dns), self.sender(sender))
+        SpfCheck::start(Arc::clone(&self.front.eval_context.dns), self.spf_sender(sender))
     }
 
-    fn sender(&self, address: &str) -> Sender {
+    /// Returns the facts that SPF checks for this envelope sender.
+    fn spf_sender(&self, address: &str) -> Sender {
         Sender {
             client: self.dialogue.connection.client.ip(),
             helo: self.dialogue.connection.helo.clone().unwrap_or_default(),
@@ -85,10 +91,11 @@ impl Session {
         // SPF was not started at RCPT if no rule needed it then, but the policy may have changed.
         let spf = match &self.spf {
             Some(spf) => spf.clone(),
-            None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.facts.sender)),
+            None => SpfCheck::when_needed(Arc::clone(&dns), self.spf_sender(&mail.facts.sender)),
         };
 
         let header = content.edited.take_fields();
+        // Our `Received` field is built this early only if filters or rules will see it.
         let mut received = String::new();
         if body.is_ok() || filtering.needs_raw_header {
             received = self.trace(mail, id, &mail.origin(&self.dialogue), self.front.clock.now());
@@ -180,6 +187,7 @@ impl Inspection {
     }
 }
 
+/// Whether an edit may change the `From` field.
 fn changes_author(edit: &Edit) -> bool {
     match edit {
         Edit::AddField { name, .. }

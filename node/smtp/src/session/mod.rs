@@ -1,5 +1,9 @@
 //! One session: a state machine over a [`Wire`], which drives [`ppsw_policy::transaction`].
 //!
+//! [`Session::run`] loops over [`State`]s. Each handler takes the current state and returns the
+//! next, usually through [`Session::say`], which sends the reply. A refusal is an ordinary reply;
+//! the only error is [`Lost`], which means that no more input will come.
+//!
 //! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
 //! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
 //! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
@@ -102,10 +106,12 @@ impl State {
 
 /// One session.
 struct Session {
+    /// What all sessions of this node share.
     front: Arc<FrontEnd>,
     wire: Wire,
     /// Copies the dialogue to operators who trace this client.
     tap: Tap,
+    /// The state of the protocol and the facts about the client, as the policy sees them.
     dialogue: Dialogue,
     /// Set during a transaction, which a drain waits for.
     open: Option<OpenTransaction>,
@@ -151,6 +157,7 @@ pub async fn serve_from(front: Arc<FrontEnd>, stream: Box<dyn Transport>, connec
     serve_connection(front, stream, connection, false).await;
 }
 
+/// Runs a session within its time limit, and closes it properly even after a panic.
 async fn serve_connection(
     front: Arc<FrontEnd>,
     stream: Box<dyn Transport>,
@@ -208,7 +215,7 @@ impl Session {
         Dialogue::look_up_ends(self);
         let mut state = match self.greet().await {
             Ok(state) => state,
-            Err(lost) => return self.lost(&lost, false).await,
+            Err(lost) => return self.handle_lost_input(&lost, false).await,
         };
 
         while !matches!(state, State::Closed) {
@@ -225,7 +232,7 @@ impl Session {
 
             state = match next {
                 Ok(state) => state,
-                Err(lost) => return self.lost(&lost, in_transaction).await,
+                Err(lost) => return self.handle_lost_input(&lost, in_transaction).await,
             };
             if in_transaction && matches!(state, State::Ready) {
                 self.dialogue.connection.forget_message();
@@ -253,7 +260,7 @@ impl Session {
                         let reply = Reply::new(500, reply::AUTH_LINE, "Response is too long");
                         return self.protocol_error(reply, State::Ready).await;
                     }
-                    other => return self.bad_line(&other, State::Ready).await,
+                    other => return self.refuse_bad_line(&other, State::Ready).await,
                 };
                 if self.tap.is_on() {
                     self.tap.heard_secret(names(&self.dialogue.connection));
@@ -275,24 +282,24 @@ impl Session {
                     }
                     line = self.wire.line(strict) => line?,
                 };
-                self.line(line, state).await
+                self.handle_line(line, state).await
             }
             State::Envelope(_) | State::Chunks(_) => {
                 let strict = self.is_strict();
                 let line = self.wire.line(strict).await?;
-                self.line(line, state).await
+                self.handle_line(line, state).await
             }
             State::Closed => Ok(State::Closed),
         }
     }
 
     /// Parses a command line and executes it.
-    async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
+    async fn handle_line(&mut self, line: Line, state: State) -> Result<State, Lost> {
         if self.login.as_ref().is_some_and(Login::has_expired) {
             return Err(Lost::Revoked);
         }
         let line = if matches!(line, Line::BareLineEnd) { self.excuse_line().await } else { line };
-        let Line::Whole(mut line) = line else { return self.bad_line(&line, state).await };
+        let Line::Whole(mut line) = line else { return self.refuse_bad_line(&line, state).await };
         if self.tap.is_on() {
             self.tap.heard(names(&self.dialogue.connection), &line);
         }
@@ -304,7 +311,7 @@ impl Session {
         let next = match Dialogue::parse(self, verb, &line).await {
             Ok(command) => {
                 self.waits = self.must_wait(&command);
-                let next = self.command(command, state).await;
+                let next = self.execute(command, state).await;
                 self.waits = false;
                 next
             }
@@ -316,7 +323,7 @@ impl Session {
         next
     }
 
-    async fn command(&mut self, command: Command<'_>, state: State) -> Result<State, Lost> {
+    async fn execute(&mut self, command: Command<'_>, state: State) -> Result<State, Lost> {
         match command {
             Command::Ehlo(name) => self.hello(name, true).await,
             Command::Helo(name) => self.hello(name, false).await,
@@ -349,7 +356,7 @@ impl Session {
     }
 
     /// Handles a line that does not have the form of a command.
-    async fn bad_line(&mut self, line: &Line, state: State) -> Result<State, Lost> {
+    async fn refuse_bad_line(&mut self, line: &Line, state: State) -> Result<State, Lost> {
         self.verb = "other";
         self.is_health_check = false;
         let reply = match line {
@@ -366,6 +373,7 @@ impl Session {
         self.protocol_error(reply, state).await
     }
 
+    /// Sends a refusal, and ends the session if the client has had too many.
     async fn refuse(&mut self, refusal: Refusal, state: State) -> Result<State, Lost> {
         let next = match refusal {
             Refusal::Protocol(reply) => return self.protocol_error(reply, state).await,
@@ -406,15 +414,15 @@ impl Session {
             reply = reply.closing();
         }
         self.front.activity.replies.count(self.verb, reply.class());
-        self.show(&reply);
+        self.trace_reply(&reply);
         self.wire.send(&reply).await?;
         Ok(if reply.closes() { State::Closed } else { next })
     }
 
     /// Sends a reply that is not the last one to its command, as PRDR does for each recipient.
-    async fn add(&mut self, reply: Reply) -> Result<(), Lost> {
+    async fn send_intermediate(&mut self, reply: Reply) -> Result<(), Lost> {
         let reply = self.soften(reply);
-        self.show(&reply);
+        self.trace_reply(&reply);
         self.wire.send(&reply).await
     }
 
@@ -464,7 +472,7 @@ impl Session {
     }
 
     /// Handles an unexpected end of the input.
-    async fn lost(&mut self, lost: &Lost, in_transaction: bool) {
+    async fn handle_lost_input(&mut self, lost: &Lost, in_transaction: bool) {
         if self.greeted {
             self.check(Stage::NotQuit, &Transaction::default()).await;
         }
@@ -481,12 +489,12 @@ impl Session {
             Lost::Closed | Lost::Io(_) | Lost::Tls(_) => return,
         };
         let reply = Reply::new(421, status, text);
-        self.show(&reply);
+        self.trace_reply(&reply);
         let _ = self.wire.send(&reply).await;
     }
 
     /// Shows a reply in traces.
-    fn show(&mut self, reply: &Reply) {
+    fn trace_reply(&mut self, reply: &Reply) {
         if self.tap.is_on() {
             let mut bytes = Vec::new();
             reply.write(&mut bytes);

@@ -1,5 +1,9 @@
 //! DATA and BDAT: from the first byte of content to the reply that takes responsibility for the
 //! message.
+//!
+//! Both commands take the same three steps. [`Session::begin_content`] asks the rules and opens a
+//! message in the spool. The bytes are then fed to [`Content`]: up to the final dot for DATA, and
+//! chunk by chunk for BDAT. [`Session::finish_message`] has the message judged and committed.
 
 use std::{
     sync::Arc,
@@ -37,6 +41,7 @@ pub(super) struct Receiving {
     pub(super) mail: Box<MailTransaction>,
     pub(super) content: Content,
     pub(super) id: MessageId,
+    /// When the content began.
     pub(super) since: Instant,
 }
 
@@ -119,7 +124,7 @@ impl Session {
         if !is_complete {
             return self.close_oversized(receiving).await;
         }
-        self.finish(receiving).await
+        self.finish_message(receiving).await
     }
 
     /// Handles the BDAT command. Its octets follow even if it is refused (RFC 3030 §2).
@@ -139,6 +144,7 @@ impl Session {
             return self.skip_chunk(size, reply, state).await;
         }
 
+        // The first chunk begins the content. A refusal comes with the state that follows it.
         let receiving = match state {
             State::Chunks(receiving) => Ok(receiving),
             State::Envelope(mail) => match mail.lacks_recipients() {
@@ -158,7 +164,7 @@ impl Session {
                     // A message may have any number of chunks. Its size and its time are limited.
                     self.dialogue.note_progress();
                 }
-                let chunk = timeout(left, self.chunk(receiving, size, last));
+                let chunk = timeout(left, self.read_chunk(receiving, size, last));
                 chunk.await.map_err(|_| Lost::TimedOut)?
             }
             Err((reply, next)) => self.skip_chunk(size, reply, next).await,
@@ -166,7 +172,7 @@ impl Session {
     }
 
     /// Reads one BDAT chunk of `size` octets, and replies to it.
-    async fn chunk(
+    async fn read_chunk(
         &mut self,
         mut receiving: Box<Receiving>,
         size: u64,
@@ -186,11 +192,11 @@ impl Session {
         }
 
         if last {
-            return self.finish(receiving).await;
+            return self.finish_message(receiving).await;
         }
         // Wrong line ends can be reported only for the whole message, other failures at once.
         if receiving.content.failure().is_some() {
-            return self.finish(receiving).await;
+            return self.finish_message(receiving).await;
         }
         self.tap.end_of_content(names(&self.dialogue.connection));
         let reply = Reply::new(250, reply::OK, format!("{size} octets received"));
@@ -215,7 +221,8 @@ impl Session {
         }
         self.tap.end_of_content(names(&self.dialogue.connection));
         self.wire.shrink();
-        if reply.code() == 503 || reply.code() == 554 {
+        let is_out_of_sequence = matches!(reply.code(), 503 | 554);
+        if is_out_of_sequence {
             return self.protocol_error(reply, next).await;
         }
         self.say(reply, next).await
@@ -263,7 +270,7 @@ impl Session {
         let refusal = mail.predata(self).await.err();
         // Bounces are not checked at RCPT, because others ask there whether a sender exists.
         if let Some(reply) = refusal.or_else(|| self.forged_bounce(&mail)) {
-            self.reject("predata", &mail, &reply, "");
+            self.log_rejection("predata", &mail, &reply, "");
             return Err(reply);
         }
 
@@ -275,7 +282,7 @@ impl Session {
         let id = writer.id();
         if let Some(reply) = self.ask_milters_about_data(&mail, id).await {
             writer.abort().await;
-            self.reject("predata", &mail, &reply, "");
+            self.log_rejection("predata", &mail, &reply, "");
             return Err(reply);
         }
 
@@ -301,19 +308,32 @@ impl Session {
         Ok(Box::new(Receiving { mail, content, id, since }))
     }
 
+    /// Logs that the spool cannot begin a message, and returns the reply.
     fn spool_failed(&self, mail: &MailTransaction, error: AcceptError) -> Reply {
         tracing::warn!(%error, "message rejected temporarily");
         let reply = Failure::from(error).reply();
-        self.reject("data", mail, &reply, "");
+        self.log_rejection("data", mail, &reply, "");
         reply
     }
 
     pub(super) fn reject_content(&self, receiving: &Receiving, reply: &Reply) {
-        self.reject("data", &receiving.mail, reply, &receiving.content.edited.facts.message_id);
+        self.log_rejection(
+            "data",
+            &receiving.mail,
+            reply,
+            &receiving.content.edited.facts.message_id,
+        );
     }
 
-    /// Reports the refusal of a whole message to the log and the metrics.
-    fn reject(&self, stage: &'static str, mail: &MailTransaction, reply: &Reply, message_id: &str) {
+    /// Reports the refusal of a whole message to the log and the metrics. `message_id` is its
+    /// `Message-ID` field, and is empty before the header has arrived.
+    fn log_rejection(
+        &self,
+        stage: &'static str,
+        mail: &MailTransaction,
+        reply: &Reply,
+        message_id: &str,
+    ) {
         let recipient = match mail.recipients.as_slice() {
             [only] => Some(only.address.as_str()),
             _ => None,
@@ -338,7 +358,7 @@ impl Session {
     }
 
     /// Handles complete content: the decision, the commit, and the reply.
-    async fn finish(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+    async fn finish_message(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
         let content_ended = self.front.clock.instant();
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.content.finish().await;
@@ -370,7 +390,7 @@ impl Session {
         };
 
         for reply in each {
-            self.add(reply).await?;
+            self.send_intermediate(reply).await?;
         }
         self.count_for_reputation(&receiving.mail.facts.sender, &reply, receiving.mail.bad_mail);
         let elapsed = self.front.clock.instant().saturating_duration_since(content_ended);
