@@ -1,10 +1,15 @@
 //! Reads lists of addresses as local programs write them: users may lack a domain, and commas may be
 //! missing. The rules are those of Postfix, which such programs were written for.
+//!
+//! [`Splitter`] reads `root anna, Bob <bob@example.org>` as three addresses, and notes where the
+//! comma is missing. A bare word may be a local user, but also a piece of an unquoted display name.
+//! So before a domain is added, [`addresses_to_qualify`] leaves out the doubtful words, unless the
+//! caller says that all words are [`Recipients`].
 
 use std::ops::Range;
 
 use super::{
-    addresses::{Token, Tokens, is_dotted},
+    addresses::{Token, Tokens, is_local_part},
     reader::{fields, name_and_value},
 };
 
@@ -72,7 +77,7 @@ impl ListedAddress {
 /// that the caller can report those that are malformed.
 #[must_use]
 pub fn listed_addresses(list: &[u8]) -> Vec<String> {
-    split(list).into_iter().map(|listed| listed.text(list)).collect()
+    split_list(list).into_iter().map(|listed| listed.text(list)).collect()
 }
 
 /// Returns a header in which the addresses have a domain. `header` must not include the body.
@@ -86,7 +91,7 @@ pub fn qualified_header(header: &[u8], domain: &str, recipients: Recipients) -> 
         {
             let (name_with_colon, value) = field.bytes.split_at(colon + 1);
             out.extend_from_slice(name_with_colon);
-            write_qualified(value, addresses(name, value, recipients), domain, &mut out);
+            write_qualified(value, addresses_to_qualify(name, value, recipients), domain, &mut out);
         } else {
             out.extend_from_slice(field.bytes);
         }
@@ -104,7 +109,7 @@ fn write_qualified(value: &[u8], addresses: Vec<ListedAddress>, domain: &str, ou
             copied = at;
         }
         if let Some((_, last)) = words.last()
-            && is_dotted(&words, true)
+            && is_local_part(&words)
         {
             out.extend_from_slice(&value[copied..last.end]);
             out.push(b'@');
@@ -125,12 +130,12 @@ pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String
             continue;
         }
         let start = field.range.start + colon + 1;
-        for ListedAddress { words, .. } in split(&header[start..field.range.end]) {
+        for ListedAddress { words, .. } in split_list(&header[start..field.range.end]) {
             let Some((_, first)) = words.first() else { continue };
             let Some((_, last)) = words.last() else { continue };
             let range = start + first.start..start + last.end;
             if let Ok(name) = str::from_utf8(&header[range.clone()])
-                && is_dotted(&words, true)
+                && is_local_part(&words)
                 && let Some(new) = replace(name)
             {
                 out.extend_from_slice(&header[copied..range.start]);
@@ -147,6 +152,7 @@ fn has_addresses(name: &[u8]) -> bool {
     is_one_of(name, &FIELDS)
 }
 
+/// Whether a field name is among `fields`, with or without the prefix `Resent-`.
 fn is_one_of(name: &[u8], fields: &[&str]) -> bool {
     let name = match name.split_at_checked("Resent-".len()) {
         Some((prefix, rest)) if prefix.eq_ignore_ascii_case(b"Resent-") => rest,
@@ -157,8 +163,8 @@ fn is_one_of(name: &[u8], fields: &[&str]) -> bool {
 
 /// Returns the addresses of a field. It leaves out words that may belong to a display name without
 /// quotes, such as `Berg` in `Berg, Anna <anna@…>`.
-fn addresses(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAddress> {
-    let all = split(value);
+fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAddress> {
+    let all = split_list(value);
     let is_author = is_one_of(name, &AUTHOR_FIELDS);
     if all.len() == 1 || !is_author && recipients == Recipients::AreAllWords {
         return all;
@@ -166,17 +172,19 @@ fn addresses(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAdd
 
     // The list is read backwards, because only what follows a word shows that it is part of a name.
     let mut certain = Vec::new();
-    let mut is_before_name = false;
-    let mut is_before_word = false;
+    let mut may_be_name = false;
+    let mut lacks_comma_after = false;
     for listed in all.into_iter().rev() {
-        let follows_word = listed.missing_comma.is_some();
-        is_before_name = if listed.is_in_brackets {
+        let lacks_comma_before = listed.missing_comma.is_some();
+        // An unquoted name extends to the left, up to the nearest address with a domain. Words
+        // without a comma between them look like a name too.
+        may_be_name = if listed.is_in_brackets {
             listed.has_unquoted_name
         } else {
-            !listed.has_domain() && (is_before_name || is_before_word || follows_word)
+            !listed.has_domain() && (may_be_name || lacks_comma_after || lacks_comma_before)
         };
-        is_before_word = follows_word;
-        if listed.is_in_brackets || !is_author && !is_before_name {
+        lacks_comma_after = lacks_comma_before;
+        if listed.is_in_brackets || (!is_author && !may_be_name) {
             certain.push(ListedAddress { missing_comma: None, ..listed });
         }
     }
@@ -188,7 +196,8 @@ const fn is_word(token: Token) -> bool {
     !matches!(token, Token::Special(_))
 }
 
-fn split(list: &[u8]) -> Vec<ListedAddress> {
+/// Splits a list into everything that may be an address.
+fn split_list(list: &[u8]) -> Vec<ListedAddress> {
     let mut splitter = Splitter::default();
     let mut tokens = Tokens { text: list, at: 0 };
     let mut end = 0;
@@ -259,7 +268,8 @@ impl Splitter {
         self.has_at = false;
     }
 
-    /// Outside of brackets, a word that directly follows another one begins the next address.
+    /// Turns the collected words into addresses. Outside of brackets, a word that directly follows
+    /// another one begins the next address.
     fn finish_words(&mut self) {
         let is_in_brackets = std::mem::take(&mut self.in_brackets);
         let has_unquoted_name = std::mem::take(&mut self.has_unquoted_name);

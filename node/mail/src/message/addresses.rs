@@ -2,6 +2,10 @@
 //! replaced while everything around it (names, comments, groups, folding, encoded words) stays as
 //! it is.
 //!
+//! [`Tokens`] splits the value of a field, and [`entries`] turns the tokens between two commas into
+//! an address with its byte range. [`replace_addresses`] copies the header with new text in those
+//! ranges, and folds a field again only if one of its lines has become too long.
+//!
 //! `mail-parser` cannot do this: it decodes and normalises, and does not tell where an address is.
 //! Fields that this parser cannot read stay unchanged.
 
@@ -75,8 +79,12 @@ pub fn replace_addresses(
         }
 
         out.extend_from_slice(&header[copied..range.start + value_start]);
-        let new = edited(value, &edits);
-        out.extend(if has_long_line(&new, value_start) { folded(&new, value_start) } else { new });
+        let new = apply_replacements(value, &edits);
+        out.extend(if has_long_line(&new, value_start) {
+            fold_at_commas(&new, value_start)
+        } else {
+            new
+        });
         copied = range.end;
     }
     if copied == 0 {
@@ -121,7 +129,7 @@ pub(super) struct Item {
 }
 
 /// Applies replacements to a value. Comments inside a replaced address are moved behind it.
-fn edited(value: &[u8], edits: &[(&Item, Replacement)]) -> Vec<u8> {
+fn apply_replacements(value: &[u8], edits: &[(&Item, Replacement)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 16 * edits.len());
     let mut copied = 0;
     for (item, new) in edits {
@@ -153,11 +161,11 @@ fn has_long_line(value: &[u8], start_column: usize) -> bool {
 }
 
 /// Folds a value after commas. It begins at `start_column`, after the name of its field.
-fn folded(value: &[u8], start_column: usize) -> Vec<u8> {
+fn fold_at_commas(value: &[u8], start_column: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + value.len() / 16);
     let mut copied = 0;
     let mut column = start_column;
-    let commas = commas(value);
+    let commas = separating_commas(value);
     for (number, comma) in commas.iter().enumerate() {
         let chunk = &value[copied..=*comma];
         out.extend_from_slice(chunk);
@@ -167,6 +175,7 @@ fn folded(value: &[u8], start_column: usize) -> Vec<u8> {
             None => column + chunk.len(),
         };
 
+        // Fold here if the first line of the next address would not fit.
         let next_end = commas.get(number + 1).map_or(value.len(), |next| next + 1);
         let next = value[copied..next_end].split(|b| *b == b'\n').next().unwrap_or_default();
         if !next.trim_ascii().is_empty() && column + next.trim_ascii_end().len() > LINE_BYTES {
@@ -179,7 +188,7 @@ fn folded(value: &[u8], start_column: usize) -> Vec<u8> {
 }
 
 /// Offsets of the commas that separate addresses.
-fn commas(value: &[u8]) -> Vec<usize> {
+fn separating_commas(value: &[u8]) -> Vec<usize> {
     let mut tokens = Tokens { text: value, at: 0 };
     let mut found = Vec::new();
     let mut in_brackets = false;
@@ -230,6 +239,7 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
 /// Collects the tokens between two commas.
 #[derive(Default)]
 struct Mailbox {
+    /// The range of all tokens so far.
     whole: Option<Range<usize>>,
     /// Words of the address. An opening bracket discards those before it: they are the display
     /// name.
@@ -297,13 +307,15 @@ impl Mailbox {
         let one_literal = matches!(domain, [(Token::Literal, _)]);
         let is_valid = !self.broken
             && !self.in_brackets
-            && is_dotted(local, true)
-            && (one_literal || is_dotted(domain, false));
+            && is_local_part(local)
+            && (one_literal || is_domain_name(domain));
         if !is_valid {
             return None;
         }
 
-        let bare = local.first()?.1.start..domain.last()?.1.end;
+        let (_, first) = local.first()?;
+        let (_, last) = domain.last()?;
+        let bare = first.start..last.end;
         let mut address = Vec::with_capacity(bare.len());
         for (_, range) in &self.words {
             address.extend_from_slice(&value[range.clone()]);
@@ -314,9 +326,18 @@ impl Mailbox {
     }
 }
 
+/// Whether the words form a local part, without a domain.
+pub(super) fn is_local_part(words: &[(Token, Range<usize>)]) -> bool {
+    is_dotted(words, true)
+}
+
+fn is_domain_name(words: &[(Token, Range<usize>)]) -> bool {
+    is_dotted(words, false)
+}
+
 /// Whether the words are separated by dots. Dots in wrong places are accepted, because such
 /// addresses exist (`a..b@docomo.ne.jp`).
-pub(super) fn is_dotted(words: &[(Token, Range<usize>)], allows_quoted: bool) -> bool {
+fn is_dotted(words: &[(Token, Range<usize>)], allows_quoted: bool) -> bool {
     let mut has_word = false;
     let mut follows_word = false;
     for (token, _) in words {

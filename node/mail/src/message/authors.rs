@@ -3,6 +3,9 @@
 //!
 //! Mail programs show something for almost any `From`. So this parser never guesses: a field either
 //! has a clear meaning, or it is unreadable, and every domain in it counts as a claim.
+//!
+//! A *claim* is a domain that is not part of a valid address, but that a reader could take for the
+//! author's. [`Authors::domains`] includes these, so that a malformed field cannot evade DMARC.
 
 use super::{
     addresses::{Entry, entries},
@@ -98,6 +101,7 @@ impl Authors {
             .chain(self.claimed.iter().map(String::as_str))
     }
 
+    /// Adds the addresses and claims in the value of one field.
     pub(super) fn add_field(&mut self, value: &[u8]) {
         let is_first = self.form == FromForm::Missing;
         self.worsen(if is_first { FromForm::Valid } else { FromForm::Repeated });
@@ -156,7 +160,7 @@ impl Authors {
         for after in text.split('@').skip(1) {
             let word =
                 after.trim_start().split(ends_domain).next().unwrap_or_default().to_lowercase();
-            let domain = valid_end(word.trim_end_matches(|c| !is_domain_char(c)));
+            let domain = longest_domain_suffix(word.trim_end_matches(|c| !is_domain_char(c)));
             let counts = if is_name { domain.contains('.') } else { !domain.is_empty() };
             let is_new = !self.claimed.iter().any(|known| known == domain);
             if counts && is_new && self.claimed.len() <= AUTHORS_MAX {
@@ -165,6 +169,7 @@ impl Authors {
         }
     }
 
+    /// Marks the fields as excessive, and forgets their content, if they name too many authors.
     fn enforce_limit(&mut self) {
         if self.addresses.len() > AUTHORS_MAX || self.domains().len() > AUTHORS_MAX {
             self.worsen(FromForm::Excessive);
@@ -207,12 +212,12 @@ fn normalised(mut address: String) -> Option<String> {
     let is_literal = domain.starts_with('[') && domain.ends_with(']');
     let is_valid = address.len() <= ADDRESS_BYTES_MAX
         && !address.contains(char::is_control)
-        && (is_literal || !domain.is_empty() && valid_end(domain) == domain);
+        && (is_literal || !domain.is_empty() && longest_domain_suffix(domain) == domain);
     if is_valid { Some(address) } else { None }
 }
 
 /// Returns the longest run of labels at the end of a text that is a valid domain.
-fn valid_end(text: &str) -> &str {
+fn longest_domain_suffix(text: &str) -> &str {
     let mut length = 0;
     for label in text.rsplit('.') {
         let longer = length + usize::from(length > 0) + label.len();

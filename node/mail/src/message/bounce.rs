@@ -1,6 +1,10 @@
 //! Bounces, delay warnings and other delivery status notifications (RFC 3464), with a first part
 //! for people.
 //!
+//! A [`Report`] has up to three parts: an explanation in plain text, the status of each recipient
+//! for programs, and the original message or its header. The submodules decide who gets a report
+//! (`entitlement`), how much is sent back (`returned`), and which addresses are hidden (`conceal`).
+//!
 //! Libraries that build MIME messages do not support `multipart/report`, and the size of every part
 //! must be bounded here.
 
@@ -202,17 +206,17 @@ impl Report<'_> {
         self.add_fields(&mut header, &boundary);
         let mut out = header.body("This is a message in MIME format: a delivery report.\r\n");
         out += &HeaderBuilder::part(&boundary).text_content().body("");
-        self.explain(&mut out);
+        self.write_explanation(&mut out);
 
         // Addresses that are not ASCII need their own content type (RFC 6533 §4), which few
         // programs understand. Texts do not need it.
         let mut status_part = HeaderBuilder::part(&boundary);
         if self.recipients.iter().all(Reported::is_ascii) {
             status_part.content(&["message/delivery-status"], "7bit");
-            out += &status_part.body(&self.status(ascii));
+            out += &status_part.body(&self.status_fields(ascii));
         } else {
             status_part.content(&["message/global-delivery-status"], "8bit");
-            out += &status_part.body(&self.status(plain));
+            out += &status_part.body(&self.status_fields(plain));
         }
 
         let mut bytes = out.into_bytes();
@@ -265,7 +269,7 @@ impl Report<'_> {
     }
 
     /// Writes the part for people.
-    fn explain(&self, out: &mut String) {
+    fn write_explanation(&self, out: &mut String) {
         let Some(wording) = self.wording else {
             self.write_opening(out);
             self.write_recipients(out);
@@ -281,6 +285,7 @@ impl Report<'_> {
         self.write_recipients(out);
     }
 
+    /// Fills in the placeholder `{until}` in the text of a delay warning.
     fn with_deadline(&self, text: &str) -> String {
         match self.kind {
             Kind::Delayed { until } => text.replace("{until}", &rfc5322_date(until)),
@@ -338,7 +343,8 @@ impl Report<'_> {
                 out.push_str("    The program wrote:\r\n");
                 for line in reported.output.lines().take(OUTPUT_LINES) {
                     let line = plain(line);
-                    let _ = write!(out, "      {}\r\n", pieces(&line).first().unwrap_or(&""));
+                    let _ =
+                        write!(out, "      {}\r\n", split_long_word(&line).first().unwrap_or(&""));
                 }
             }
         }
@@ -361,7 +367,7 @@ impl Report<'_> {
 
     /// Returns the part for programs (RFC 3464 §2.2, §2.3). `sanitise` converts texts to the
     /// character set of this part.
-    fn status(&self, sanitise: fn(&str) -> String) -> String {
+    fn status_fields(&self, sanitise: fn(&str) -> String) -> String {
         let mut out = String::new();
         if !self.envelope.envelope_id.is_empty() {
             let id = xtext::decode(&self.envelope.envelope_id);
@@ -374,12 +380,13 @@ impl Report<'_> {
         }
         let _ = write!(out, "Arrival-Date: {}\r\n", rfc5322_date(self.envelope.received));
         for reported in self.recipients {
-            self.recipient_status(reported, sanitise, &mut out);
+            self.write_recipient_status(reported, sanitise, &mut out);
         }
         out
     }
 
-    fn recipient_status(
+    /// Writes the fields about one recipient (RFC 3464 §2.3).
+    fn write_recipient_status(
         &self,
         reported: &Reported,
         sanitise: fn(&str) -> String,
@@ -480,7 +487,7 @@ pub fn wrap(text: &str, first: &str, other: &str) -> String {
     let mut line = first.to_owned();
     let mut empty = true;
     for word in text.split(' ').filter(|word| !word.is_empty()) {
-        for piece in pieces(word) {
+        for piece in split_long_word(word) {
             if !empty && line.len() + 1 + piece.len() > LINE_BYTES {
                 out.push_str(&line);
                 out.push_str("\r\n");
@@ -498,7 +505,7 @@ pub fn wrap(text: &str, first: &str, other: &str) -> String {
 }
 
 /// Cuts a word into pieces of at most [`WORD_BYTES`].
-fn pieces(word: &str) -> Vec<&str> {
+fn split_long_word(word: &str) -> Vec<&str> {
     let mut out = Vec::new();
     let mut rest = word;
     while rest.len() > WORD_BYTES {

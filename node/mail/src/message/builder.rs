@@ -1,5 +1,9 @@
 //! Writes header fields and our own messages. It encodes (RFC 2047), quotes and folds, so no value can
 //! start a new field or end the header.
+//!
+//! [`HeaderBuilder`] appends a field word by word, and begins a continuation line before a word
+//! that does not fit. Free text that is not plain ASCII is written as encoded words. [`OwnMessage`]
+//! uses it for the fields that all our notices have.
 
 use std::borrow::Cow;
 
@@ -60,7 +64,7 @@ impl HeaderBuilder {
         let display = display.trim();
         let quoted = format!("\"{}\"", display.replace('\\', "\\\\").replace('"', "\\\""));
         if needs_encoding(&quoted) {
-            self.encoded(display);
+            self.push_encoded(display);
         } else if !display.is_empty() {
             self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
         }
@@ -95,6 +99,7 @@ impl HeaderBuilder {
         Self { text: String::with_capacity(bytes), column: 0 }
     }
 
+    /// Starts a field, which [`Self::end`] completes.
     pub(super) fn begin(&mut self, name: &str) -> &mut Self {
         self.text.extend([name, ":"]);
         self.column = name.len() + 1;
@@ -130,7 +135,7 @@ impl HeaderBuilder {
     /// Adds free text, which is folded between words, or encoded if necessary.
     fn words(&mut self, text: &str) -> &mut Self {
         if needs_encoding(text) {
-            return self.encoded(text);
+            return self.push_encoded(text);
         }
         for (number, word) in text.split(' ').enumerate() {
             let indent = if number == 0 { None } else { Some(' ') };
@@ -139,7 +144,8 @@ impl HeaderBuilder {
         self
     }
 
-    fn encoded(&mut self, mut text: &str) -> &mut Self {
+    /// Adds text as encoded words (RFC 2047), one on each line.
+    fn push_encoded(&mut self, mut text: &str) -> &mut Self {
         while !text.is_empty() {
             let (chunk, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
             self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(chunk), "?="], Some(' '));
@@ -182,7 +188,7 @@ fn one_line(text: &str) -> Cow<'_, str> {
 /// still guess a character set that was not declared.
 #[must_use]
 pub fn copied_field(name: &str, value: &[u8]) -> Vec<u8> {
-    with_copy(HeaderBuilder::default().begin(name), value)
+    finish_with_value(HeaderBuilder::default().begin(name), value)
 }
 
 /// Returns a `Subject` field with a tag before the value of a received one.
@@ -193,11 +199,11 @@ pub fn tagged_subject(tag: &str, value: &[u8]) -> Vec<u8> {
     if needs_encoding(&tag) && value.trim_ascii().starts_with(b"=?") {
         tag.push(' ');
     }
-    with_copy(HeaderBuilder::default().begin("Subject").words(&tag), value)
+    finish_with_value(HeaderBuilder::default().begin("Subject").words(&tag), value)
 }
 
 /// Completes a field with a received value. Each line is indented, so none can start a new field.
-fn with_copy(begun: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
+fn finish_with_value(begun: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
     let mut field = begun.finish().into_bytes();
     let lines = value.trim_ascii().split(|byte| matches!(byte, b'\r' | b'\n'));
     for (number, line) in lines.filter(|line| !line.trim_ascii().is_empty()).enumerate() {
@@ -233,7 +239,8 @@ impl OwnMessage<'_> {
     pub fn header(&self) -> HeaderBuilder {
         let mut header = HeaderBuilder::default();
         header.field("Date", &rfc5322_date(self.now));
-        header.mailbox("From", self.from.0, self.from.1).mailbox("To", "", self.to);
+        let (display_name, address) = self.from;
+        header.mailbox("From", display_name, address).mailbox("To", "", self.to);
         if let Some(address) = self.reply_to {
             header.field("Reply-To", &preferably_ascii(address));
         }

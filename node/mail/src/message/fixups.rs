@@ -1,5 +1,8 @@
 //! Reads the fields of an incoming message that the server needs, and adds those that a submitted
 //! message lacks (RFC 6409 §8).
+//!
+//! [`scan_header`] collects the [`HeaderFacts`] in one pass. [`fix_up`] works on one [`Block`] of
+//! fields: the newest `Resent-` fields if there are any, and otherwise the original ones.
 
 use std::ops::Range;
 
@@ -60,6 +63,7 @@ pub struct Submitter<'a> {
 /// with the prefix `Resent-` and leaves the original ones unchanged (RFC 5322 §3.6.6).
 #[derive(Debug, Default)]
 struct Block {
+    /// `Resent-`, or empty for the original fields.
     prefix: &'static str,
     /// Offset of its first field.
     at: usize,
@@ -72,10 +76,13 @@ pub const TICKET_FIELD: &str = "Ppswitch-Ticket";
 
 /// Fields that appear at most once in each block.
 const NAMES: [&str; 7] = ["Date", "Message-ID", "From", "Sender", "To", "Cc", "Bcc"];
+
+// Indices into `NAMES`.
 const DATE: usize = 0;
 const MESSAGE_ID: usize = 1;
 const FROM: usize = 2;
 const SENDER: usize = 3;
+
 const RESENT: &str = "Resent-";
 
 /// Reads the facts from a header block, which must not include the body.
@@ -126,6 +133,8 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
     let block = Block::last(header);
     let mut added = block.missing_fields(submitter);
 
+    // An agent sends for somebody else. A `Sender` that names the user may stay, unless `From` has
+    // their login address, which makes it redundant.
     let is_agent = block.has(FROM) && !block.names_user(FROM, header, submitter);
     let is_login = block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*submitter });
     let keeps_sender = submitter.sender_retain
@@ -137,6 +146,8 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
         added.field(&block.name(SENDER), user);
     }
     let mut added = added.finish();
+
+    // Usually nothing has to be removed from the header or inserted into it.
     if block.prefix.is_empty() && (keeps_sender || !block.has(SENDER)) {
         return added;
     }

@@ -4,6 +4,9 @@
 //! A line is broken before white space, which is kept. This does not change the meaning of a header
 //! field (RFC 5322 §2.2.3), of HTML, or of most text. A line without white space is broken between
 //! two characters; in quoted-printable, by a soft line break.
+//!
+//! Runs of short lines pass through unchanged. A line that is incomplete or too long is *held* in a
+//! buffer, and whenever that is full, as much as fits on a line is written out.
 
 /// Longest line without its CRLF (RFC 5322 §2.1.1).
 const LINE_BYTES_MAX: usize = 998;
@@ -23,6 +26,7 @@ pub struct LineFolder {
     broken: bool,
 }
 
+/// The section of the message that is being read, which decides how its lines may be broken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Part {
     #[default]
@@ -57,7 +61,7 @@ impl LineFolder {
     /// the chunk.
     pub fn feed<'a>(&mut self, chunk: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
         let mut out = Vec::new();
-        let header = self.short_header(chunk);
+        let header = self.skip_short_header_lines(chunk);
         let (fields, mut rest) = chunk.split_at(header);
 
         // In the usual case nothing changes, and only an incomplete last line is copied.
@@ -69,12 +73,13 @@ impl LineFolder {
             }
         }
 
+        // Otherwise the rest of the header, the held line and each long line go through the buffer.
         out.extend_from_slice(fields);
         while self.is_header() && !rest.is_empty() {
-            rest = self.line(rest, &mut out);
+            rest = self.buffer_line(rest, &mut out);
         }
         if !self.held.is_empty() {
-            rest = self.line(rest, &mut out);
+            rest = self.buffer_line(rest, &mut out);
         }
         loop {
             let (lines, begun) = rest.split_at(short_lines(rest));
@@ -83,7 +88,7 @@ impl LineFolder {
                 return (out, lines);
             }
             out.extend_from_slice(lines);
-            rest = self.line(begun, &mut out);
+            rest = self.buffer_line(begun, &mut out);
         }
     }
 
@@ -98,21 +103,21 @@ impl LineFolder {
 
     /// Reads the lines of the header at the start of `chunk` that need no change. Returns their
     /// length.
-    fn short_header(&mut self, chunk: &[u8]) -> usize {
+    fn skip_short_header_lines(&mut self, chunk: &[u8]) -> usize {
         let mut length = 0;
         while self.is_header()
             && self.held.is_empty()
             && let rest = &chunk[length..]
             && let Some(end) = memchr::memchr(b'\n', &rest[..rest.len().min(WHOLE_LINE_BYTES_MAX)])
         {
-            self.see_field(&rest[..=end]);
+            self.note_header_line(&rest[..=end]);
             length += end + 1;
         }
         length
     }
 
     /// Reads a line of the header, which may be the one that ends it.
-    fn see_field(&mut self, line: &[u8]) {
+    fn note_header_line(&mut self, line: &[u8]) {
         if line == b"\r\n" {
             let quoted = self.part == Part::QuotedHeader;
             self.part = if quoted { Part::QuotedBody } else { Part::Body };
@@ -123,7 +128,7 @@ impl LineFolder {
 
     /// Appends to the held line until its end or the end of the chunk. Returns the rest of the
     /// chunk.
-    fn line<'a>(&mut self, mut chunk: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
+    fn buffer_line<'a>(&mut self, mut chunk: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         loop {
             let room = WHOLE_LINE_BYTES_MAX - self.held.len();
             let (piece, behind) = chunk.split_at(chunk.len().min(room));
@@ -148,7 +153,7 @@ impl LineFolder {
         let broken = std::mem::take(&mut self.broken);
         if self.is_header() {
             let line = std::mem::take(&mut self.held);
-            self.see_field(&line);
+            self.note_header_line(&line);
             self.held = line;
             if blank && broken {
                 // Drop the line: some programs treat a line of spaces as the end of the header.
@@ -177,7 +182,7 @@ impl LineFolder {
     fn find_break(&self) -> Option<Break> {
         let line = &self.held[..];
         if self.part == Part::QuotedBody {
-            let at = between_characters(line, LINE_BYTES_MAX - 1);
+            let at = break_within_word(line, LINE_BYTES_MAX - 1);
             return Some(Break { at, end: b"=\r\n", space: false });
         }
 
@@ -190,7 +195,7 @@ impl LineFolder {
         }
 
         if !self.is_header() {
-            let at = between_characters(line, LINE_BYTES_MAX);
+            let at = break_within_word(line, LINE_BYTES_MAX);
             // Add a space only if the next line would begin with a character that may be misread.
             return Some(if is_misread(line[at]) {
                 Break::with_space(at)
@@ -204,7 +209,7 @@ impl LineFolder {
         let start = text_start?;
         let at = match memchr::memrchr2(b',', b';', &line[start..LINE_BYTES_MAX]) {
             Some(separator) => start + separator + 1,
-            None => between_characters(line, LINE_BYTES_MAX),
+            None => break_within_word(line, LINE_BYTES_MAX),
         };
         Some(Break::with_space(at))
     }
@@ -224,7 +229,7 @@ pub(super) fn short_lines(text: &[u8]) -> usize {
 }
 
 /// The last good position up to `last` to break a line within a word.
-fn between_characters(line: &[u8], last: usize) -> usize {
+fn break_within_word(line: &[u8], last: usize) -> usize {
     let mut candidates = last - SEARCH_BYTES..=last;
     candidates.rfind(|at| can_break_before(line, *at)).unwrap_or(last)
 }

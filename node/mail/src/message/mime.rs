@@ -4,6 +4,14 @@
 //! This is the only reader of MIME structure, for the policy, lists and bounces. It builds no tree,
 //! recurses only into a few levels of encoded messages, and looks at each line once on each of these
 //! levels, so time is linear.
+//!
+//! [`MimeScan`] keeps a stack with the boundaries of the open multiparts. A boundary line ends the
+//! current part, and the lines after it are collected as the header of the next. Once that header
+//! is complete, the part is recorded as a leaf, or as a *container* (a multipart or an attached
+//! message) into which the scan descends. An encoded message is decoded into a nested scan.
+//!
+//! The scan never fails. If the structure is ambiguous or exceeds a limit, it records a *fault*,
+//! which is a short description for the policy and the log.
 
 use super::{
     boundaries::Boundaries,
@@ -100,6 +108,7 @@ impl Parts {
         }
     }
 
+    /// Records a fault for the message, and for the container with this index.
     fn note_fault_of(&mut self, container: Option<usize>, fault: &'static str) {
         self.fault.get_or_insert(fault);
         if let Some(part) = container.and_then(|index| self.containers.get_mut(index)) {
@@ -176,7 +185,7 @@ impl MimeScan {
     #[must_use]
     pub fn new(header: &[u8]) -> Self {
         let mut scan = Self::default();
-        scan.begin(header, 0);
+        scan.begin_part(header, 0);
         scan
     }
 
@@ -195,7 +204,7 @@ impl MimeScan {
     fn with_excerpts(header: &[u8], excerpts: Excerpts) -> Self {
         let parts = Parts { excerpts: Some(excerpts), ..Parts::default() };
         let mut scan = Self { parts, ..Self::default() };
-        scan.begin(header, 0);
+        scan.begin_part(header, 0);
         scan
     }
 
@@ -239,12 +248,14 @@ impl MimeScan {
         !self.is_full && (is_open || !self.boundaries.is_empty() || self.parts.wants_lines())
     }
 
+    /// Handles a last line that has no line end, and ends the last part.
     fn end(&mut self) {
         let line = std::mem::take(&mut self.line);
         self.take_line(&line);
         self.end_part();
     }
 
+    /// Ends the current part. If it is an encoded message, takes the results of the nested scan.
     fn end_part(&mut self) {
         self.end_header(self.offset);
         if let Some(encoded) = self.encoded.take() {
@@ -292,10 +303,11 @@ impl MimeScan {
 
     fn end_header(&mut self, body_start: usize) {
         if let Some(header) = self.header.take() {
-            self.begin(&header, body_start);
+            self.begin_part(&header, body_start);
         }
     }
 
+    /// Passes a line of a body to the nested scan, or searches it for the name of a uuencoded file.
     fn take_body(&mut self, line: &[u8]) {
         if let Some(excerpts) = &mut self.parts.excerpts {
             excerpts.add_line(line);
@@ -338,13 +350,14 @@ impl MimeScan {
         true
     }
 
-    /// Notes a part with this header.
-    fn begin(&mut self, header: &[u8], body_start: usize) {
+    /// Records a part whose header is complete, and prepares to read its body.
+    fn begin_part(&mut self, header: &[u8], body_start: usize) {
         self.headers += 1;
         if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
             self.stop_at_part_limit();
             return;
         }
+        // The first header is that of the message itself, which is no excerpt.
         if self.headers > 1
             && let Some(excerpts) = &mut self.parts.excerpts
         {
@@ -353,7 +366,7 @@ impl MimeScan {
             excerpts.add_header(section, header);
         }
 
-        let Fields { kind, first_kind, disposition, encoding, names } = self.read(header);
+        let Fields { kind, first_kind, disposition, encoding, names } = self.read_fields(header);
         let has_odd_disposition = is_unknown_disposition(&disposition);
         let body = Body {
             start: body_start,
@@ -464,7 +477,7 @@ impl MimeScan {
 
     /// Reads the header of a part. Of repeated fields, the last one counts, but all give names, and the
     /// first type is kept too.
-    fn read(&mut self, header: &[u8]) -> Fields {
+    fn read_fields(&mut self, header: &[u8]) -> Fields {
         let mut kind = None;
         let mut disposition = None;
         let mut encoding = None;

@@ -1,5 +1,9 @@
 //! Reads the parameters of `Content-Type` and `Content-Disposition` by the letter of RFC 2045 §5.1 and
 //! RFC 2231: the value is unfolded first, and sections are joined before they are decoded.
+//!
+//! The value is split into [`Token`]s, and these at each `;` and `=`. A name with `*` marks a
+//! *section* of a long or encoded value, as in `name*0*=utf-8''a; name*1=b`. Where mail programs
+//! disagree about a value, all readings are returned, so that a file name cannot hide from rules.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +37,7 @@ pub(super) fn unfolded(value: &[u8]) -> Vec<u8> {
 
 /// Removes the comments and the white space around a value.
 pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
-    text(&tokens(&unfolded(value)))
+    unquoted_text(&tokenize(&unfolded(value)))
 }
 
 /// Returns the plain parameters of a value, and those in the form of RFC 2231. Both may have the same
@@ -44,14 +48,14 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let mut plain = Vec::new();
     let mut variants = Vec::new();
     let mut extended: BTreeMap<String, Vec<Section>> = BTreeMap::new();
-    for parameter in tokens(&value).split(|token| *token == Token::Byte(b';')) {
+    for parameter in tokenize(&value).split(|token| *token == Token::Byte(b';')) {
         let Some(at) = parameter.iter().position(|token| *token == Token::Byte(b'=')) else {
             continue;
         };
-        let name = name(&parameter[..at]);
-        let text = text(&parameter[at + 1..]);
+        let name = parameter_name(&parameter[..at]);
+        let text = unquoted_text(&parameter[at + 1..]);
         let Some((name, suffix)) = name.split_once('*') else {
-            if let Some(variant) = variant(&name, &parameter[at + 1..], &text) {
+            if let Some(variant) = python_reading(&name, &parameter[at + 1..], &text) {
                 variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
             }
             plain.push((name, String::from_utf8_lossy(&text).into_owned()));
@@ -65,40 +69,43 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let mut joined = Vec::new();
     for (name, mut sections) in extended {
         sections.sort_by_key(|section| section.number);
-        joined.extend(values(&sections).map(|value| (name.clone(), value)));
+        joined.extend(section_values(&sections).map(|value| (name.clone(), value)));
     }
     [plain, joined, variants]
 }
 
 /// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed value.
-fn variant(name: &str, tokens: &[Token<'_>], read: &[u8]) -> Option<Vec<u8>> {
-    if let Some(inner) = read.strip_prefix(b"<").and_then(|rest| rest.strip_suffix(b">")) {
+/// Returns `None` if that is the same as our own reading, `standard`.
+fn python_reading(name: &str, tokens: &[Token<'_>], standard: &[u8]) -> Option<Vec<u8>> {
+    if let Some(inner) = standard.strip_prefix(b"<").and_then(|rest| rest.strip_suffix(b">")) {
         return Some(inner.to_vec());
     }
     if tokens.iter().any(|token| matches!(token, Token::Quoted(_))) {
         return None;
     }
     let variant = if name == "boundary" {
-        // A comment at the end counts as text.
-        text(&[tokens, &[Token::Quoted(b"")]].concat()).trim_ascii_end().to_vec()
+        // A comment at the end counts as text. The empty token keeps it from being trimmed.
+        unquoted_text(&[tokens, &[Token::Quoted(b"")]].concat()).trim_ascii_end().to_vec()
     } else {
-        read.iter().copied().take_while(|byte| !b" \t()<>@,:\\/[]?=".contains(byte)).collect()
+        standard.iter().copied().take_while(|byte| !b" \t()<>@,:\\/[]?=".contains(byte)).collect()
     };
-    if variant.is_empty() || variant == read { None } else { Some(variant) }
+    if variant.is_empty() || variant == standard { None } else { Some(variant) }
 }
 
-/// Returns the values that the sorted sections of one name stand for.
-fn values(sections: &[Section]) -> impl Iterator<Item = String> {
-    let whole = sections.partition_point(|section| section.number.is_none());
+/// Returns the values that the sorted sections of one name stand for: one for each section without
+/// a number, and one for all numbered sections together.
+fn section_values(sections: &[Section]) -> impl Iterator<Item = String> {
+    let unnumbered = sections.partition_point(|section| section.number.is_none());
     // Some programs write `name*` for `name*0*`.
-    let lacks_first = sections.get(whole).is_some_and(|section| section.number != Some(0));
-    let continued = &sections[whole.saturating_sub(usize::from(lacks_first))..];
-    let all = sections[..whole].chunks(1).chain([continued]);
-    all.filter(|sections| !sections.is_empty()).map(joined)
+    let lacks_first = sections.get(unnumbered).is_some_and(|section| section.number != Some(0));
+    let start = if lacks_first { unnumbered.saturating_sub(1) } else { unnumbered };
+
+    let groups = sections[..unnumbered].chunks(1).chain([&sections[start..]]);
+    groups.filter(|group| !group.is_empty()).map(join_sections)
 }
 
 /// Joins sections, and only then decodes them, because a character may span two.
-fn joined(sections: &[Section]) -> String {
+fn join_sections(sections: &[Section]) -> String {
     let mut bytes = Vec::new();
     for Section { is_encoded, text, .. } in sections {
         if *is_encoded {
@@ -140,7 +147,7 @@ fn add_unescaped(mut text: &[u8], bytes: &mut Vec<u8>) {
 }
 
 /// Returns the name of a parameter in lower case, without gaps and quoted strings.
-fn name(tokens: &[Token<'_>]) -> String {
+fn parameter_name(tokens: &[Token<'_>]) -> String {
     let mut name = String::new();
     for token in tokens {
         if let Token::Byte(byte) = token {
@@ -152,7 +159,7 @@ fn name(tokens: &[Token<'_>]) -> String {
 
 /// Returns a value without its quotes. Gaps within it stay, because programs that forget the quotes
 /// mean them, as in `name=setup (1).exe`.
-fn text(tokens: &[Token<'_>]) -> Vec<u8> {
+fn unquoted_text(tokens: &[Token<'_>]) -> Vec<u8> {
     let mut text = Vec::new();
     let mut end = 0;
     for token in tokens.iter().skip_while(|token| matches!(token, Token::Gap(_))) {
@@ -175,7 +182,8 @@ fn text(tokens: &[Token<'_>]) -> Vec<u8> {
     text
 }
 
-fn tokens(mut value: &[u8]) -> Vec<Token<'_>> {
+/// Splits a value into tokens. A quoted string that is not closed takes the rest.
+fn tokenize(mut value: &[u8]) -> Vec<Token<'_>> {
     let mut tokens = Vec::with_capacity(value.len());
     // After a comment without an end, no other is searched for. That keeps the time linear.
     let mut has_comments = true;
@@ -250,6 +258,6 @@ mod tests {
 
     #[test]
     fn open_comments_take_linear_time() {
-        assert_eq!(tokens(&vec![b'('; 1_000_000]).len(), 1_000_000);
+        assert_eq!(tokenize(&vec![b'('; 1_000_000]).len(), 1_000_000);
     }
 }

@@ -1,5 +1,8 @@
 //! Reads the values of header fields in linear time. No other code gives a stranger's text to the
 //! parsers of `mail-parser`, because they need quadratic time for some values.
+//!
+//! Each value is first made safe by [`without_open_words`]. Mail programs disagree about malformed
+//! parameters, so [`MediaType`] keeps a *reading* for each way in which they may be understood.
 
 use std::borrow::Cow;
 
@@ -70,6 +73,7 @@ impl MediaType {
         }
     }
 
+    /// Reads a value both leniently and by the letter of the standards.
     pub(super) fn read(value: &[u8]) -> Option<Self> {
         let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
         let mut kind = Self::read_leniently(value)?;

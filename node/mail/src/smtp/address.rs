@@ -1,5 +1,8 @@
 //! Parses the addresses in MAIL and RCPT (RFC 5321 §4.1.2, RFC 6531 §3.3). They are kept exactly as
 //! given, including quotes, because a relay must pass them on unchanged.
+//!
+//! Each parser reads one element of the grammar from the start of a text, and returns it with the
+//! rest. [`parse_path`] requires the angle brackets; [`parse_bare_path`] is for sloppy clients.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -47,7 +50,7 @@ pub enum PathError {
 
 /// Parses the path at the start of `text`. Returns it with the text after the closing bracket.
 pub fn parse_path(text: &str) -> Result<(Path, &str), PathError> {
-    bracketed(text, FinalDot::Refused)
+    parse_bracketed(text, FinalDot::Refused)
 }
 
 /// The treatment of a dot at the end of a domain, which RFC 5321 §4.1.2 does not allow.
@@ -57,12 +60,13 @@ enum FinalDot {
     Removed,
 }
 
-fn bracketed(text: &str, dot: FinalDot) -> Result<(Path, &str), PathError> {
+/// Parses `<>`, or an address in angle brackets with an optional source route.
+fn parse_bracketed(text: &str, dot: FinalDot) -> Result<(Path, &str), PathError> {
     let text = text.strip_prefix('<').ok_or(PathError::NoBrackets)?;
     if let Some(rest) = text.strip_prefix('>') {
         return Ok((Path::Null, rest));
     }
-    let (path, rest) = address(skip_source_route(text)?, dot, |rest| rest.starts_with('>'))?;
+    let (path, rest) = parse_address(skip_source_route(text)?, dot, |rest| rest.starts_with('>'))?;
     Ok((path, rest.strip_prefix('>').ok_or(PathError::Domain)?))
 }
 
@@ -70,13 +74,14 @@ fn bracketed(text: &str, dot: FinalDot) -> Result<(Path, &str), PathError> {
 /// `a@example.org`, `Name <a@example.org>`. A dot at the end of the domain is removed.
 pub fn parse_bare_path(text: &str) -> Result<(Path, &str), PathError> {
     if text.starts_with('<') {
-        return bracketed(text, FinalDot::Removed);
+        return parse_bracketed(text, FinalDot::Removed);
     }
-    let bare = address(text, FinalDot::Removed, |rest| rest.is_empty() || rest.starts_with(' '));
+    let bare =
+        parse_address(text, FinalDot::Removed, |rest| rest.is_empty() || rest.starts_with(' '));
     match bare {
         // In `a@example.org <b@example.org>`, the first address is a display name.
         Ok((_, rest)) if !rest.trim_start().starts_with('<') => bare,
-        _ => behind_name(text).map_or(bare, |path| bracketed(path, FinalDot::Removed)),
+        _ => skip_display_name(text).map_or(bare, |path| parse_bracketed(path, FinalDot::Removed)),
     }
 }
 
@@ -86,9 +91,9 @@ pub(super) fn qualified_path<'a>(
     text: &'a str,
     domain: &str,
 ) -> Result<(Path, &'a str), PathError> {
-    let text = if text.starts_with('<') { text } else { behind_name(text).unwrap_or(text) };
+    let text = if text.starts_with('<') { text } else { skip_display_name(text).unwrap_or(text) };
     let inner = text.strip_prefix('<');
-    let (local, mut rest) = local_part(skip_source_route(inner.unwrap_or(text))?)?;
+    let (local, mut rest) = parse_local_part(skip_source_route(inner.unwrap_or(text))?)?;
     if inner.is_some() {
         rest = rest.strip_prefix('>').ok_or(PathError::LocalPart)?;
     }
@@ -102,7 +107,7 @@ pub(super) fn qualified_path<'a>(
 
 /// Finds the path in brackets after a display name. A bracket without a space or quote before it is
 /// something else, as in `AUTH=<>`.
-fn behind_name(text: &str) -> Option<&str> {
+fn skip_display_name(text: &str) -> Option<&str> {
     let mut quoted = false;
     let mut before = None;
     let mut characters = text.char_indices();
@@ -122,18 +127,18 @@ fn behind_name(text: &str) -> Option<&str> {
 
 /// Parses `local-part@domain` or `postmaster`. `ends` tells whether the rest of the text begins
 /// after the address.
-fn address(
+fn parse_address(
     text: &str,
     dot: FinalDot,
     ends: impl Fn(&str) -> bool,
 ) -> Result<(Path, &str), PathError> {
-    let (local, rest) = local_part(text)?;
+    let (local, rest) = parse_local_part(text)?;
     if ends(rest) {
         let postmaster = local.eq_ignore_ascii_case("postmaster");
         return if postmaster { Ok((Path::Postmaster, rest)) } else { Err(PathError::NoDomain) };
     }
     let rest = rest.strip_prefix('@').ok_or(PathError::LocalPart)?;
-    let (domain, rest) = domain(rest, dot)?;
+    let (domain, rest) = parse_domain(rest, dot)?;
     let address = [local, "@", domain].concat();
     if address.len() > ADDRESS_BYTES_MAX {
         return Err(PathError::TooLong);
@@ -155,7 +160,8 @@ pub fn mailbox_fault(text: &str) -> Option<String> {
 fn skip_source_route(text: &str) -> Result<&str, PathError> {
     let mut rest = text;
     while let Some(after) = rest.strip_prefix('@') {
-        let (_, after) = domain(after, FinalDot::Refused).map_err(|_| PathError::SourceRoute)?;
+        let (_, after) =
+            parse_domain(after, FinalDot::Refused).map_err(|_| PathError::SourceRoute)?;
         if let Some(mailbox) = after.strip_prefix(':') {
             return Ok(mailbox);
         }
@@ -168,9 +174,9 @@ fn skip_source_route(text: &str) -> Result<&str, PathError> {
 }
 
 /// Splits `text` into the local part at its start and the rest.
-fn local_part(text: &str) -> Result<(&str, &str), PathError> {
+fn parse_local_part(text: &str) -> Result<(&str, &str), PathError> {
     let end = if text.starts_with('"') {
-        quoted_string(text).ok_or(PathError::LocalPart)?
+        quoted_string_length(text).ok_or(PathError::LocalPart)?
     } else {
         // Addresses with dots in wrong places exist (`a..b@docomo.ne.jp`) and do no harm.
         text.find(|c: char| !(is_atext(c) || c == '.')).unwrap_or(text.len())
@@ -180,7 +186,7 @@ fn local_part(text: &str) -> Result<(&str, &str), PathError> {
 }
 
 /// Returns the length of the quoted string at the start of `text`.
-fn quoted_string(text: &str) -> Option<usize> {
+fn quoted_string_length(text: &str) -> Option<usize> {
     let mut characters = text.char_indices().skip(1);
     while let Some((at, c)) = characters.next() {
         match c {
@@ -196,6 +202,7 @@ fn quoted_string(text: &str) -> Option<usize> {
     None
 }
 
+/// Whether a character may be in a local part without quotes (RFC 5322 §3.2.3, RFC 6531 §3.3).
 fn is_atext(c: char) -> bool {
     c.is_ascii_alphanumeric()
         || "!#$%&'*+-/=?^_`{|}~".contains(c)
@@ -203,7 +210,7 @@ fn is_atext(c: char) -> bool {
 }
 
 /// Splits `text` into the domain or address literal at its start and the rest.
-fn domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
+fn parse_domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
     if text.starts_with('[') {
         let end = text.find(']').ok_or(PathError::Literal)? + 1;
         let (literal, rest) = text.split_at(end);

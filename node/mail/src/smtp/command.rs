@@ -1,4 +1,10 @@
 //! Parses command lines (RFC 5321 §4.1).
+//!
+//! [`parse`] chooses the command by its verb, and checks the syntax of its arguments and ESMTP
+//! parameters. Whether the command is allowed at that point is for the session to decide.
+//!
+//! [`parse_qualifying`], [`parse_sloppy`] and [`parse_odd_hello`] accept common mistakes. They are
+//! for clients that the policy treats leniently.
 
 use super::{
     address::{
@@ -179,8 +185,8 @@ pub fn parse_qualifying<'a>(
         "AUTH" => parse_auth(rest),
         "BDAT" => parse_bdat(rest),
         "DATA" => without_arguments(Command::Data, "DATA", rest),
-        "EHLO" => Ok(Command::Ehlo(hello_name(host, "EHLO")?)),
-        "HELO" => Ok(Command::Helo(hello_name(host, "HELO")?)),
+        "EHLO" => Ok(Command::Ehlo(check_hello_name(host, "EHLO")?)),
+        "HELO" => Ok(Command::Helo(check_hello_name(host, "HELO")?)),
         "HELP" => Ok(Command::Help),
         "MAIL" => parse_mail(rest, path),
         "NOOP" => Ok(Command::Noop),
@@ -236,7 +242,7 @@ pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static
 /// Checks the name in EHLO or HELO. It accepts the characters of host names and literals, even in
 /// odd forms such as `a..b`, so that the policy can decide about them. The name goes into the
 /// `Received` field, so characters that need quoting there are refused.
-fn hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, CommandError> {
+fn check_hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, CommandError> {
     if text.is_empty() {
         let syntax = if verb == "EHLO" { "EHLO hostname" } else { "HELO hostname" };
         return Err(CommandError::Syntax(syntax));
@@ -275,7 +281,7 @@ pub fn parse_odd_hello(line: &[u8]) -> Option<Command<'_>> {
 /// Makes the name in a greeting safe for header fields and logs. As in Postfix, question marks
 /// replace the unsafe characters, so that rules still see an invalid name.
 pub fn defused_name(name: &str) -> String {
-    if hello_name(name, "HELO").is_ok() {
+    if check_hello_name(name, "HELO").is_ok() {
         return name.to_owned();
     }
     name.chars()
@@ -310,14 +316,14 @@ fn parse_bdat(rest: &str) -> Result<Command<'_>, CommandError> {
         last if last.eq_ignore_ascii_case("LAST") => true,
         _ => return Err(syntax),
     };
-    match decimal(size) {
+    match parse_size(size) {
         Some(size) => Ok(Command::Bdat { size, last }),
         None => Err(syntax),
     }
 }
 
 /// Parses digits. Numbers that are too large become `u64::MAX`, which exceeds every size limit.
-fn decimal(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     if text.is_empty() || text.len() > SIZE_DIGITS_MAX || !text.bytes().all(|b| b.is_ascii_digit())
     {
         return None;
@@ -335,7 +341,7 @@ fn after_keyword<'a>(rest: &'a str, keyword: &str) -> Option<&'a str> {
 }
 
 /// Splits parameters into keyword (upper case) and value.
-fn parameters(rest: &str) -> impl Iterator<Item = (String, Option<&str>)> {
+fn split_parameters(rest: &str) -> impl Iterator<Item = (String, Option<&str>)> {
     rest.split_ascii_whitespace().map(|word| match word.split_once('=') {
         Some((key, value)) => (key.to_ascii_uppercase(), Some(value)),
         None => (word.to_ascii_uppercase(), None),
@@ -343,7 +349,11 @@ fn parameters(rest: &str) -> impl Iterator<Item = (String, Option<&str>)> {
 }
 
 /// Stores the value of a parameter, which may be given only once. `None` stands for a bad value.
-fn set<T>(slot: &mut Option<T>, value: Option<T>, name: &'static str) -> Result<(), CommandError> {
+fn set_once<T>(
+    slot: &mut Option<T>,
+    value: Option<T>,
+    name: &'static str,
+) -> Result<(), CommandError> {
     if slot.is_some() {
         return Err(CommandError::RepeatedParameter(name));
     }
@@ -354,7 +364,9 @@ fn set<T>(slot: &mut Option<T>, value: Option<T>, name: &'static str) -> Result<
 /// The forms of addresses that a client may use.
 #[derive(Clone, Copy)]
 struct PathParser<'a> {
+    /// Angle brackets are optional.
     bare_addresses: bool,
+    /// The domain that is added to an address without one.
     domain: Option<&'a str>,
 }
 
@@ -391,10 +403,10 @@ fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
     }
 
     let mut parsed = MailParameters { was_bare, ..MailParameters::default() };
-    for (key, value) in parameters(rest) {
+    for (key, value) in split_parameters(rest) {
         match key.as_str() {
-            "SIZE" => set(&mut parsed.size, value.and_then(decimal), "SIZE")?,
-            "BODY" => set(&mut parsed.eight_bit, value.and_then(body), "BODY")?,
+            "SIZE" => set_once(&mut parsed.size, value.and_then(parse_size), "SIZE")?,
+            "BODY" => set_once(&mut parsed.eight_bit, value.and_then(parse_body_type), "BODY")?,
             "SMTPUTF8" if value.is_none() => {
                 if std::mem::replace(&mut parsed.smtputf8, true) {
                     return Err(CommandError::RepeatedParameter("SMTPUTF8"));
@@ -406,13 +418,13 @@ fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
             "PRDR" if value.is_none() && !parsed.prdr => parsed.prdr = true,
             "PRDR" => return Err(CommandError::BadParameter("PRDR")),
             "AUTH" => {
-                let value = value.and_then(|v| xtext(v, AUTH_SENDER_BYTES_MAX));
-                set(&mut parsed.auth, value, "AUTH")?;
+                let value = value.and_then(|v| parse_xtext(v, AUTH_SENDER_BYTES_MAX));
+                set_once(&mut parsed.auth, value, "AUTH")?;
             }
-            "RET" => set(&mut parsed.return_headers_only, value.and_then(ret), "RET")?,
+            "RET" => set_once(&mut parsed.return_headers_only, value.and_then(parse_ret), "RET")?,
             "ENVID" => {
-                let value = value.and_then(|v| xtext(v, ENVELOPE_ID_BYTES_MAX));
-                set(&mut parsed.envelope_id, value, "ENVID")?;
+                let value = value.and_then(|v| parse_xtext(v, ENVELOPE_ID_BYTES_MAX));
+                set_once(&mut parsed.envelope_id, value, "ENVID")?;
             }
             _ => return Err(CommandError::UnknownParameter("MAIL")),
         }
@@ -422,7 +434,7 @@ fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
 
 /// Parses BODY, and returns whether it is 8-bit. BINARYMIME is not advertised (RFC 3030 §3), so it
 /// is refused like any unknown value.
-fn body(value: &str) -> Option<bool> {
+fn parse_body_type(value: &str) -> Option<bool> {
     match value.to_ascii_uppercase().as_str() {
         "7BIT" => Some(false),
         "8BITMIME" => Some(true),
@@ -431,7 +443,7 @@ fn body(value: &str) -> Option<bool> {
 }
 
 /// Parses RET, and returns whether it asks for the header only.
-fn ret(value: &str) -> Option<bool> {
+fn parse_ret(value: &str) -> Option<bool> {
     match value.to_ascii_uppercase().as_str() {
         "FULL" => Some(false),
         "HDRS" => Some(true),
@@ -440,7 +452,7 @@ fn ret(value: &str) -> Option<bool> {
 }
 
 /// Validates xtext: printable ASCII without `=`, and `+` only before two hex digits (RFC 3461 §4).
-fn xtext(value: &str, longest: usize) -> Option<String> {
+fn parse_xtext(value: &str, longest: usize) -> Option<String> {
     if value.is_empty() || value.len() > longest {
         return None;
     }
@@ -471,10 +483,10 @@ fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
     }
 
     let mut parsed = RcptParameters { was_bare, ..RcptParameters::default() };
-    for (key, value) in parameters(rest) {
+    for (key, value) in split_parameters(rest) {
         match key.as_str() {
-            "NOTIFY" => set(&mut parsed.notify, value.and_then(notify), "NOTIFY")?,
-            "ORCPT" => set(&mut parsed.original, value.and_then(original), "ORCPT")?,
+            "NOTIFY" => set_once(&mut parsed.notify, value.and_then(parse_notify), "NOTIFY")?,
+            "ORCPT" => set_once(&mut parsed.original, value.and_then(parse_orcpt), "ORCPT")?,
             _ => return Err(CommandError::UnknownParameter("RCPT")),
         }
     }
@@ -482,7 +494,7 @@ fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
 }
 
 /// Validates NOTIFY, and returns it in upper case.
-fn notify(value: &str) -> Option<String> {
+fn parse_notify(value: &str) -> Option<String> {
     let value = value.to_ascii_uppercase();
     let mut words = value.split(',');
     let is_valid =
@@ -491,14 +503,14 @@ fn notify(value: &str) -> Option<String> {
 }
 
 /// Validates ORCPT, which has the form `type;address`.
-fn original(value: &str) -> Option<String> {
+fn parse_orcpt(value: &str) -> Option<String> {
     let (kind, address) = value.split_once(';')?;
     let is_valid_kind =
         !kind.is_empty() && kind.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     if !is_valid_kind || value.len() > ORIGINAL_RECIPIENT_BYTES_MAX {
         return None;
     }
-    let address = xtext(address, ORIGINAL_RECIPIENT_BYTES_MAX)?;
+    let address = parse_xtext(address, ORIGINAL_RECIPIENT_BYTES_MAX)?;
     Some(format!("{kind};{address}"))
 }
 

@@ -7,6 +7,9 @@
 //!
 //! A chunk of BDAT has a length, so no server can mistake its end. There a bare LF is converted for
 //! every client: Exchange Online passes on those of scanners in this way.
+//!
+//! [`ContentReader::step`] defines all this as a state machine over single bytes. For speed, blocks
+//! that need no change, and the text up to the next CR or LF, are copied without it.
 
 use super::separator::Separator;
 
@@ -61,6 +64,7 @@ pub struct ContentReader {
     bare: bool,
     /// Whether a dot after a bare LF can end the content, or `None` until the first line decides.
     lf_begins_line: Option<bool>,
+    /// Watches the line ends around the empty line after the header (BDAT only).
     separator: Separator,
 }
 
@@ -114,11 +118,12 @@ impl ContentReader {
         out.reserve(input.len());
         let mut next = 0;
         while next < input.len() && self.state != State::End {
-            next += self.plain(&input[next..], out);
+            next += self.copy_plain_blocks(&input[next..], out);
             if next == input.len() {
                 break;
             }
 
+            // Within a line, only CR and LF can change the state.
             if self.state == State::Inside
                 || (self.state == State::LineStart && !self.is_dot_stuffed)
             {
@@ -142,14 +147,14 @@ impl ContentReader {
     /// Must be called after the last BDAT chunk: a CR at its end is a bare one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         if matches!(self.state, State::Cr | State::SecondCr) {
-            self.bare_line_end(out);
+            self.convert_bare_line_end(out);
             self.state = State::Inside;
         }
     }
 
     /// Copies whole blocks that need no change, in which every CR and LF belongs to a CRLF and no
     /// line begins with a dot. Almost all content consists of such blocks.
-    fn plain(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
+    fn copy_plain_blocks(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
         let Some(first) = input.first() else { return 0 };
         let begins = match self.state {
             State::LineStart => *first != b'\n' && (*first != b'.' || !self.is_dot_stuffed),
@@ -186,7 +191,7 @@ impl ContentReader {
             // another server take it for the end.
             (State::DotCr, _) => {
                 self.emit(b".", out);
-                self.bare_line_end(out);
+                self.convert_bare_line_end(out);
                 return self.step(byte, out);
             }
             // A program has converted CRLF a second time. Two line ends would end the header there.
@@ -195,17 +200,17 @@ impl ContentReader {
                 State::LineStart
             }
             (State::Cr | State::SecondCr, b'\r') => {
-                self.bare_line_end(out);
+                self.convert_bare_line_end(out);
                 State::SecondCr
             }
             (State::Cr | State::SecondCr, _) => {
-                self.bare_line_end(out);
+                self.convert_bare_line_end(out);
                 return self.step(byte, out);
             }
             (State::Dot, b'\r') => State::DotCr,
             (State::Dot, b'\n') => {
                 self.emit(b".", out);
-                self.bare_line_end(out);
+                self.convert_bare_line_end(out);
                 State::Lf
             }
             // The stuffed dot is dropped (RFC 5321 §4.5.2).
@@ -220,7 +225,7 @@ impl ContentReader {
                 State::LineStart
             }
             (State::LineStart | State::Inside, b'\n') => {
-                self.bare_line_end(out);
+                self.convert_bare_line_end(out);
                 if *self.lf_begins_line.get_or_insert(true) { State::LineStart } else { State::Lf }
             }
             (State::Lf, b'.') => {
@@ -243,12 +248,13 @@ impl ContentReader {
 
     /// Converts a bare CR or LF. The next line does not count as a line start, so a dot on it
     /// cannot end the content.
-    fn bare_line_end(&mut self, out: &mut Vec<u8>) {
+    fn convert_bare_line_end(&mut self, out: &mut Vec<u8>) {
         self.bare = true;
         self.emit(b"\r\n", out);
         self.state = State::Inside;
     }
 
+    /// Appends decoded bytes, unless the message is going to be refused.
     fn emit(&self, bytes: &[u8], out: &mut Vec<u8>) {
         if !self.is_refused() {
             out.extend_from_slice(bytes);

@@ -1,5 +1,8 @@
 //! Classifies another server's refusal by what it is about, such as one recipient or our IP
 //! address. Pacing, callouts and the bounce handling of lists all depend on this.
+//!
+//! Servers use status codes loosely, so [`classify`] looks up both the code and the text in
+//! [`KNOWN_REPLIES`]. An unknown reply is taken to be about the subject of the refused command.
 
 use std::net::IpAddr;
 
@@ -65,10 +68,12 @@ struct KnownReply {
     limit: Option<Limit>,
 }
 
+/// Makes a row for a refusal. An empty list of statuses or phrases matches every reply.
 const fn about(scope: Scope, statuses: &'static str, phrases: &'static str) -> KnownReply {
     KnownReply { statuses, phrases, scope: Some(scope), limit: None }
 }
 
+/// Makes a row for a reply that announces a limit.
 const fn limit(
     limit: Limit,
     scope: Option<Scope>,
@@ -243,14 +248,16 @@ impl KnownReply {
             return true;
         }
         let Some(status) = status else { return false };
-        self.statuses.split(' ').any(|pattern| is_among(status, pattern))
+        self.statuses.split(' ').any(|pattern| matches_pattern(status, pattern))
     }
 }
 
-fn is_among(status: Status, pattern: &str) -> bool {
+/// Whether a status matches one pattern of [`KnownReply::statuses`].
+fn matches_pattern(status: Status, pattern: &str) -> bool {
     let (subject, detail) = status.subject_and_detail();
     let Some((wanted, details)) = pattern.split_once('.') else { return false };
     let (first, last) = details.split_once('-').unwrap_or((details, details));
+    // `*` is not a number, and so stands for the whole range.
     let range = first.parse().unwrap_or(0)..=last.parse().unwrap_or(u16::MAX);
     wanted.parse() == Ok(subject) && range.contains(&detail)
 }

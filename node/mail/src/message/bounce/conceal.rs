@@ -81,7 +81,7 @@ impl<'a> Secrets<'a> {
             return Some(self.shown);
         }
 
-        // Every other address is hidden too, because the next hop may have aliases of its own.
+        // All other addresses are hidden too, because the next hop may have aliases of its own.
         let is_address = word.contains('@') || word.contains("%40");
         // Parsers need the reply code, even if a user has it as a name.
         let is_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());

@@ -1,4 +1,8 @@
 //! Writes the changed body while the original one is read.
+//!
+//! A first pass, the *survey*, has planned where a banner, footer or disclaimer (the *addition*)
+//! goes. [`BodyEditor`] copies everything outside the planned text parts. Within each, a
+//! [`TextWriter`] decodes the content, inserts the addition, and encodes it again.
 
 use std::{ops::Range, sync::Arc};
 
@@ -26,9 +30,11 @@ pub struct Changed {
 /// The changes to one body. They are valid only for the body that was surveyed.
 #[derive(Debug, Default)]
 pub struct BodyEdit {
+    /// Bytes that go before the old body, if the addition is a part of its own.
     pub(super) before: Vec<u8>,
     /// In the order of the body.
     pub(super) texts: Vec<TextEdit>,
+    /// Bytes that follow the old body in that case.
     pub(super) after: Vec<u8>,
 }
 
@@ -54,6 +60,7 @@ pub struct BodyEditor {
     edit: Arc<BodyEdit>,
     /// The output that has not been returned yet.
     out: Vec<u8>,
+    /// The number of bytes of the old body that were read.
     offset: usize,
     finished_texts: usize,
     writer: Option<TextWriter>,
@@ -79,6 +86,7 @@ impl BodyEditor {
         self.out
     }
 
+    /// Copies a chunk to the output, and replaces the pieces of it that belong to changed texts.
     fn write(&mut self, chunk: &[u8], is_last: bool) {
         let start = self.offset;
         self.offset += chunk.len();
@@ -157,6 +165,7 @@ impl TextWriter {
     /// Takes a piece of one line of quoted-printable text.
     fn write_line(&mut self, text: &TextEdit, piece: &[u8], is_last: bool, out: &mut Vec<u8>) {
         let is_between_lines = self.held.is_empty() && !self.is_recoding;
+        // An addition between two lines changes neither, and all lines after it are just copied.
         if is_between_lines && self.bytes_before_addition == Some(0) {
             self.recode(text, true, out);
         }

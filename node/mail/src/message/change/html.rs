@@ -1,4 +1,8 @@
 //! Writes an addition as HTML, and finds the top and the bottom of a document.
+//!
+//! [`markup`] wraps a banner, footer or disclaimer in a `<div>` with inline styles, so that the
+//! sender's style sheets do not hide it. The document is not parsed. [`top`] skips the invisible
+//! elements at its start, and [`Bottom`] watches for its last closing tags outside of comments.
 
 use std::fmt::Write as _;
 
@@ -175,9 +179,13 @@ fn tag_length(text: &[u8]) -> Option<usize> {
 pub(super) struct Bottom {
     /// The last bytes, in lower case.
     recent: [u8; 6],
+    /// The number of bytes read.
     length: usize,
+    /// The offset of a comment that has not been closed.
     open_comment: Option<usize>,
+    /// The offset of the last `</body`.
     body_end: Option<usize>,
+    /// The offset of the last `</html`.
     document_end: Option<usize>,
 }
 

@@ -1,5 +1,8 @@
 //! Decodes and encodes a text that arrives in chunks. The result does not depend on their sizes.
 //!
+//! [`Decoder`] and [`Encoder`] convert as much of each chunk as they can, and keep the rest
+//! *pending*, such as an incomplete line. A call with `is_last` set converts that too.
+//!
 //! The decoders of `mail-parser` drop what they cannot read. That is fine for a filter, but not for a
 //! text that is sent on.
 
@@ -32,8 +35,9 @@ pub(super) struct Decoder {
     pending: Vec<u8>,
     /// Some input could not be decoded, so the output is not the whole text.
     pub(super) has_failed: bool,
-    /// The length of the longest line of Base64, and of the one that is being read.
+    /// The length of the longest line of Base64.
     pub(super) longest_line: usize,
+    /// The length of the current line of Base64 so far.
     column: usize,
 }
 
@@ -102,6 +106,7 @@ impl Decoder {
         out
     }
 
+    /// Decodes the pending line of quoted-printable, and adds `line_break` unless it ends with `=`.
     fn end_line(&mut self, line_break: &[u8], out: &mut Vec<u8>) {
         // White space at the end is kept, because careless programs write flowed text that way.
         let line = self.pending.strip_suffix(b"\r").unwrap_or(&self.pending);
@@ -194,13 +199,16 @@ impl Encoder {
                 at += 2;
                 continue;
             }
+            // Break the line softly unless there is room for an escape and the final `=`.
             if self.column + "=00=".len() > LINE_BYTES {
                 out.extend_from_slice(b"=\r\n");
                 self.column = 0;
             }
             let is_literal = match byte {
                 b'=' => false,
+                // At the start of a line, a hyphen could begin a MIME boundary.
                 b'-' => self.column > 0,
+                // At the end of a line, decoders would drop white space.
                 b' ' | b'\t' => next != Some(&b'\r'),
                 _ => byte.is_ascii_graphic(),
             };

@@ -3,6 +3,10 @@
 //! Mail programs rewrap a quotation, indent it, and change its markup, and gateways wrap its links.
 //! So only letters and digits outside of links are compared. A short disclaimer could also be part
 //! of a sentence, so it counts only with its punctuation, and on lines of its own.
+//!
+//! [`Letters`] reduces both the disclaimer and the text to the characters that are compared, and
+//! notes the [`Gap`] before each. [`Search`] slides a window over those of the text. A match must
+//! have a wide enough gap at both ends, while gaps within it are ignored.
 
 use encoding_rs::{Decoder, Encoding as Charset};
 use mail_parser::decoders::html::html_to_text;
@@ -39,6 +43,7 @@ struct Detail {
 
 /// Searches a text that arrives in chunks for either form of an addition.
 pub(super) struct Search {
+    /// The characters of the plain form, and of the HTML form if there is one.
     wanted: Vec<Vec<char>>,
     /// The gap that must surround a match.
     gap_min: Gap,
@@ -52,6 +57,7 @@ pub(super) struct Search {
 impl Search {
     pub(super) fn new(addition: &Addition<'_>, charset: &'static Charset, is_html: bool) -> Self {
         let length = Letters::of(addition.plain, false, Detail::default()).len();
+        // A disclaimer that consists only of links can only be recognised by them.
         let detail = Detail { has_punctuation: length < LONG_LETTERS_MIN, has_links: length == 0 };
         let mut wanted = vec![Letters::of(addition.plain, false, detail)];
         wanted.extend(addition.html.map(|html| Letters::of(html, true, detail)));
@@ -83,6 +89,7 @@ impl Search {
         self.is_found
     }
 
+    /// Looks for a match among the new characters, and drops those that no later match can need.
     fn search(&mut self) {
         for end in self.searched..self.letters.collected.len() {
             let (_, gap_after) = self.letters.collected[end];
@@ -136,6 +143,7 @@ impl Letters {
         }
     }
 
+    /// Returns the characters to compare of a complete text.
     fn of(text: &str, is_html: bool, detail: Detail) -> Vec<char> {
         let mut letters = Self::new(is_html, detail);
         letters.add(text);
@@ -153,6 +161,7 @@ impl Letters {
         }
     }
 
+    /// Reads one character of HTML: resolves references, skips tags, and passes on visible text.
     fn add_markup(&mut self, character: char) {
         if !self.reference.is_empty() {
             let continues = character.is_ascii_alphanumeric() || character == '#';
@@ -206,6 +215,7 @@ impl Letters {
         }
     }
 
+    /// Passes on the current word unless it is an ignored link, and notes the gap after it.
     fn end_word(&mut self, gap: Gap) {
         let word = std::mem::take(&mut self.word);
         if self.detail.has_links || !is_link(&word) {
@@ -216,6 +226,7 @@ impl Letters {
         self.gap = self.gap.max(gap);
     }
 
+    /// Collects a character if it is compared. Any other only separates words.
     fn add_compared(&mut self, character: char) {
         if self.is_in_brackets {
             return;

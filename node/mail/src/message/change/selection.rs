@@ -1,5 +1,12 @@
 //! Finds the body as a mail program does: every alternative, the root of a related part, and the
 //! leading text of a mixed part. All other parts neither receive an addition nor prevent one.
+//!
+//! [`Selection::of`] walks down the MIME tree, and collects the texts that get the addition (a
+//! banner, footer or disclaimer). Three things can get in the way:
+//!
+//! * An error ends the walk if the types show that the body must not change, as with encryption.
+//! * A [`Claim`] prevents the change only if its content later proves to match its type.
+//! * An *obstacle* concerns one part of the body. Other alternatives may still get the addition.
 
 use super::{addition::AdditionError, claim::Claim};
 use crate::message::mime::{Part, Parts};
@@ -18,7 +25,7 @@ pub(super) struct Selection<'a> {
     pub(super) obstacle: Option<AdditionError>,
     /// The obstacle that applies if no text is found. It is set for a skipped part that programs
     /// show in the absence of a body, because a new part before it would hide it.
-    stand_in: Option<AdditionError>,
+    fallback_obstacle: Option<AdditionError>,
 }
 
 /// A part in the MIME tree.
@@ -45,15 +52,17 @@ impl<'a> Selection<'a> {
             selection.obstacle = Some(AdditionError::Text("more than 8 alternatives"));
         }
         if selection.texts.is_empty() {
-            selection.obstacle = selection.obstacle.or(selection.stand_in);
+            selection.obstacle = selection.obstacle.or(selection.fallback_obstacle);
         }
         Ok(selection)
     }
 
+    /// Whether the body has been found, even if it cannot be changed.
     fn has_body(&self) -> bool {
         !self.texts.is_empty() || self.obstacle.is_some()
     }
 
+    /// Adds a part, unless programs show it as an attached file.
     fn add_unless_file(&mut self, parts: &'a Parts, node: Node<'a>) -> Result<(), AdditionError> {
         let part = node.part;
         let is_whole_multipart = part.body.parent.is_none() && node.index.is_some();
@@ -61,7 +70,7 @@ impl<'a> Selection<'a> {
             return self.add(parts, node);
         }
         if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
-            self.stand_in
+            self.fallback_obstacle
                 .get_or_insert(AdditionError::Text("a file name or an unknown disposition"));
         }
         Ok(())
@@ -80,16 +89,22 @@ impl<'a> Selection<'a> {
             self.obstacle.get_or_insert(AdditionError::Structure(fault));
             return Ok(());
         }
-        match &*part.content_type {
-            _ if is_text(part) => self.texts.push(part),
-            _ if is_multipart => return self.add_multipart(parts, part, children(parts, index)),
-            "text/calendar" => self.claims.push(Claim::of_invitation(part)),
-            kind if is_sealed(kind) => self.stand_in = Some(AdditionError::Protected),
-            _ => {}
+
+        if is_multipart {
+            return self.add_multipart(parts, part, children(parts, index));
+        }
+        if is_text(part) {
+            self.texts.push(part);
+        } else if part.content_type == "text/calendar" {
+            self.claims.push(Claim::of_invitation(part));
+        } else if is_sealed(&part.content_type) {
+            self.fallback_obstacle = Some(AdditionError::Protected);
         }
         Ok(())
     }
 
+    /// Adds the body within a multipart. One whose `inner` parts do not fit its type is treated as
+    /// `multipart/mixed`.
     fn add_multipart(
         &mut self,
         parts: &'a Parts,
@@ -179,7 +194,7 @@ impl<'a> Selection<'a> {
         self.texts.extend(found.texts);
         self.claims.extend(found.claims);
         self.obstacle = self.obstacle.or(found.obstacle);
-        self.stand_in = self.stand_in.or(found.stand_in);
+        self.fallback_obstacle = self.fallback_obstacle.or(found.fallback_obstacle);
         Ok(())
     }
 }
@@ -235,6 +250,7 @@ fn is_html(part: &Part) -> bool {
     part.content_type == "text/html"
 }
 
+/// Whether a part can be the machine-readable one of a `multipart/report`.
 fn is_status(part: &Part) -> bool {
     ["message/", "application/tlsrpt", "text/rfc822-headers"]
         .iter()
@@ -249,6 +265,7 @@ fn is_signature(part: &Part) -> bool {
     }
 }
 
+/// Whether a type stands for an opaque signed or encrypted object.
 fn is_sealed(content_type: &str) -> bool {
     matches!(
         content_type,

@@ -1,4 +1,11 @@
-//! Reads one text part, and decides where and in which form it gets an addition.
+//! Reads one text part, and decides where and in which form it gets an *addition*: a banner at its
+//! top, or a footer or disclaimer at its bottom.
+//!
+//! [`TextPart::add`] decodes the text as it streams past, and keeps only its beginning and some
+//! counts. [`TextPart::finish`] turns these into a [`TextEdit`] for the second pass over the body.
+//!
+//! The text keeps its character set and transfer encoding if they can carry the addition. Otherwise
+//! it is *recoded*, to UTF-8 or to another transfer encoding, and its header is changed to say so.
 
 use std::ops::Range;
 
@@ -46,10 +53,12 @@ pub(super) struct TextPart {
     is_whole_message: bool,
     header_start: usize,
     header: Vec<u8>,
+    /// The range of the encoded text in the body. It ends at `usize::MAX` if no boundary follows.
     content: Range<usize>,
     encoding: Encoding,
     /// The boundaries of the multiparts around it.
     boundaries: Vec<Vec<u8>>,
+    /// The character set that the header declares.
     declared: Declared,
     /// Set if the text has to be converted to UTF-8.
     old_charset: Option<&'static Charset>,
@@ -58,9 +67,13 @@ pub(super) struct TextPart {
     beginning: Vec<u8>,
     length: usize,
     non_ascii_bytes: usize,
+    /// The last line has no line end.
     has_open_line: bool,
+    /// Finds the place for an addition at the bottom of HTML.
     bottom: Bottom,
+    /// Looks for the end of a block of inline PGP.
     pgp: Marks,
+    /// Looks for an earlier copy of a disclaimer.
     search: Option<Search>,
 }
 
@@ -124,10 +137,11 @@ impl TextPart {
     pub(super) fn add(&mut self, chunk: &[u8], offset: usize) {
         let header = overlap(chunk, offset, self.header_start..self.content.start);
         self.header.extend_from_slice(header);
-        self.read(overlap(chunk, offset, self.content.clone()), false);
+        self.scan_content(overlap(chunk, offset, self.content.clone()), false);
     }
 
-    fn read(&mut self, content: &[u8], is_last: bool) {
+    /// Decodes a piece of the content, and updates what is known about the text.
+    fn scan_content(&mut self, content: &[u8], is_last: bool) {
         let text = self.decoder.decode(content, is_last);
         let Some(last) = text.last() else { return };
         self.beginning.extend_from_slice(overlap(&text, self.length, 0..BEGINNING_BYTES_MAX));
@@ -149,15 +163,15 @@ impl TextPart {
         addition: &Addition<'_>,
         message_header: &mut Vec<u8>,
     ) -> Result<Option<TextEdit>, AdditionError> {
-        self.read(&[], true);
+        self.scan_content(&[], true);
         self.check_content()?;
         if self.search.take().is_some_and(Search::finish) {
             return Ok(None);
         }
 
-        let insert_at = self.position(addition.purpose);
-        let inserted = self.inserted(addition, insert_at);
-        let new_encoding = self.encoding_with(&inserted);
+        let insert_at = self.insertion_offset(addition.purpose);
+        let inserted = self.render_addition(addition, insert_at);
+        let new_encoding = self.choose_encoding(&inserted);
         let is_converted = self.old_charset.is_some() && self.non_ascii_bytes > 0;
         if is_converted || new_encoding != self.encoding {
             self.check_recoding(addition.purpose)?;
@@ -165,13 +179,13 @@ impl TextPart {
 
         let mut new_header = Vec::new();
         if self.is_whole_message {
-            *message_header = self.relabelled(message_header, new_encoding);
+            *message_header = self.updated_header(message_header, new_encoding);
         } else {
             let (fields, rest) = header_and_body(&self.header);
             if !rest.is_empty() {
                 return Err(FAULTY_HEADER);
             }
-            new_header = self.relabelled(fields, new_encoding);
+            new_header = self.updated_header(fields, new_encoding);
             new_header.extend_from_slice(b"\r\n");
         }
 
@@ -205,6 +219,7 @@ impl TextPart {
         Ok(())
     }
 
+    /// Refuses a text that must not be recoded.
     fn check_recoding(&self, purpose: Purpose) -> Result<(), AdditionError> {
         if self.pgp.is_found {
             return Err(AdditionError::Text("a PGP block, and would have to be recoded"));
@@ -216,15 +231,19 @@ impl TextPart {
     }
 
     /// Returns the addition in the character set of the changed text.
-    fn inserted(&self, addition: &Addition<'_>, at: usize) -> Vec<u8> {
+    fn render_addition(&self, addition: &Addition<'_>, at: usize) -> Vec<u8> {
+        // Markup in UTF-8 must not turn a 7-bit text into an 8-bit one.
         let is_raw = self.encoding == Encoding::Identity;
         let takes_utf8 = self.old_charset.is_some()
             || self.declared.is_utf8() && (!is_raw || self.non_ascii_bytes > 0);
-        let mut text = match addition.purpose {
-            _ if self.is_html => html::markup(addition, takes_utf8),
-            Purpose::Banner => format!("{}\r\n", addition.lines()),
-            _ if self.has_open_line => format!("\r\n\r\n{}", addition.lines()),
-            _ => format!("\r\n{}", addition.lines()),
+        let mut text = if self.is_html {
+            html::markup(addition, takes_utf8)
+        } else if addition.purpose == Purpose::Banner {
+            format!("{}\r\n", addition.lines())
+        } else if self.has_open_line {
+            format!("\r\n\r\n{}", addition.lines())
+        } else {
+            format!("\r\n{}", addition.lines())
         };
         if is_raw {
             text = with_short_lines(&text);
@@ -242,7 +261,7 @@ impl TextPart {
     }
 
     /// Returns the offset in the decoded text at which the addition goes.
-    fn position(&self, purpose: Purpose) -> usize {
+    fn insertion_offset(&self, purpose: Purpose) -> usize {
         let text = self.beginning.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.beginning);
         let start = self.beginning.len() - text.len();
         match purpose {
@@ -254,7 +273,7 @@ impl TextPart {
     }
 
     /// Chooses the transfer encoding of the changed text. The old one stays if it can.
-    fn encoding_with(&self, inserted: &[u8]) -> Encoding {
+    fn choose_encoding(&self, inserted: &[u8]) -> Encoding {
         let needs_none = self.old_charset.is_none()
             && (inserted.is_ascii() || self.non_ascii_bytes > 0)
             && !inserted.split(|byte| *byte == b'\n').any(|line| self.is_boundary(line));
@@ -276,7 +295,7 @@ impl TextPart {
     }
 
     /// Returns the fields that describe the changed text.
-    fn relabelled(&self, old: &[u8], new_encoding: Encoding) -> Vec<u8> {
+    fn updated_header(&self, old: &[u8], new_encoding: Encoding) -> Vec<u8> {
         let mut header = Header::new(old.to_vec());
         header.remove("Content-MD5", |_| true);
         header.remove("Content-Length", |_| true);
