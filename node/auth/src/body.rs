@@ -1,4 +1,9 @@
 //! Hashes the canonical forms of a body (RFC 6376 §3.4.3 and §3.4.4) while it arrives.
+//!
+//! Both forms drop the empty lines at the end of the body. Only the *relaxed* form also drops white
+//! space at the end of each line, and reduces other white space to one space. Most text is
+//! canonical already, so [`Hasher`] copies long stretches at once, and handles only the white space
+//! and line ends between them byte by byte.
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 
@@ -105,7 +110,9 @@ impl Progress {
 /// before them is kept, so that millions of them never have to be hashed in one call.
 struct Hasher {
     form: Form,
+    /// The hash of everything so far, including the line ends after the last text.
     all: Progress,
+    /// The hash without those line ends, which counts if the body ends here.
     up_to_last_text: Progress,
     /// White space has been read that counts only if text follows on its line.
     holds_space: bool,
@@ -168,6 +175,7 @@ impl Hasher {
 
     fn finish(mut self) -> Hash {
         if self.holds_cr {
+            // A CR at the very end is text, which a line end after it brings out.
             self.add(b"\r\n", &mut Vec::new());
         }
         let mut body = self.up_to_last_text;

@@ -1,5 +1,9 @@
 //! ARC (RFC 8617): a host that forwards a message seals its authentication results into it. Later
 //! hosts need them because forwarders such as mailing lists change messages, which breaks DMARC.
+//!
+//! Each such host, a *sealer*, adds a *set* of three fields: its results, a signature of the
+//! message, and a seal over all sets so far. The *chain* of sets passes if the newest message
+//! signature and all seals are valid. A *witness* is a trusted sealer that has seen DMARC pass.
 
 mod seal;
 mod sets;
@@ -219,6 +223,7 @@ struct FetchedKey {
 }
 
 impl Keys<'_> {
+    /// Verifies a signature over `text`, and fetches its key unless an earlier one has used it.
     async fn verify(&mut self, text: &[u8], signer: &Signer) -> Result<(), SignatureError> {
         for FetchedKey { name, algorithm, key } in &self.known {
             if *name == signer.key_name && *algorithm == signer.algorithm {

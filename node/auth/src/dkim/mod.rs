@@ -1,4 +1,8 @@
 //! DKIM (RFC 6376), with the algorithms of RFC 8301 and RFC 8463.
+//!
+//! A signature covers a hash of the body and some header fields, and names a public key in the DNS.
+//! [`verify`] gets the body's hashes from its caller, and checks the signatures concurrently: first
+//! everything that needs no key, and then the signature over the fields.
 
 pub(crate) mod fault;
 pub(crate) mod key;
@@ -98,14 +102,17 @@ pub async fn verify(
     now_seconds: u64,
 ) -> Vec<Signature> {
     let fields: Vec<Field<'_>> = header::split(header).collect();
-    let chosen = choose(&fields, authors);
+    let chosen = choose_signatures(&fields, authors);
     if chosen.is_empty() {
         return Vec::new();
     }
     let index = &Index::new(fields);
     let checks = chosen.into_iter().map(|field| async move {
         let tags = field.tags();
-        report(&tags, check(dns, field, &tags, index, hashes, now_seconds).await)
+        describe_outcome(
+            &tags,
+            verify_signature(dns, field, &tags, index, hashes, now_seconds).await,
+        )
     });
     join_all(checks).await
 }
@@ -128,7 +135,7 @@ impl Closeness {
 }
 
 /// Returns the signature fields to verify, in the order of the header.
-fn choose<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
+fn choose_signatures<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
     let signatures = fields.iter().copied().filter(|field| field.is(DKIM_SIGNATURE));
     let mut numbered: Vec<(usize, Field<'_>)> = signatures.enumerate().collect();
     if numbered.len() > SIGNATURES_MAX {
@@ -142,7 +149,8 @@ fn choose<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
     numbered.into_iter().map(|(_, field)| field).collect()
 }
 
-async fn check(
+/// Verifies one `DKIM-Signature` field (RFC 6376 §6.1).
+async fn verify_signature(
     dns: &dyn Lookup,
     field: Field<'_>,
     tags: &Tags<'_>,
@@ -181,7 +189,8 @@ fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, SignatureErro
     Ok(identity_domain != domain)
 }
 
-fn report(tags: &Tags<'_>, outcome: Result<(), SignatureError>) -> Signature {
+/// Combines the outcome of a check with the tags that identify its signature.
+fn describe_outcome(tags: &Tags<'_>, outcome: Result<(), SignatureError>) -> Signature {
     let signature = tags.get("b").and_then(tags::decoded).unwrap_or_default();
     let start = signature.get(..SIGNATURE_START_BYTES).unwrap_or_default();
     let (result, why) = match outcome {

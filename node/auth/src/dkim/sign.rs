@@ -1,4 +1,8 @@
 //! Writes `DKIM-Signature` and `ARC-Message-Signature` fields, always in the relaxed form.
+//!
+//! The signed text consists of the fields that the `h=` tag lists, and then of the new field itself
+//! with an empty `b=` tag. A field is *oversigned* if `h=` lists it once more than it occurs, so
+//! that adding another one breaks the signature.
 
 use std::fmt::Write as _;
 

@@ -1,5 +1,10 @@
 //! DMARC (RFC 9989): checks that SPF or DKIM has confirmed a domain that is *aligned* with the
 //! author's. Strict alignment needs the same domain, and relaxed alignment the same organization.
+//!
+//! For each author domain, [`Tree`] walks up the DNS to the record that applies. The domains of the
+//! SPF and DKIM results are then tried as [`Identifier`]s. If one has passed and is aligned, the
+//! message passes, and otherwise the record's policy applies. If the DNS fails on the way, the
+//! result says how strict that policy could have been.
 
 mod record;
 #[cfg(test)]
@@ -151,7 +156,7 @@ pub async fn are_aligned(
         let mut tree = Tree::new(dns, author);
         let Some((record, _)) = tree.policy().await? else { return Ok(false) };
         let signature = Identifier { domain: signer, alignment: record.dkim, has_passed: true };
-        is_confirmed(&mut tree, author, &[signature]).await
+        has_aligned_pass(&mut tree, author, &[signature]).await
     };
     within(CHECK_TIME_MAX, evaluate).await
 }
@@ -232,9 +237,11 @@ pub async fn is_aligned(
 ) -> Result<bool, LookupError> {
     let alignment = if is_strict { Alignment::Strict } else { Alignment::Relaxed };
     let identifiers = [Identifier { domain, alignment, has_passed: true }];
-    within(CHECK_TIME_MAX, is_confirmed(&mut Tree::new(dns, author), author, &identifiers)).await
+    within(CHECK_TIME_MAX, has_aligned_pass(&mut Tree::new(dns, author), author, &identifiers))
+        .await
 }
 
+/// Checks one author domain.
 async fn check_author(
     dns: &dyn Lookup,
     author: &str,
@@ -257,11 +264,12 @@ async fn check_author(
                 at_worst = Some(record.applied(policy));
                 Ok(record.applied(policy))
             }
+            // The error is returned later, because the alignment can still narrow `at_worst`.
             Err(error) => Err(error),
         };
 
         let identifiers = identifiers(author, &record, spf, signatures);
-        if is_confirmed(&mut tree, author, &identifiers).await? {
+        if has_aligned_pass(&mut tree, author, &identifiers).await? {
             at_worst = None;
             return policy.map(|_| (DmarcResult::Pass, ""));
         }
@@ -272,7 +280,7 @@ async fn check_author(
     let (result, why) = match within(CHECK_TIME_MAX, evaluate).await {
         Ok((result, why)) => (result, why.to_owned()),
         Err(error) => {
-            if is_proven(author, spf, signatures) {
+            if has_exact_pass(author, spf, signatures) {
                 at_worst = None;
             }
             (DmarcResult::TempError(at_worst), error.to_string())
@@ -282,7 +290,7 @@ async fn check_author(
 }
 
 /// Tells whether the author's own domain has passed, which is aligned whatever a record says.
-fn is_proven(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
+fn has_exact_pass(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
     if spf.result == SpfResult::Pass && spf.domain == author {
         return true;
     }
@@ -315,7 +323,7 @@ fn identifiers<'a>(
 }
 
 /// Tells whether an aligned identifier has passed. Fails if that cannot be known at present.
-async fn is_confirmed<'a>(
+async fn has_aligned_pass<'a>(
     tree: &mut Tree<'a>,
     author: &str,
     identifiers: &[Identifier<'a>],
@@ -329,6 +337,7 @@ async fn is_confirmed<'a>(
         };
         match is_aligned {
             Ok(true) if has_passed => return Ok(true),
+            // An aligned domain might have passed, if its own check had not failed temporarily.
             Ok(true) => {
                 return Err(LookupError::Temporary(format!("the DNS lookup for {domain} failed")));
             }

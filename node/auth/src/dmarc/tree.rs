@@ -1,4 +1,8 @@
 //! The DNS tree walk (RFC 9989 §4.10), which finds policies and the borders of organizations.
+//!
+//! A walk looks for a `_dmarc` record at a domain and then at each of its parents. A record may
+//! declare a *boundary*: its name is the top of an organization, or a public suffix such as `co.uk`
+//! under which organizations register. Without one, the topmost record marks the organization.
 
 use std::iter;
 

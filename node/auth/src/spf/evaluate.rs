@@ -1,4 +1,9 @@
 //! The function `check_host()` of RFC 7208 §4 to §6.
+//!
+//! The mechanisms of a domain's record are tried in order, and the first that matches the client
+//! gives the result. `include` and `redirect` evaluate another record recursively. One
+//! [`Evaluation`] counts the terms that query the DNS across all these records, and the *void* ones
+//! among them, whose query finds nothing.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -99,6 +104,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Whether a mechanism in the record of `domain` matches the client.
     async fn matches(&mut self, mechanism: &Mechanism<'_>, domain: &str) -> Result<bool, SpfError> {
         match mechanism {
             Mechanism::All => Ok(true),
@@ -127,6 +133,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Whether the client is in the network of one of the domain's MX hosts.
     async fn is_mail_host(&mut self, domain: String, prefixes: Prefixes) -> Result<bool, SpfError> {
         let hosts = ask(&domain, |name| self.dns.mail_hosts(name)).await?;
         self.count_if_void(&hosts)?;

@@ -1,4 +1,8 @@
 //! Domain names with macros (RFC 7208 §7).
+//!
+//! A [`DomainSpec`] is parsed into literal text and macros, and expanded for each check. A macro
+//! splits the value of its variable at delimiters, may reverse the parts and drop some, and joins
+//! them with dots. For the client 192.0.2.1, `%{ir}.example` becomes `1.2.0.192.example`.
 
 use std::{fmt::Write as _, net::IpAddr};
 
@@ -32,7 +36,7 @@ enum Piece<'a> {
 struct Macro<'a> {
     variable: Variable,
     is_url_escaped: bool,
-    /// The number of parts to keep, from the right.
+    /// The number of parts to keep, from the right. `usize::MAX` keeps all.
     parts: usize,
     is_reversed: bool,
     delimiters: &'a str,
@@ -54,7 +58,7 @@ enum Variable {
 
 /// Tells whether a text is valid as the value of an unknown modifier.
 pub(super) fn is_macro_string(text: &str) -> bool {
-    pieces(text).is_some()
+    parse_pieces(text).is_some()
 }
 
 impl<'a> DomainSpec<'a> {
@@ -62,7 +66,8 @@ impl<'a> DomainSpec<'a> {
         if text.len() > SPEC_BYTES_MAX {
             return None;
         }
-        let spec = Self(pieces(text)?);
+        let spec = Self(parse_pieces(text)?);
+        // It must end with a macro or with a top-level domain.
         if let Piece::Literal(end) = spec.0.last()? {
             let without_root = end.strip_suffix('.').unwrap_or(end);
             let (_, top_label) = without_root.rsplit_once('.')?;
@@ -109,7 +114,7 @@ fn is_top_label(label: &str) -> bool {
         && !label.ends_with('-')
 }
 
-fn pieces(mut text: &str) -> Option<Vec<Piece<'_>>> {
+fn parse_pieces(mut text: &str) -> Option<Vec<Piece<'_>>> {
     let mut pieces = Vec::new();
     while !text.is_empty() {
         let (piece, rest) = first_piece(text)?;
