@@ -1,4 +1,8 @@
 //! Reads a queued message as the next hop will get it, and makes its DKIM signatures or its ARC seal.
+//!
+//! A transport may fold long lines or strip NULs, which would break a signature over the stored
+//! bytes. So [`Wire`] makes the same changes while the header is read and the body is hashed. The
+//! signatures are then computed on a blocking thread. If that fails, the message goes out unsigned.
 
 use std::sync::Arc;
 
@@ -114,10 +118,12 @@ pub async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError>
 struct Message {
     header: Vec<u8>,
     hashes: Hashes,
+    /// The time of signing, in Unix seconds.
     seconds: u64,
 }
 
 impl Message {
+    /// Returns a `DKIM-Signature` field for each key.
     fn sign(&self, keys: &[SigningKey], extra_fields: &[String]) -> Result<String, SignError> {
         keys.iter()
             .map(|key| {
@@ -126,6 +132,7 @@ impl Message {
             .collect()
     }
 
+    /// Returns the fields of a new ARC set, or an empty text if the message cannot be sealed.
     fn seal(
         &self,
         keys: &[SigningKey],
@@ -213,6 +220,7 @@ impl Wire {
         Ok(hashes.finish())
     }
 
+    /// Returns the next bytes as the next hop gets them, or `None` after the end.
     async fn next(&mut self, body: &mut dyn BodySource) -> Result<Option<Vec<u8>>, LogError> {
         if self.has_ended {
             return Ok(None);

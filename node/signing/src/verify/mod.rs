@@ -2,6 +2,10 @@
 //!
 //! [`BodyHashes`] reads the body while it arrives, so no message is kept in memory. SPF starts at
 //! `RCPT`; the other checks run when a rule first wants a result.
+//!
+//! [`SenderCheck`] then verifies DKIM and ARC side by side, evaluates DMARC for each author domain,
+//! and keeps all results in one [`Report`]. A domain's policy is waived if there is a *witness*: a
+//! trusted forwarder whose ARC seal says that DMARC passed there.
 
 mod body;
 mod finding;
@@ -77,6 +81,7 @@ struct Report {
     arc: AuthResult,
     /// The value of `Authentication-Results`.
     results: String,
+    /// The rows for aggregate DMARC reports.
     rows: Vec<Row>,
 }
 
@@ -92,6 +97,7 @@ impl SenderCheck {
         Self { site, spf, header, authors, hashes: body.finish(), report: OnceCell::new() }
     }
 
+    /// Returns the result of a check in the form that rules test.
     pub async fn finding(&self, check: Check) -> Finding {
         match check {
             Check::Spf => finding::spf(&self.spf.result().await).finding,
@@ -125,12 +131,12 @@ impl SenderCheck {
     }
 
     async fn report(&self) -> &Report {
-        self.report.get_or_init(|| self.verify_anywhere()).await
+        self.report.get_or_init(|| self.verify_without_blocking()).await
     }
 
     /// Runs the checks, off the event loop if the header is long. The future is boxed, so that the
     /// future of every session does not grow.
-    fn verify_anywhere(&self) -> BoxFuture<'_, Report> {
+    fn verify_without_blocking(&self) -> BoxFuture<'_, Report> {
         if self.header.len() <= limits::LONG_HEADER_BYTES {
             return Box::pin(self.verify());
         }
@@ -157,9 +163,10 @@ impl SenderCheck {
         });
         let dmarc = match fault {
             Some(finding) => CheckResult { result: AuthResult::PermError, finding },
-            None => self.judge(&per_author, &chain),
+            None => self.dmarc_with_arc(&per_author, &chain),
         };
         if dmarc.result == AuthResult::PermError {
+            // A faulty `From` gets a single result that names no domain.
             per_author = vec![Dmarc {
                 result: DmarcResult::PermError,
                 domain: String::new(),
@@ -184,7 +191,7 @@ impl SenderCheck {
 
     /// Returns the strictest result. A policy does not apply to a domain that a trusted host has seen
     /// pass, before it forwarded and perhaps changed the message.
-    fn judge(&self, per_author: &[Dmarc], chain: &arc::Chain) -> CheckResult {
+    fn dmarc_with_arc(&self, per_author: &[Dmarc], chain: &arc::Chain) -> CheckResult {
         let mut per_author = per_author.to_vec();
         let mut witness = None;
         for dmarc in &mut per_author {
