@@ -1,4 +1,8 @@
 //! Asks Dovecot whether a password is right, by its authentication protocol (version 1).
+//!
+//! The protocol has lines of fields that are separated by tabs. Both sides send `VERSION`, and
+//! Dovecot lists its mechanisms up to `DONE`. We then send one `AUTH` request with the id 1 and the
+//! credentials in the form of SASL PLAIN. Dovecot answers `OK` or `FAIL`, with further parameters.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -100,6 +104,7 @@ pub async fn check(dialer: &dyn Dialer, servers: &[String], request: &Request<'_
     failure
 }
 
+/// Asks one server, on a new connection.
 async fn ask(dialer: &dyn Dialer, server: &str, request: &Request<'_>) -> Result<Answer, Error> {
     let socket = connect(dialer, server, CONNECT_TIMEOUT).await?;
     let mut connection = Connection::over(socket, ANSWER_TIMEOUT);

@@ -1,5 +1,10 @@
 //! Runs the check of one message by one scanner (clamd, spamd or rspamd) in a task of its own. If a
 //! server fails, the next server of the same filter is tried.
+//!
+//! [`Filters`] remembers the connections and the circuit breaker of each server, and starts a
+//! [`Scan`] for each check. The body reaches the task through a channel, and ends with `None`.
+//! [`Chunks`] keeps a short message, so that it can be sent again to the next server. If no server
+//! gives a verdict, the result is the fallback that the policy has set for the filter.
 
 use std::{
     pin::pin,
@@ -41,6 +46,7 @@ const TEST_MESSAGE: &[u8] =
 pub struct Filters {
     dialer: Arc<dyn Dialer>,
     servers: Cache<(Protocol, String), AnyServer>,
+    /// See [`Self::with_tasks`].
     wrap: Option<fn(Check) -> Check>,
 }
 
@@ -97,6 +103,7 @@ impl Filters {
         let (sender, check) = self.prepare(filter, facts, header);
         let owned = Arc::clone(filter);
         let check = async move {
+            // The filter may decide before it has read the whole body.
             match select(check, pin!(feed(&*body, &sender))).await {
                 Either::Left((filter_result, _)) => filter_result,
                 Either::Right((Ok(()), check)) => check.await,
@@ -114,6 +121,7 @@ impl Filters {
         self.spawn(filter, Some(sender), check)
     }
 
+    /// Returns the channel for the body, and the check that reads from it.
     fn prepare(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> (Sender, Check) {
         // SpamAssassin takes the sender from this field, and ClamAV recognizes mail by it.
         let return_path = format!("Return-Path: <{}>\r\n", facts.sender.address);
@@ -241,6 +249,7 @@ impl Drop for Scan {
     }
 }
 
+/// Checks a message, and turns a failure into the filter's fallback.
 async fn check(
     servers: Vec<AnyServer>,
     filter: Arc<Filter>,
@@ -279,14 +288,14 @@ async fn feed(body: &dyn StoredBody, sender: &Sender) -> Result<(), FilterError>
 /// Adds a result to the metrics.
 pub(crate) fn record(filter: &Filter, filter_result: &FilterResult, begun: Instant) {
     let name = filter.name.clone();
-    let result = result(filter_result);
+    let result = result_label(filter_result);
     counter!("ppsw_filter_messages_total", "filter" => name.clone(), "result" => result)
         .increment(1);
     histogram!("ppsw_filter_seconds", "filter" => name).record(begun.elapsed().as_secs_f64());
 }
 
 /// The result as a metric label.
-fn result(filter_result: &FilterResult) -> &'static str {
+fn result_label(filter_result: &FilterResult) -> &'static str {
     let is_held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
     match filter_result.verdict {
         _ if !filter_result.checked => "unchecked",
@@ -319,6 +328,7 @@ async fn ask_servers(
                     break;
                 }
             }
+            // The failure is about the message, so another server would do no better.
             Err(failure) => {
                 server.succeeded();
                 return Err(failure);

@@ -3,6 +3,9 @@
 //! The commands of a session have positions: the connection, `HELO`, `MAIL`, each recipient, and
 //! `DATA`. Before a milter is asked about one, it is told all earlier ones that it has missed. So it
 //! can join late, and another server can take over when a connection breaks.
+//!
+//! Once the milter has decided about the session or the message, that decision is stored, and
+//! answers the later events. The refusal of a recipient concerns only that recipient.
 
 use std::sync::Arc;
 
@@ -60,6 +63,7 @@ struct OpenLink {
     next_position: usize,
 }
 
+/// The connection of a session to one milter, and what the milter has decided so far.
 #[derive(Debug)]
 pub(super) struct Conversation {
     pub(super) filter: Arc<Filter>,
@@ -90,7 +94,7 @@ impl Conversation {
     /// Returns the milter's decision, if it has made one by now. For a message, it always has.
     pub(super) async fn ask(&mut self, event: Event<'_>, facts: &Facts) -> Option<FilterResult> {
         let greets_again = matches!(event, Event::Helo) && self.open.is_some();
-        if self.decided().is_none() || greets_again {
+        if self.stored_decision().is_none() || greets_again {
             match self.ask_servers(event, facts).await {
                 Ok(Some(recipient_refusal)) => return Some(recipient_refusal),
                 Ok(None) => {}
@@ -100,10 +104,10 @@ impl Conversation {
                 }
             }
         }
-        self.decided().cloned()
+        self.stored_decision().cloned()
     }
 
-    fn decided(&self) -> Option<&FilterResult> {
+    fn stored_decision(&self) -> Option<&FilterResult> {
         self.session_decision.as_ref().or(self.message_decision.as_ref())
     }
 
@@ -168,6 +172,7 @@ impl Conversation {
         }
     }
 
+    /// Asks one server, on the `open` connection or else on a new one.
     async fn ask_server(
         &mut self,
         server: &Arc<Server<Connection>>,
@@ -212,7 +217,7 @@ impl Conversation {
         }
 
         for position in open.next_position..=last {
-            let (mut macros, data) = command(position, facts);
+            let (mut macros, data) = command_at(position, facts);
             if position == last
                 && let Event::RefusedRcpt(reply) = event
             {
@@ -230,7 +235,7 @@ impl Conversation {
 
             open.next_position = position + 1;
             let Some(decided) = open.link.ask(macros, &data).await? else { continue };
-            let decided = self.named(decided);
+            let decided = self.with_explanation(decided);
             let is_refusal = matches!(decided.verdict, Verdict::Deny(_) | Verdict::Defer(_));
             match macros.step {
                 Step::Connect | Step::Helo if decided.verdict == Verdict::Discard => {
@@ -252,7 +257,7 @@ impl Conversation {
 
         if let Event::Message(message) = event {
             let decided = open.link.content(&self.filter, facts, message).await?;
-            self.message_decision = Some(self.named(decided));
+            self.message_decision = Some(self.with_explanation(decided));
         }
         Ok(None)
     }
@@ -266,7 +271,7 @@ impl Conversation {
     }
 
     /// Gives a decision an explanation that names the filter.
-    fn named(&self, decided: FilterResult) -> FilterResult {
+    fn with_explanation(&self, decided: FilterResult) -> FilterResult {
         let result = match &decided.verdict {
             Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text) => text.as_str(),
             verdict => verdict.name(),
@@ -276,7 +281,7 @@ impl Conversation {
 }
 
 /// Returns the macros and the data of the command at a position.
-fn command(position: usize, facts: &Facts) -> (Macros<'_>, Vec<u8>) {
+fn command_at(position: usize, facts: &Facts) -> (Macros<'_>, Vec<u8>) {
     let mut recipient = None;
     let (step, data) = match position {
         CONNECT => (Step::Connect, client(facts.client_name.as_deref(), facts.client)),

@@ -1,4 +1,9 @@
 //! One connection to a milter: its commands, and their answers.
+//!
+//! A packet consists of its length in four bytes, a letter for its kind, and data. In the opening
+//! negotiation, the milter says which steps of a session it wants to see, and which it will answer.
+//! Each step is then sent after its macros, and the milter either continues or decides. After the
+//! end of the message, it may send changes before its final decision.
 
 use std::time::Duration;
 
@@ -51,6 +56,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Offers our version and options, and reads the milter's choice.
     pub(crate) async fn negotiate(
         connection: Connection,
         filter: &Filter,
@@ -79,7 +85,7 @@ impl Link {
         if self.skipped == Some(step) {
             return Ok(None);
         }
-        self.command(macros, data).await?;
+        self.send_step(macros, data).await?;
         if !self.negotiated.wants(step) || !self.negotiated.is_answered(step) {
             return Ok(None);
         }
@@ -110,15 +116,17 @@ impl Link {
         if let Some(decided) = self.ask(macros.at(Step::EndOfHeader), &[]).await? {
             return Ok(decided);
         }
-        if let Some(decided) = self.body(macros.at(Step::Body), filter.size_max, message).await? {
+        if let Some(decided) =
+            self.send_body(macros.at(Step::Body), filter.size_max, message).await?
+        {
             return Ok(decided);
         }
-        self.command(macros.at(Step::EndOfMessage), &[]).await?;
-        self.changes(filter, message.new_bodies).await
+        self.send_step(macros.at(Step::EndOfMessage), &[]).await?;
+        self.receive_changes(filter, message.new_bodies).await
     }
 
     /// Sends the body in chunks of the largest size, until the milter makes a decision.
-    async fn body(
+    async fn send_body(
         &mut self,
         macros: Macros<'_>,
         size_max: u64,
@@ -151,7 +159,7 @@ impl Link {
     }
 
     /// Reads the changes and the decision after the end of the message.
-    async fn changes(
+    async fn receive_changes(
         &mut self,
         filter: &Filter,
         new_bodies: &dyn NewBodies,
@@ -207,7 +215,8 @@ impl Link {
         let _ = self.send(QUIT, &[]).await;
     }
 
-    async fn command(&mut self, macros: Macros<'_>, data: &[u8]) -> Result<(), FilterError> {
+    /// Sends the macros and the command of a step in one write, without waiting for an answer.
+    async fn send_step(&mut self, macros: Macros<'_>, data: &[u8]) -> Result<(), FilterError> {
         let step = macros.step;
         self.skipped = None;
         let mut packets = Vec::new();
@@ -228,7 +237,7 @@ impl Link {
         self.connection.write(&packet(command, data)).await
     }
 
-    /// Returns the next packet. Progress packets extend the timeout.
+    /// Returns the kind and the data of the next packet. Progress packets extend the timeout.
     async fn receive(&mut self) -> Result<(u8, Vec<u8>), FilterError> {
         let end = Instant::now() + ANSWER_TIME_MAX;
         loop {

@@ -1,4 +1,8 @@
 //! Packets of the milter protocol, version 6: a length, a command and its data.
+//!
+//! This file encodes the data of our commands, and decodes a milter's edits and decisions. Texts
+//! end with NUL, and numbers are big-endian. `has_leading_space` is a negotiated option: the values
+//! of header fields include the space after the colon, in both directions.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,5 +1,9 @@
 //! Interprets the JSON answer of rspamd. Its shape changes between versions, so each member is read
 //! separately, and one that cannot be understood does not prevent the action from being applied.
+//!
+//! `action` decides the verdict, and `symbols` lists the rules that have matched. If the message is
+//! accepted, the object `milter` describes changes to its header and envelope, which become
+//! [`Edit`]s.
 
 use ppsw_mail::{
     message::field_values,
@@ -39,9 +43,11 @@ struct RspamdAnswer<'a> {
     name: &'a str,
     /// The header that rspamd has seen.
     header: &'a [u8],
+    /// The whole answer, or `Null` if only the [`MinimalReply`] could be parsed.
     json: Value,
 }
 
+/// Interprets the HTTP `body` with which the filter `name` has judged a message with this `header`.
 pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, FilterError> {
     // The answer quotes the message, which may be in any character set.
     let text = String::from_utf8_lossy(body);
@@ -61,7 +67,8 @@ impl RspamdAnswer<'_> {
         let points = number(score);
         let score = points.and_then(hundredths);
         let points = points.map_or_else(String::new, |points| format!(", {points} points"));
-        let why = format!("{}: {action}{points} ({})", self.name, self.rules()).replace(" ()", "");
+        let why =
+            format!("{}: {action}{points} ({})", self.name, self.top_rules()).replace(" ()", "");
         let spam = matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
         let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
         let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
@@ -119,7 +126,7 @@ impl RspamdAnswer<'_> {
     }
 
     /// Lists the names of the rules with the highest scores.
-    fn rules(&self) -> String {
+    fn top_rules(&self) -> String {
         let symbols = self.json["symbols"].as_object().into_iter().flatten();
         let mut rules: Vec<(&String, f64)> =
             symbols.filter_map(|(name, symbol)| Some((name, number(&symbol["score"])?))).collect();
@@ -189,7 +196,7 @@ impl RspamdAnswer<'_> {
         let value = &self.json["milter"][member];
         // Lua cannot tell an empty object from an empty list.
         if !value.is_object() && !items(value).is_empty() {
-            self.ignore(value);
+            self.warn_ignored(value);
         }
 
         let mut fields = Vec::new();
@@ -197,7 +204,7 @@ impl RspamdAnswer<'_> {
             if is_field_name(name) {
                 fields.push((name, content));
             } else {
-                self.ignore(&Value::from(name.as_str()));
+                self.warn_ignored(&Value::from(name.as_str()));
             }
         }
         fields
@@ -210,18 +217,19 @@ impl RspamdAnswer<'_> {
             match item.get("value").unwrap_or(item) {
                 Value::String(text) => texts.push(text.clone()),
                 Value::Number(number) => texts.push(number.to_string()),
-                other => self.ignore(other),
+                other => self.warn_ignored(other),
             }
         }
         texts
     }
 
-    fn ignore(&self, value: &Value) {
+    fn warn_ignored(&self, value: &Value) {
         let shown = FilterError::answer(value.to_string().as_bytes());
         tracing::warn!(filter = self.name, "a change of the message is ignored: {shown}");
     }
 }
 
+/// Returns an edit that puts a field at the top of the header.
 fn insertion(name: &str, value: &str) -> Edit {
     Edit::InsertField { at: 0, name: name.to_owned(), value: format!(" {value}").into_bytes() }
 }
@@ -235,6 +243,7 @@ fn items(value: &Value) -> &[Value] {
     }
 }
 
+/// Reads a number, which may also be given as a string.
 fn number(value: &Value) -> Option<f64> {
     value.as_f64().or_else(|| value.as_str()?.parse().ok())
 }
