@@ -1,6 +1,10 @@
 //! Asks the configured servers, each by UDP, by TCP, and without EDNS. A server that is silent or
 //! answers with an error does not keep the others from answering.
 //!
+//! Each pair of a server and a protocol is a [`Way`]. A question starts with the first way, and
+//! adds the next whenever one fails or takes too long. The first records or denial win. The other
+//! ways that were asked count as *replaced*, and go to the end of the list for a while.
+//!
 //! hickory's own pool takes the first answer, even if it is an error, and never tries TCP after
 //! lost datagrams. So each server has its own pools here.
 
@@ -82,6 +86,7 @@ impl Protocol {
 /// Recent results of a way.
 #[derive(Debug, Default)]
 struct Standing {
+    /// Last time that this way answered.
     answered: Option<Instant>,
     /// Last time that another way answered in its place.
     replaced: Option<Instant>,
@@ -141,15 +146,18 @@ impl Servers {
                     }
                 }
                 Ok(Some((way, answer))) => {
-                    note(way, &asked, begun);
+                    update_standings(way, &asked, begun);
                     return answer;
                 }
+                // Every way has failed.
                 Ok(None) => return Err(error),
+                // The ways so far are slow. They go on while the next one is started.
                 Err(_) => {}
             }
         }
     }
 
+    /// Whether any server has recently answered a question with EDNS.
     fn has_answered_with_edns(&self, now: Instant) -> bool {
         let ways = self.ways.iter().filter(|way| way.protocol.has_edns());
         let mut times = ways.filter_map(|way| way.with_standing(|standing| standing.answered));
@@ -241,7 +249,7 @@ impl Standing {
 }
 
 /// Records which way answered a question, and which ways did not.
-fn note(answered: &Way, asked: &[&Way], begun: Instant) {
+fn update_standings(answered: &Way, asked: &[&Way], begun: Instant) {
     let now = SystemClock.instant();
     for way in asked {
         if std::ptr::eq(*way, answered) {

@@ -1,5 +1,9 @@
 //! The questions of DANE (RFC 7672 §2). A question that fails is always an error: otherwise, whoever
 //! can suppress an answer could switch DANE off (§2.1.2).
+//!
+//! DANE applies to a host if DNSSEC protects both its name and the TLSA records at `_PORT._tcp`
+//! below it. This resolver validates nothing itself. It believes its servers, but only if they run
+//! on this machine. The caches hold lists, so a result is stored as a list of at most one.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -21,6 +25,7 @@ struct Inquiry<'a> {
 }
 
 impl Resolver {
+    /// Returns the TLSA records of a server. There are none if DANE does not apply to it.
     pub(super) async fn dane(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
         let Some(generation) = self.trusted_generation() else { return Ok(Dane::default()) };
         let key = format!("{generation} _{port}._tcp.{host}");

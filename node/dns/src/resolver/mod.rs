@@ -1,4 +1,13 @@
 //! A resolver that asks recursive servers, with its own cache and limits.
+//!
+//! A lookup passes through these layers:
+//!
+//! 1. The method of [`Dns`] answers from the cache for its record type if it can.
+//! 2. [`Resolver::question`] limits time and concurrency, and records the metrics.
+//! 3. [`Resolver::follow_aliases`] asks again for the target of each CNAME that is left open.
+//! 4. [`peers`] asks our servers and, depending on the [`Care`], has other nodes confirm a denial.
+//!
+//! Records and denials are cached for their TTL. Temporary errors are not cached.
 
 mod checks;
 mod dane;
@@ -56,6 +65,7 @@ pub struct Resolver {
     /// The same for SMTP sessions. Strangers choose these names and can make their servers slow,
     /// which must not delay deliveries.
     questions_of_sessions: Semaphore,
+    /// MX records, by domain.
     hosts: Hosts,
     hosts_file: HostsFile,
     addresses: Addresses,
@@ -63,11 +73,14 @@ pub struct Resolver {
     families: [Addresses; 2],
     /// Answers of DNS lists, kept apart so that a flood of clients cannot evict mail hosts.
     listings: Addresses,
+    /// PTR records, by address.
     names: Texts,
     texts: Texts,
+    /// TLSA records, for DANE.
     certificates: Certificates,
     /// Owners of signed MX records, by domain.
     signed_mx: Texts,
+    /// The results of the last self-check of our servers.
     findings: Mutex<checks::Findings>,
     outage: Mutex<checks::Outage>,
     comparisons: peers::Comparisons,
@@ -110,7 +123,7 @@ impl Resolver {
     /// Creates a resolver for these servers, the preferred one first. Uses UDP, and TCP for long
     /// answers and where datagrams are lost.
     pub fn new(servers: &[SocketAddr]) -> Result<Self, DnsError> {
-        Upstream::fixed(servers).map(Self::with).map_err(|e| unusable(&e))
+        Upstream::fixed(servers).map(Self::with).map_err(|e| setup_error(&e))
     }
 
     /// Creates a resolver for these servers, or for those of the machine if there are none.
@@ -123,7 +136,7 @@ impl Resolver {
 
     /// Creates a resolver for the servers in a `resolv.conf`, and follows the changes of that file.
     pub fn following(path: &Path) -> Result<Self, DnsError> {
-        Upstream::following(path).map(Self::with).map_err(|e| unusable(&e))
+        Upstream::following(path).map(Self::with).map_err(|e| setup_error(&e))
     }
 
     fn with(upstream: Upstream) -> Self {
@@ -157,7 +170,7 @@ impl Resolver {
     }
 
     /// Returns the A or the AAAA records of a host, from `cache` if possible.
-    async fn one_family(
+    async fn addresses_of_family(
         &self,
         cache: &Addresses,
         host: &str,
@@ -190,7 +203,7 @@ impl Resolver {
         }
         let care = care();
         let (answer, ttl) = match self.question(Name::from(address), RecordType::PTR, care).await {
-            Ok(RecordSet { records, ttl, .. }) => (Ok(pointers(&records)), ttl),
+            Ok(RecordSet { records, ttl, .. }) => (Ok(ptr_names(&records)), ttl),
             // A rule that refuses clients without a name asks again, and must not get this answer.
             Err(NoRecords { error, .. }) if care == Care::Alone => return Err(error),
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
@@ -223,7 +236,7 @@ impl Resolver {
         };
         let question = async {
             let _permit = permits.acquire().await;
-            self.follow(&name, kind, care).await
+            self.follow_aliases(&name, kind, care).await
         };
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let answer = Box::pin(timeout(DNS_QUESTION_TIMEOUT, question)).await;
@@ -250,12 +263,12 @@ impl Resolver {
         if matches!(answer, Err(NoRecords { error: DnsError::Temporary(_), .. })) {
             self.outage.locked().is_suspected = true;
         }
-        answer.or_else(|missing| of_localhost(&name, kind, missing))
+        answer.or_else(|missing| localhost_fallback(&name, kind, missing))
     }
 
     /// Returns the records at the end of a name's aliases. Most recursive servers send the whole
     /// chain at once; some send only the first alias.
-    async fn follow(
+    async fn follow_aliases(
         &self,
         name: &Name,
         kind: RecordType,
@@ -264,9 +277,9 @@ impl Resolver {
         let mut query = Query::query(name.clone(), kind);
         let mut signed = care == Care::Checked;
         for _ in 0..ALIASES_MAX {
-            let answer = self.ask(&query, care).await.map_err(|e| missing(&e))?;
+            let answer = self.ask(&query, care).await.map_err(|e| to_no_records(&e))?;
             signed &= answer.authentic_data;
-            let (target, found) = read(&answer, &query);
+            let found = read_records(&answer, &query);
             if !found.records.is_empty() {
                 return Ok(RecordSet { signed, ..found });
             }
@@ -274,17 +287,18 @@ impl Resolver {
             if answer.response_code == ResponseCode::NXDomain {
                 return Err(NoRecords { error: DnsError::NoName, ttl: seconds(negative_ttl) });
             }
-            if negative_ttl.is_some() || target == *query.name() {
+            if negative_ttl.is_some() || found.name == *query.name() {
                 return Err(NoRecords { error: DnsError::NoRecord, ttl: seconds(negative_ttl) });
             }
-            query = Query::query(target, kind);
+            query = Query::query(found.name, kind);
         }
         Err(NoRecords { error: DnsError::NoRecord, ttl: Duration::ZERO })
     }
 }
 
-/// Follows the aliases in an answer. Returns the last name and its records.
-fn read(answer: &DnsResponse, query: &Query) -> (Name, RecordSet) {
+/// Follows the aliases in an answer, and returns the records of the last name. They are valid for
+/// the shortest TTL along the chain.
+fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
     let mut name = query.name();
     let mut ttl = u32::MAX;
     let aliases = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
@@ -305,10 +319,7 @@ fn read(answer: &DnsResponse, query: &Query) -> (Name, RecordSet) {
             records.push(record.data.clone());
         }
     }
-    (
-        name.clone(),
-        RecordSet { name: name.clone(), records, ttl: seconds(Some(ttl)), signed: false },
-    )
+    RecordSet { name: name.clone(), records, ttl: seconds(Some(ttl)), signed: false }
 }
 
 fn seconds(ttl: Option<u32>) -> Duration {
@@ -316,7 +327,11 @@ fn seconds(ttl: Option<u32>) -> Duration {
 }
 
 /// Answers questions about `localhost`, if the servers do not know it (RFC 6761 §6.3).
-fn of_localhost(name: &Name, kind: RecordType, missing: NoRecords) -> Result<RecordSet, NoRecords> {
+fn localhost_fallback(
+    name: &Name,
+    kind: RecordType,
+    missing: NoRecords,
+) -> Result<RecordSet, NoRecords> {
     const LOOPBACK: [IpAddr; 2] =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
     if missing.error == DnsError::NoRecord {
@@ -350,7 +365,8 @@ const fn label(kind: RecordType) -> &'static str {
     }
 }
 
-fn missing(error: &NetError) -> NoRecords {
+/// Converts an error of hickory into a denial with its TTL, or into a temporary error.
+fn to_no_records(error: &NetError) -> NoRecords {
     let ttl = match error {
         NetError::Dns(ProtocolError::NoRecordsFound(none)) => none.negative_ttl,
         _ => None,
@@ -383,7 +399,7 @@ fn mnemonic(code: ResponseCode) -> String {
     }
 }
 
-fn unusable(error: &NetError) -> DnsError {
+fn setup_error(error: &NetError) -> DnsError {
     DnsError::Temporary(format!("cannot set up the DNS resolver: {error}"))
 }
 
@@ -395,7 +411,7 @@ impl Dns for Resolver {
         }
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
         let (answer, ttl) = match self.records(name, RecordType::MX).await {
-            Ok(RecordSet { records, ttl, .. }) => (hosts(&records), ttl),
+            Ok(RecordSet { records, ttl, .. }) => (mx_hosts(&records), ttl),
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
         self.hosts.put(domain, &answer, SystemClock.instant(), ttl);
@@ -421,7 +437,7 @@ impl Dns for Resolver {
 
     async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
         // Lists of IPv6 addresses also answer with A records (RFC 5782 §2.4).
-        self.one_family(&self.listings, name, RecordType::A, Care::Alone).await
+        self.addresses_of_family(&self.listings, name, RecordType::A, Care::Alone).await
     }
 
     fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {
@@ -430,7 +446,7 @@ impl Dns for Resolver {
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
         let kind = if v6 { RecordType::AAAA } else { RecordType::A };
-        self.one_family(&self.families[usize::from(v6)], host, kind, Care::Confirmed).await
+        self.addresses_of_family(&self.families[usize::from(v6)], host, kind, Care::Confirmed).await
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
@@ -447,7 +463,7 @@ impl Dns for Resolver {
         }
         let name = name::parse(owner).ok_or(DnsError::NoName)?;
         let (answer, ttl) = match self.records(name, RecordType::TXT).await {
-            Ok(RecordSet { records, ttl, .. }) => (Ok(strings(&records)), ttl),
+            Ok(RecordSet { records, ttl, .. }) => (Ok(txt_strings(&records)), ttl),
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
         self.texts.put(owner, &answer, SystemClock.instant(), ttl);
@@ -464,7 +480,7 @@ impl Dns for Resolver {
 }
 
 /// Returns mail hosts in the order of their preference.
-fn hosts(records: &[RData]) -> Result<Vec<Mx>, DnsError> {
+fn mx_hosts(records: &[RData]) -> Result<Vec<Mx>, DnsError> {
     let hosts = records.iter().filter_map(|data| match data {
         RData::MX(mx) => Some(Mx { preference: mx.preference, host: name::text(&mx.exchange) }),
         _ => None,
@@ -475,7 +491,7 @@ fn hosts(records: &[RData]) -> Result<Vec<Mx>, DnsError> {
     if hosts.is_empty() { Err(DnsError::NoRecord) } else { Ok(hosts) }
 }
 
-fn pointers(records: &[RData]) -> Vec<String> {
+fn ptr_names(records: &[RData]) -> Vec<String> {
     let names = records.iter().filter_map(|data| match data {
         RData::PTR(ptr) => Some(name::text(&ptr.0)),
         _ => None,
@@ -483,7 +499,8 @@ fn pointers(records: &[RData]) -> Vec<String> {
     names.take(HOST_ADDRESSES_MAX).collect()
 }
 
-fn strings(records: &[RData]) -> Vec<String> {
+/// Returns the text of each TXT record, with its strings joined.
+fn txt_strings(records: &[RData]) -> Vec<String> {
     let texts = records.iter().filter_map(|data| match data {
         RData::TXT(txt) => {
             let bytes: Vec<u8> = txt.txt_data.iter().flatten().copied().collect();
@@ -509,6 +526,7 @@ fn merge_families(
         return Ok(addresses);
     }
 
+    // A temporary failure of either family outweighs a denial of the other.
     if let Err(NoRecords { error: error @ DnsError::Temporary(_), .. }) = ipv6 {
         return Err(error);
     }

@@ -3,6 +3,11 @@
 //!
 //! A *denial* is an answer that a name or record does not exist. An answer is *borrowed* if that of
 //! a peer is used instead of ours. Servers *invent* addresses if they give some for any name.
+//!
+//! [`Resolver::ask`] takes one of two paths. Normally it waits for our own servers, and uses their
+//! records at once. Only a denial or a failure is compared with the answers of the peers. But if
+//! our servers fail their self-checks and are silent too, the peers are asked at the same time, and
+//! the first usable answer wins. [`Resolver::answer_peer`] is the other side of the exchange.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -141,6 +146,7 @@ impl Comparisons {
 /// The answers of the peers to one question.
 #[derive(Default)]
 struct PeerAnswers {
+    /// The kind of each response, in the order of their arrival.
     answers: Vec<(NodeId, DnsAnswer)>,
     responses: BTreeMap<NodeId, Response>,
 }
@@ -159,7 +165,7 @@ impl PeerAnswers {
     }
 
     fn take(&mut self, node: NodeId) -> Response {
-        self.responses.remove(&node).unwrap_or_else(unreliable)
+        self.responses.remove(&node).unwrap_or_else(servfail)
     }
 }
 
@@ -195,20 +201,22 @@ impl Resolver {
         let is_silent = &self.comparisons.is_silent;
         while !is_silent.load(Ordering::Relaxed) || self.health(peers) == Health::Sound {
             match timeout(PATIENCE, &mut own).await {
-                Ok(own) => return self.compare(peers, query, care, own).await,
+                Ok(own) => return self.compare_with_peers(peers, query, care, own).await,
                 Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
             }
         }
 
         // Boxed, so that the future of every question does not grow.
-        let borrowed = Box::pin(self.borrow(peers, query, care));
+        let borrowed = Box::pin(self.borrow_answer(peers, query, care));
         tokio::select! {
             biased;
-            own = own => self.compare(peers, query, care, own).await,
+            own = own => self.compare_with_peers(peers, query, care, own).await,
             Some(response) = borrowed => response,
         }
     }
 
+    /// Judges our servers by their last self-check. Denials and invented addresses count against
+    /// them only if the resolvers of the peers do better.
     fn health(&self, peers: &dyn Peers) -> Health {
         let findings = self.findings.locked();
         if findings.denies && peers.know_better() {
@@ -221,25 +229,30 @@ impl Resolver {
     }
 
     /// Returns the answer of the peers in place of ours, if it may be used.
-    async fn borrow(&self, peers: &dyn Peers, query: &Query, care: Care) -> Option<Response> {
+    async fn borrow_answer(
+        &self,
+        peers: &dyn Peers,
+        query: &Query,
+        care: Care,
+    ) -> Option<Response> {
         if !peers.may_stand_in() {
             return None;
         }
-        let question = question(query, care, DnsAnswer::Failure, self.health(peers));
+        let question = describe_question(query, care, DnsAnswer::Failure, self.health(peers));
         let mut from_peers = self.ask_peers(peers, query, care, question).await;
         let ResolverChoice::Borrowed(node) = question.judge(&from_peers.answers) else {
             // Waiting for servers that answer nothing would end with the same error.
             let has_answer =
                 from_peers.answers.iter().any(|(_, answer)| *answer != DnsAnswer::Failure);
             let is_hopeless = has_answer && self.findings.locked().is_dead;
-            return if is_hopeless { Some(unreliable()) } else { None };
+            return if is_hopeless { Some(servfail()) } else { None };
         };
         self.note_missed("gives no answer for", query, &from_peers);
         Some(from_peers.take(node))
     }
 
     /// Returns our own response, unless the peers overrule it.
-    async fn compare(
+    async fn compare_with_peers(
         &self,
         peers: &dyn Peers,
         query: &Query,
@@ -247,9 +260,8 @@ impl Resolver {
         own: Response,
     ) -> Response {
         let health = self.health(peers);
-        let own =
-            if health != Health::Sound && self.is_invented(&own) { unreliable() } else { own };
-        let question = question(query, care, answer_of(&own), health);
+        let own = if health != Health::Sound && self.is_invented(&own) { servfail() } else { own };
+        let question = describe_question(query, care, answer_of(&own), health);
         if question.own != DnsAnswer::Failure {
             self.comparisons.is_silent.store(false, Ordering::Relaxed);
         }
@@ -276,14 +288,14 @@ impl Resolver {
                 }
                 own
             }
-            ResolverChoice::Unknown => unreliable(),
+            ResolverChoice::Unknown => servfail(),
             ResolverChoice::Borrowed(node) => {
                 if let Some(again) =
                     Box::pin(self.ask_again(query, care, question, &from_peers)).await
                 {
                     return again;
                 }
-                if peers.may_stand_in() { from_peers.take(node) } else { unreliable() }
+                if peers.may_stand_in() { from_peers.take(node) } else { servfail() }
             }
         }
     }
@@ -317,6 +329,7 @@ impl Resolver {
         None
     }
 
+    /// Whether a response has an address that our servers also give for a made-up name.
     fn is_invented(&self, response: &Response) -> bool {
         let findings = self.findings.locked();
         addresses_in(response).any(|address| findings.invented.contains(&address))
@@ -348,6 +361,7 @@ impl Resolver {
         let is_confirmation = question.is_believed();
         let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
         let mut waiting = peers.nodes();
+        // The quickest peer is asked first, and those that have been late last.
         waiting.sort_by_key(|node| {
             let is_late = is_confirmation && self.comparisons.is_late(*node, begun);
             (is_late, *node != quickest)
@@ -430,7 +444,8 @@ impl Resolver {
     }
 }
 
-fn question(query: &Query, care: Care, own: DnsAnswer, health: Health) -> Question {
+/// Describes a query and our own answer in the terms of [`ppsw_healing::names`].
+fn describe_question(query: &Query, care: Care, own: DnsAnswer, health: Health) -> Question {
     // DNS lists use address records too, but their absence is good news.
     let is_needed = care != Care::Alone;
     let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);
@@ -449,7 +464,7 @@ fn mail_hosts(response: &Response) -> BTreeSet<&Name> {
 }
 
 /// Returns SERVFAIL, in place of an answer that cannot be believed.
-fn unreliable() -> Response {
+fn servfail() -> Response {
     Err(DnsError::ResponseCode(ResponseCode::ServFail).into())
 }
 
@@ -466,5 +481,5 @@ async fn ask_peer(
     };
     let bytes = peers.resolve(node, request).await;
     let response = bytes.and_then(|bytes| DnsResponse::from_buffer(bytes.into()).ok());
-    (node, response.map_or_else(unreliable, Ok))
+    (node, response.map_or_else(servfail, Ok))
 }
