@@ -1,5 +1,11 @@
 //! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them
 //! all.
+//!
+//! A report has a *row* of passes and failures for each *source*, such as a sending host. Reports
+//! are broadcast to the other nodes, saved over a restart, and added up when somebody asks.
+//!
+//! Anybody can send reports, so the number of rows is limited. Beyond the limit, the oldest reports
+//! are reduced to their sums, or dropped. A summary then has a row that says so.
 
 use std::{
     cmp::Reverse,
@@ -169,6 +175,7 @@ impl State {
             }
         }
 
+        // If that was not enough, drop the oldest, and leave a marker of the loss.
         let mut dropped = Vec::new();
         for (key, report) in oldest {
             if self.sources > TARGET {

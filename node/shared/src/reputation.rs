@@ -1,5 +1,14 @@
 //! Shares the reputations and greylisting records of clients ([`ppsw_policy::clients`]) between
 //! nodes, saves them over a restart, and lists them for operators.
+//!
+//! This file only converts these records to protobuf ([`Topic`]) and to the state cache
+//! ([`Persistent`]):
+//!
+//! * *Acts* are counts of accepted, refused and unwanted mail for a *subject*, which is a network
+//!   with or without a sender domain. Updates carry the new ones.
+//! * A *history* has the counts of a subject over time. Snapshots carry these instead.
+//! * A *try* is a greylisting entry: when a delivery was first attempted, and when it passed.
+//! * A *reset* says that an operator has cleared the reputation of a network.
 
 use std::time::Duration;
 
@@ -102,7 +111,7 @@ pub fn list(
     let (found, number) = clients.list(&wanted, period, limit, now);
     let clients = found.into_iter().map(|ClientRecord { subject, counts, reputation }| {
         let reputation = reputation.word().to_owned();
-        pb::ClientRecord { acts: Some(acts(subject, counts)), reputation }
+        pb::ClientRecord { acts: Some(acts_to_proto(subject, counts)), reputation }
     });
     Ok(pb::ListClientsReply { clients: clients.collect(), found: number as u64 })
 }
@@ -123,7 +132,7 @@ pub fn forget(
 fn to_proto(update: StateUpdate) -> pb::ClientNews {
     let StateUpdate { acts, tries, forgotten } = update;
     pb::ClientNews {
-        acts: acts.into_iter().map(|(subject, counts)| self::acts(subject, counts)).collect(),
+        acts: acts.into_iter().map(|(subject, counts)| acts_to_proto(subject, counts)).collect(),
         tries: tries.iter().map(try_to_proto).collect(),
         forgotten: forgotten.iter().map(|reset| reset.network.to_string()).collect(),
         resets: forgotten.iter().map(reset_to_proto).collect(),
@@ -173,7 +182,7 @@ fn reset_from_proto(message: &pb::ReputationReset) -> Option<Reset> {
     Some(Reset { at: UnixMs(message.at_ms), network: message.network.parse().ok()? })
 }
 
-fn acts(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
+fn acts_to_proto(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
     let [accepted, refused, spam, infected, unknown_users] = counts.0;
     let counts = pb::ClientCounts { accepted, refused, spam, infected, unknown_users };
     let ReputationKey { network, domain } = subject;

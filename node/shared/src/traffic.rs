@@ -1,5 +1,8 @@
 //! Counts the mail of the last day by node and minute, for the charts of the status page. Each node
 //! has the samples of all, so the charts outlast a restart and the loss of a node.
+//!
+//! Before each broadcast, the growth of this node's totals is added to its sample for the current
+//! minute. The whole sample is sent, so an update that arrives twice or late does no harm.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,8 @@
 //! Counts the mail of the last month by node and hour, for the console and `ppswctl traffic`. The
 //! records are broadcast with the samples of [`super::traffic`], so each node has those of all.
+//!
+//! Each process writes one record for each hour, and sends it again with a higher revision when its
+//! counts have grown. A summary adds up the latest revisions. Hours are numbered from 1970.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -23,9 +26,13 @@ const KEPT_HOURS: u64 = 31 * 24;
 /// Names of each kind in a summary.
 const SHOWN_MAX: usize = 10;
 
+/// The capacity of a [`Tally`] that keeps all names.
+const UNLIMITED: usize = usize::MAX;
+
 /// An hour, a node and its process.
 type Key = (u64, NodeId, u64);
 
+/// The hourly records of all nodes.
 pub struct TrafficHours {
     node: NodeId,
     /// A random id of this process, so that a restart does not overwrite the hour's earlier record.
@@ -105,7 +112,7 @@ impl TrafficHours {
 
     /// Returns the users with the most recipients in this hour and the last one.
     fn busiest_users(&self, now: UnixMs) -> Vec<pb::NamedCount> {
-        let mut users = Tally::new(usize::MAX);
+        let mut users = Tally::new(UNLIMITED);
         for record in self.since((now.0 / HOUR_MS).saturating_sub(1)) {
             for user in &record.users {
                 users.add(&user.name, user.count);
@@ -127,9 +134,9 @@ impl TrafficHours {
         let names = ["accepted", "delivered", "deferred", "failed", "refused"];
         let mut outcomes = names
             .map(|name| pb::TrafficSeries { name: name.to_owned(), counts: vec![0; intervals] });
-        let mut refusals = Tally::<String, Vec<u64>>::new(usize::MAX);
-        let mut senders = Tally::new(usize::MAX);
-        let mut destinations = Tally::new(usize::MAX);
+        let mut refusals = Tally::<String, Vec<u64>>::new(UNLIMITED);
+        let mut senders = Tally::new(UNLIMITED);
+        let mut destinations = Tally::new(UNLIMITED);
 
         for record in self.since(first).take_while(|record| record.hour <= last) {
             let interval = ((record.hour - first) / hours_each) as usize;

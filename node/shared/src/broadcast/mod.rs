@@ -74,9 +74,11 @@ pub trait Topic: Send + Sync {
 pub struct Broadcast {
     channels: Vec<Channel>,
     node: NodeId,
+    /// The random id of this process.
     run: u64,
     clock: Arc<dyn Clock>,
     is_running: AtomicBool,
+    /// The thread on which snapshots are built.
     worker: Worker,
 }
 
@@ -142,6 +144,7 @@ impl Broadcast {
         Some([first].into_iter().chain(pages).collect())
     }
 
+    /// Keeps broadcasting a topic's updates and heartbeats, and notes which nodes answer.
     async fn send_updates(&self, channel: &Channel, plane: &Plane) {
         let mut heartbeat = self.clock.instant();
         loop {
@@ -213,6 +216,7 @@ impl Broadcast {
         Err(PlaneError::Peer(format!("the snapshot has more than {PAGES_MAX} pages")))
     }
 
+    /// Stamps a message with the number of this node's latest update to the topic.
     fn stamped(&self, channel: &Channel, update: pb::ClientNews) -> pb::ClientNews {
         let stamp = pb::NewsStamp {
             node: self.node,

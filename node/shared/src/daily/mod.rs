@@ -2,6 +2,11 @@
 //!
 //! Each node broadcasts its increments, so the leader of the control group can report for the whole
 //! cluster, whichever node that is.
+//!
+//! An event waits in `State::update` until the next broadcast. Each node, the sender included, then
+//! adds it to its [`Counts`]. Updates also name the last day that has been reported, so that all
+//! nodes forget it. TLS sessions and DMARC results have a [`DailyCounts`] each, but both are
+//! encoded as [`pb::TlsSessions`].
 
 mod counts;
 
@@ -79,6 +84,7 @@ impl Kind {
         }
     }
 
+    /// Builds an update from the last reported `day` and some counts.
     fn news(self, day: u64, counted: Vec<pb::TlsSessions>) -> pb::ClientNews {
         let mut news = pb::ClientNews::default();
         let (reported, counts) = self.fields(&mut news);
@@ -93,6 +99,7 @@ impl Kind {
         (*reported, std::mem::take(counts))
     }
 
+    /// Returns the fields in which this kind has its last reported day and its counts.
     const fn fields(self, news: &mut pb::ClientNews) -> (&mut u64, &mut Vec<pb::TlsSessions>) {
         match self {
             Self::TlsSessions => (&mut news.tls_reported_day, &mut news.tls_sessions),
@@ -106,6 +113,7 @@ impl DailyCounts {
         Self { kind: Kind::DmarcResults, state: Arc::default() }
     }
 
+    /// Counts one event, unless too many subjects are waiting to be broadcast.
     pub fn add(&self, subject: Subject) {
         let mut state = self.lock();
         if state.update.len() < SUBJECTS_MAX {
