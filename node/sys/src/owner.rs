@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn service_user_is_found_by_its_whole_name() {
-        let metadata = Owner::of_service("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
-        assert_eq!(metadata, Some(Owner { user: 998, group: 997 }));
+        let owner = Owner::of_service("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
+        assert_eq!(owner, Some(Owner { user: 998, group: 997 }));
         assert_eq!(Owner::of_service("ppswd2:x:998:997::/:/bin/sh"), None);
     }
 

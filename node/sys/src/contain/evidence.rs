@@ -29,6 +29,7 @@ const OTHERS_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// are remembered beyond that.
 const MESSAGES_MAX: usize = 20_000;
 
+/// What is known about one message in one crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Suspicion {
     role: Role,
@@ -103,7 +104,7 @@ impl Evidence {
 
             if self.merge(id, report.crash, suspicion) && !report.settled {
                 has_new = true;
-                if self.open(id).count() > 1 {
+                if self.unsettled(id).count() > 1 {
                     // The other node may have been down when the earlier crash was reported.
                     self.update.insert(id);
                 }
@@ -130,7 +131,8 @@ impl Evidence {
         }
     }
 
-    /// Returns whether the suspicion is new.
+    /// Merges a suspicion, and returns whether it is new. A role only gets graver, and a settled
+    /// suspicion stays settled, so the order of the reports does not matter.
     fn merge(&mut self, id: MessageId, crash: u64, new: Suspicion) -> bool {
         let is_full = self.messages.len() >= MESSAGES_MAX && !self.messages.contains_key(&id);
         if is_full && !is_accused(new.role) {
@@ -143,7 +145,7 @@ impl Evidence {
         known.role = known.role.max(new.role);
         known.settled |= new.settled;
         self.unsaved |= before != Some(*known);
-        self.review(id);
+        self.update_accused(id);
         before.is_none()
     }
 
@@ -164,12 +166,12 @@ impl Evidence {
             !crashes.is_empty()
         });
         for id in self.accused.clone() {
-            self.review(id);
+            self.update_accused(id);
         }
     }
 
     /// Updates whether a message is among the accused.
-    fn review(&mut self, id: MessageId) {
+    fn update_accused(&mut self, id: MessageId) {
         match self.role(id) {
             Some(role) if is_accused(role) => self.accused.insert(id),
             _ => self.accused.remove(&id),
@@ -177,7 +179,7 @@ impl Evidence {
     }
 
     /// The suspicions that count, each with its crash.
-    fn open(&self, id: MessageId) -> impl Iterator<Item = (&u64, &Suspicion)> {
+    fn unsettled(&self, id: MessageId) -> impl Iterator<Item = (&u64, &Suspicion)> {
         self.messages.get(&id).into_iter().flatten().filter(|(_, suspicion)| !suspicion.settled)
     }
 
@@ -186,22 +188,22 @@ impl Evidence {
         if self.messages.is_empty() {
             None
         } else {
-            self.open(id).map(|(_, suspicion)| suspicion.role).max()
+            self.unsettled(id).map(|(_, suspicion)| suspicion.role).max()
         }
     }
 
     /// Whether a message has been through two crashes since its last attempt. The node that crashed
     /// and the one that took over report the same crash, so their reports are counted separately.
     pub(super) fn is_repeated(&self, id: MessageId) -> bool {
-        let inherited = self.open(id).filter(|(_, suspicion)| suspicion.is_inherited).count();
-        let reported = self.open(id).count() - inherited;
+        let inherited = self.unsettled(id).filter(|(_, suspicion)| suspicion.is_inherited).count();
+        let reported = self.unsettled(id).count() - inherited;
         inherited.max(reported) >= 2
     }
 
     /// Whether a message is the only one that was executing during both of two crashes.
     pub(super) fn is_convicted(&self, id: MessageId) -> bool {
         let counted =
-            self.open(id).filter(|(_, it)| matches!(it.role, Role::Executing | Role::Alone));
+            self.unsettled(id).filter(|(_, it)| matches!(it.role, Role::Executing | Role::Alone));
         let crashes: Vec<u64> = counted.map(|(crash, _)| *crash).collect();
 
         for (position, first) in crashes.iter().enumerate() {
@@ -244,6 +246,7 @@ impl Evidence {
         Some(self.reports(self.messages.keys()))
     }
 
+    /// Returns the suspicions about these messages, in the form in which they are sent and saved.
     fn reports<'a>(&self, ids: impl Iterator<Item = &'a MessageId>) -> Vec<pb::Suspicion> {
         let mut reports = Vec::new();
         for id in ids {
@@ -269,17 +272,17 @@ mod tests {
 
     #[test]
     fn crashes_of_different_nodes_add_up_and_count_once() {
-        let (mut suspicion, mut other) = (Evidence::default(), Evidence::default());
-        suspicion.suspect(ID, 1, Role::InFlight, UnixMs(0));
-        suspicion.suspect(ID, 2, Role::Alone, UnixMs(0));
-        assert!(other.learn(&suspicion.take_update()));
-        assert!(!other.learn(&suspicion.take_update()) && !suspicion.learn(&other.take_update()));
+        let (mut one, mut other) = (Evidence::default(), Evidence::default());
+        one.suspect(ID, 1, Role::InFlight, UnixMs(0));
+        one.suspect(ID, 2, Role::Alone, UnixMs(0));
+        assert!(other.learn(&one.take_update()));
+        assert!(!other.learn(&one.take_update()) && !one.learn(&other.take_update()));
         assert_eq!((other.role(ID), other.convicted()), (Some(Role::Alone), vec![]));
         other.suspect(ID, 3, Role::Alone, UnixMs(0));
-        suspicion.learn(&other.take_update());
-        assert_eq!(suspicion.convicted(), [ID]);
-        suspicion.expire(UnixMs(0).plus(ACCUSED_LIFETIME));
-        assert_eq!((suspicion.role(ID), suspicion.take_update()), (None, vec![]));
+        one.learn(&other.take_update());
+        assert_eq!(one.convicted(), [ID]);
+        one.expire(UnixMs(0).plus(ACCUSED_LIFETIME));
+        assert_eq!((one.role(ID), one.take_update()), (None, vec![]));
     }
 
     #[test]

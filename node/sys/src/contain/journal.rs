@@ -6,6 +6,10 @@
 //!
 //! A *suspect* is a message that was in flight during an earlier crash, and a *trial* is an attempt
 //! to deliver a suspect. Trials are recorded in more detail than other work.
+//!
+//! Each message in flight has a line of fixed length, which is overwritten in place. [`InFlight`]
+//! collects these lines for writing in batches. The [`Activity`] of a trial also writes its own
+//! line at once whenever execution starts or stops, so that the state at a crash is known exactly.
 
 use std::{
     collections::BTreeSet,
@@ -92,18 +96,18 @@ impl Journal {
 
     /// Records a clean end.
     pub(super) fn end(&self) {
-        self.check(files::remove(&self.dir.join(PROCESS)));
+        self.note_failure(files::remove(&self.dir.join(PROCESS)));
     }
 
     pub(super) fn save(&self, evidence: Vec<pb::Suspicion>) {
-        self.check(save(&self.dir, evidence));
+        self.note_failure(save(&self.dir, evidence));
     }
 
     /// Overwrites the beginning of the file of messages in flight. `lines` is called while the file
     /// is locked, so that older lines never replace newer ones.
     pub(super) fn write_in_flight(&self, lines: impl FnOnce() -> Vec<u8>) {
         let file = self.in_flight.locked();
-        self.check(file.write_all_at(&lines(), 0));
+        self.note_failure(file.write_all_at(&lines(), 0));
     }
 
     /// Whether a write has failed, so that the content of the files is unknown.
@@ -111,7 +115,8 @@ impl Journal {
         self.failed.load(Ordering::Relaxed)
     }
 
-    fn check(&self, result: io::Result<()>) {
+    /// Remembers that a write has failed, and logs the first such failure.
+    fn note_failure(&self, result: io::Result<()>) {
         if let Err(error) = result
             && !self.failed.swap(true, Ordering::Relaxed)
         {
@@ -222,7 +227,8 @@ impl InFlight {
     }
 
     pub(super) fn remove(&mut self, activity: &Activity) {
-        activity.write(true);
+        activity.end_trial();
+        // A line whose id begins with a space counts as unused.
         self.lines[activity.line * LINE_BYTES] = b' ';
         self.work[activity.line] = None;
         self.free.insert(activity.line);
@@ -274,7 +280,7 @@ impl Activity {
     /// Notes that a thread of this process executes for the message.
     pub(super) fn execute(self: &Arc<Self>) -> Executing {
         if self.executing.fetch_add(1, Ordering::SeqCst) == 0 {
-            self.write(false);
+            self.record_state();
         }
         Executing { activity: Arc::clone(self), is_program: false }
     }
@@ -283,12 +289,20 @@ impl Activity {
     pub(super) fn run_program(self: &Arc<Self>) -> Executing {
         self.programs.fetch_add(1, Ordering::SeqCst);
         self.executing.fetch_add(1, Ordering::SeqCst);
-        self.write(false);
+        self.record_state();
         Executing { activity: Arc::clone(self), is_program: true }
     }
 
     pub(super) fn is_executing(&self) -> bool {
         self.executing.load(Ordering::SeqCst) > 0
+    }
+
+    fn record_state(&self) {
+        self.write(false);
+    }
+
+    fn end_trial(&self) {
+        self.write(true);
     }
 
     /// Writes the state of a trial, or erases it if it `ends`.
@@ -310,7 +324,7 @@ impl Activity {
             format!("{id}{WAITING}\n")
         };
         let offset = (self.line * LINE_BYTES) as u64;
-        journal.check(journal.trials.write_all_at(line.as_bytes(), offset));
+        journal.note_failure(journal.trials.write_all_at(line.as_bytes(), offset));
     }
 }
 
@@ -321,7 +335,7 @@ impl Drop for Executing {
             activity.programs.fetch_sub(1, Ordering::SeqCst);
         }
         if activity.executing.fetch_sub(1, Ordering::SeqCst) == 1 || *is_program {
-            activity.write(false);
+            activity.record_state();
         }
     }
 }

@@ -1,4 +1,9 @@
 //! Tasks whose panics end only themselves.
+//!
+//! While a thread polls or computes for such a task, a thread-local variable holds its [`Scope`].
+//! The panic hook reads it: within a scope, a panic is logged and unwinds to [`Scope::catch`], and
+//! elsewhere it aborts the process. Entering a scope also tells the watchdog that a step of work
+//! begins, and marks the scope's message as executing.
 
 use std::{
     cell::RefCell,

@@ -3,6 +3,10 @@
 //! An attempt to deliver a suspect is a *trial*. After one crash, trials are only recorded in more
 //! detail. After two, they take *turns*: they start one at a time, so that another crash points to
 //! a single message. Other mail is not held up. [`super::evidence`] decides who is to blame.
+//!
+//! Delivery holds a [`Work`] for each message, which is listed in a journal on disk. After a crash,
+//! [`Suspects::open`] turns the listed messages into suspects, and [`Suspects::share`] tells the
+//! other nodes. A suspect that was executing during a crash is *accused*, and gets a longer turn.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +68,7 @@ struct State {
     /// The other nodes.
     others: Vec<NodeId>,
     /// When each node has last told what it knows.
-    heard: BTreeMap<NodeId, Instant>,
+    last_reports: BTreeMap<NodeId, Instant>,
     reasons: Reasons,
 }
 
@@ -79,6 +83,7 @@ pub enum Reasons {
     Unknown,
 }
 
+/// The trial that has started last, for which other suspects may have to wait.
 struct Turn {
     activity: Arc<Activity>,
     began: Instant,
@@ -126,7 +131,7 @@ impl Suspects {
         state.evidence.learn(&saved);
         state.evidence.expire(clock.now());
         if let Some(crash) = crash {
-            report(&crash);
+            log_crash(&crash);
             for (id, role) in crash.messages {
                 let at = if is_accused(role) { crash.last_trial } else { clock.now() };
                 state.evidence.suspect(id, crash.number, role, at);
@@ -197,7 +202,7 @@ impl Suspects {
         if state.evidence.learn(&update.suspicions) {
             state.alert(now);
         }
-        state.heard.insert(update.node, now);
+        state.last_reports.insert(update.node, now);
     }
 
     /// Suspects messages that a former leader may have been working on. It cannot report them
@@ -271,10 +276,12 @@ impl std::fmt::Debug for Suspects {
 }
 
 impl State {
+    /// Restarts the time for which trials wait for the reports of other nodes.
     fn alert(&mut self, now: Instant) {
         self.alerted = Some(now);
     }
 
+    /// Starts a trial and gives it the turn. Returns `None` if the suspect may not be tried now.
     fn begin_trial(&mut self, id: MessageId, role: Role, now: Instant) -> Option<Arc<Activity>> {
         let needs_turn = is_accused(role) || self.evidence.is_repeated(id);
         let turn = self.turn.as_ref().filter(|turn| turn.lasts(now));
@@ -302,7 +309,10 @@ impl State {
         }
 
         let lacks_reports = is_accused(role)
-            && self.others.iter().any(|node| self.heard.get(node).is_none_or(|at| *at < alerted));
+            && self
+                .others
+                .iter()
+                .any(|node| self.last_reports.get(node).is_none_or(|at| *at < alerted));
         let wait = if lacks_reports { WITNESS_WAIT } else { NEWS_WAIT };
         now >= alerted + wait
     }
@@ -338,7 +348,7 @@ impl Drop for CleanEnd {
     }
 }
 
-fn report(crash: &Crash) {
+fn log_crash(crash: &Crash) {
     let in_flight = crash.messages.len();
     if crash.rebooted {
         return warn!(in_flight, "the machine went down while this node was running");

@@ -3,6 +3,10 @@
 //!
 //! Only the CPU time that a thread uses for one step of work counts. It does not grow while the
 //! process is stopped, waits for a disk, or waits for its turn on an overloaded machine.
+//!
+//! A *step* is one poll of a task, or one blocking computation. Each thread publishes the number of
+//! its current step in an atomic. The watchdog samples these numbers, and adds up a thread's CPU
+//! time for as long as its number stays the same.
 
 use std::{
     io,
@@ -105,6 +109,7 @@ impl Drop for Step {
     }
 }
 
+/// Adds the calling thread to the watched ones, and returns the atomic for its steps.
 fn register() -> Arc<AtomicU64> {
     let step = Arc::default();
     let thread = rustix::thread::gettid().as_raw_nonzero().get();
@@ -133,6 +138,7 @@ fn run() {
     }
 }
 
+/// Samples one thread, and aborts the process if its step has used too much CPU time.
 fn check(watched: &mut Watched) {
     let Some(step) = watched.step.upgrade().map(|step| step.load(Ordering::Relaxed)) else {
         return;
