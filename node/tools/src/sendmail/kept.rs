@@ -128,7 +128,8 @@ impl LockedMessage {
         Ok(created)
     }
 
-    /// Writes a new message. It survives a power failure only after [`Self::sync_name`].
+    /// Writes a new message. It survives a power failure only after [`Self::keep_for`]. Most
+    /// messages are sent at once, and need not wait for a sync of the whole file system.
     pub(super) fn create_unsynced(
         dir: &Path,
         message: Message,
@@ -144,7 +145,7 @@ impl LockedMessage {
     }
 
     /// Makes the directory entry of the message durable. An error leaves the file in place.
-    pub(super) fn sync_name(&self) -> io::Result<()> {
+    fn sync_name(&self) -> io::Result<()> {
         let dir = self.path.with_file_name(".");
         let Err(error) = File::open(dir).and_then(|dir| dir.sync_all()) else { return Ok(()) };
         match error.kind() {
@@ -182,6 +183,10 @@ impl LockedMessage {
             // If this fails or is lost in a power failure, the message is still queued, and `mailq`
             // shows the earlier reason.
             _ = write(&self.path, &self.message, self.since, &self.state, why);
+        }
+        let is_first_deferral = self.deferred.is_empty();
+        if is_first_deferral {
+            self.sync_name()?;
         }
         Ok(())
     }

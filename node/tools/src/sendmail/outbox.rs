@@ -88,7 +88,7 @@ impl<'a> Outbox<'a> {
         _ = kept::prepare(dir);
         let created = LockedMessage::create_unsynced(dir, message.clone(), now.0, State::Waiting);
         let sent = match created {
-            Ok(queued) => self.first_attempt(queued),
+            Ok(queued) => self.attempt(queued, Patience::Brief),
             Err(error) => {
                 // Without a spool, the message is safe only if the nodes decide about it right now.
                 let RecipientResults { waiting, why, refused } =
@@ -105,22 +105,6 @@ impl<'a> Outbox<'a> {
         };
         self.retry_later();
         sent
-    }
-
-    /// Syncs a new message, and tries to send it. A failed sync matters only if recipients still
-    /// wait. Even then the file stays queued, because callers such as cron keep no copy.
-    fn first_attempt(&mut self, queued: LockedMessage) -> io::Result<Sent> {
-        let synced = queued.sync_name();
-        let sent = self.attempt(queued, Patience::Brief)?;
-        if sent.deferred.is_some()
-            && let Err(error) = synced
-        {
-            let dir = self.settings.spool.display();
-            return Err(io::Error::other(format!(
-                "the message is queued, but may not survive a crash: cannot sync {dir}: {error}"
-            )));
-        }
-        Ok(sent)
     }
 
     /// Tries to send a message that is on disk, and keeps it for the recipients that still wait.
