@@ -127,7 +127,7 @@ pub(crate) enum ListsCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Use the tables of the pushed version again.
+    /// Use the members, moderators and managers of the pushed version again.
     Reset {
         #[arg(value_parser = NonEmpty::new())]
         list: String,
