@@ -1,6 +1,13 @@
 //! Every limit of this crate, with its reason.
+//!
+//! `Accept` and `Carry` are kinds of log entries: the first adds a message to the queue, and the
+//! second rewrites a queued message so that old segments can be freed. A large message is written
+//! in *chunks* before its `Accept`, and is called an *upload* until then. docs/internals/spool.md
+//! describes these mechanisms.
 
 use std::time::Duration;
+
+// ---- uploads ----
 
 /// The longest part of a message in one log entry. Bounds how long small messages wait behind large
 /// ones.
@@ -15,8 +22,8 @@ pub const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// 4 % faster.
 pub const CHUNKS_PER_PARTITION_KIB_MAX: usize = 8 * CHUNK_BYTES_MAX / 1024;
 
-/// Divides the limit above while small messages arrive, because they wait behind the chunks in
-/// every queue.
+/// Divides [`CHUNKS_PER_PARTITION_KIB_MAX`] while small messages arrive, because they wait behind
+/// the chunks in every queue.
 pub const CHUNKS_BESIDE_SHORT_DIVISOR: usize = 2;
 
 /// An upload is long once it has this many bytes. Few real messages are longer.
@@ -49,6 +56,8 @@ pub const SHORT_MESSAGE_WINDOW: Duration = Duration::from_secs(10);
 /// A message up to this size travels inside its `Accept` entry instead of as chunks, and so needs
 /// one commit instead of two. Most real messages are that small.
 pub const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
+
+// ---- log ----
 
 // The node's log. The longest record and the longest flush are part of the format
 // (docs/internals/log-format.md).
@@ -125,7 +134,7 @@ pub const LOG_CORRECT_SHORT_BYTES: usize = 256;
 /// The limit for reading the file with the ends of other nodes' logs: enough for a thousand nodes.
 pub const LOG_PEERS_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes that are read of the mark of a damaged log. It contains a path and a sentence.
+/// The limit for reading the marker file of a damaged log, which contains a path and a sentence.
 pub const LOG_MARK_BYTES_MAX: usize = 8 * 1024;
 
 /// How often the scrub reads the whole log, unless the configuration says otherwise. It is unlikely
@@ -384,6 +393,7 @@ pub const OUTAGE_MAX: Duration = Duration::from_secs(2);
 
 /// How often a message that waits for a partition checks whether a lease has been renewed.
 pub const LEASE_POLL: Duration = Duration::from_millis(50);
+
 const _: () = assert!(ENTRY_BYTES_MAX < LOG_RECORD_BYTES_MAX);
 
 // ---- group ----

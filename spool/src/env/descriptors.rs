@@ -108,6 +108,7 @@ pub fn open_for_nodes<T>(open: impl FnOnce() -> T) -> T {
 pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     poll_fn(|context| match RAISED.try_read() {
         Err(TryLockError::WouldBlock) => Poll::Ready(Err(Errno::MFILE.into())),
+        // The binding keeps the read guard, so the limit cannot rise during the call.
         _locked => listener.poll_accept(context),
     })
     .await
@@ -118,6 +119,7 @@ pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr
 fn retry_with_reserve<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut opened = Err(error);
     let Some(descriptors) = DESCRIPTORS.get() else { return opened };
+    // `closed` is the number of reserved descriptors that stay above the limit in this attempt.
     for closed in (0..descriptors.reserved).rev() {
         if opened.as_ref().err().and_then(Errno::from_io_error) != Some(Errno::MFILE) {
             break;

@@ -3,6 +3,7 @@
 //!
 //! Raft rules this out, unless disks have gone back in time or a partition was rebuilt. openraft
 //! would then erase the entries, so each request is compared with the log before openraft sees it.
+//! A replica that finds such a conflict is marked as *diverged*, and refuses all further requests.
 
 use ppsw_proto::raft as wire;
 use tonic::Status;
@@ -69,12 +70,15 @@ fn lacks_committed(store: &Store, request: &wire::AppendRequest) -> bool {
     let Some(committed) = store.log().committed(store.group()) else { return false };
     let entries = request.entries.iter().filter_map(|entry| entry.log_id);
     let mut positions = request.previous.into_iter().chain(entries).map(position_from_wire);
+    // `terms` is the leader's lineage: the index at which each of its recent terms began.
     let is_foreign = !request.terms.is_empty() && !from_wire(&request.terms).admits(committed);
     is_foreign || positions.any(|position| contradicts(store, committed, position))
 }
 
 /// Whether an entry of the leader cannot belong to a log that contains `committed`.
 fn contradicts(store: &Store, committed: Position, remote: Position) -> bool {
+    // Terms never decrease along a log. So a later entry cannot have a lower term than `committed`,
+    // and an earlier one cannot have a higher term. An earlier one must also match ours.
     if remote.index > committed.index {
         return remote.term < committed.term;
     }
@@ -87,13 +91,14 @@ fn contradicts(store: &Store, committed: Position, remote: Position) -> bool {
 fn was_rebuilt_without_last(store: &Store, request: &wire::AppendRequest) -> bool {
     let Some(newest) = request.terms.last() else { return false };
     store.log().state(store.group()).last.is_some_and(|last| {
+        // Only a rebuild makes the term jump this far.
         let was_rebuilt = newest.term.saturating_sub(last.term) > TERMS_SKIPPED / 2;
         was_rebuilt && !from_wire(&request.terms).admits(last)
     })
 }
 
-/// Whether the leader has another entry at one of this replica's positions. A leader that went back
-/// in time uses the same terms and indexes again.
+/// Whether the leader has another entry at one of this replica's positions. A leader whose disk was
+/// rolled back uses the same terms and indexes again, so only the checksums differ.
 async fn has_other_content(store: &Store, request: &wire::AppendRequest) -> bool {
     if let Some(previous) = request.previous
         && let Some(remote) = request.previous_checksum

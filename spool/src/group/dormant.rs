@@ -2,6 +2,10 @@
 //!
 //! Disaster recovery uses this to inspect the groups, and to make one replica the only voter after
 //! the others were lost for good.
+//!
+//! Such a rebuild has two steps. [`continued`] adds a new term to the group's *lineage*, the list
+//! of positions at which its terms began. [`go_on_alone`] then writes a vote and a membership for
+//! that term directly to the log, as if the node had won an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -140,6 +144,8 @@ pub async fn go_on_alone(
     Store::written(|done| log.apply_atomically(changes, done)).await
 }
 
+/// Builds the writes that make `node` the elected leader and only voter of a group. The membership
+/// is appended as an entry, or becomes part of a checkpoint if the continuation has a state.
 fn sole_voter_change(
     node: NodeId,
     group: GroupId,

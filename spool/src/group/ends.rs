@@ -33,7 +33,7 @@ struct State {
     /// The latest end of this log that this process may have announced to each node. Only nodes
     /// that have been heard from are listed.
     announced: BTreeMap<NodeId, LogEnd>,
-    /// The ends that the file contains.
+    /// The value of `peers` that was last saved to disk.
     stored: BTreeMap<NodeId, LogEnd>,
     /// The groups have shut down, and the log may have been opened again.
     is_closed: bool,
@@ -65,7 +65,8 @@ impl LogEnds {
     /// Notes the ends in a message from another node. Older releases send none.
     ///
     /// # Errors
-    /// `OldCopy` if the node knows more of this log than there is. The log has ended then.
+    /// `OldCopy` if the peer has seen a later end of this log than this node can have announced.
+    /// The log is then marked as failed.
     pub(super) fn receive(&self, ends: Option<&wire::LogEnds>) -> Result<(), LogError> {
         let Some(ends) = ends.filter(|ends| ends.node != self.node) else { return Ok(()) };
         let mut state = self.state();
@@ -73,12 +74,15 @@ impl LogEnds {
             return Ok(());
         }
 
+        // Check the end that the peer echoes. On first contact, the peer can have learned it only
+        // before this process started, so it must not exceed the end at which the log was opened.
         let latest = state.announced.get(&ends.node).copied().unwrap_or_else(|| self.own.opened());
         if ends.yours.is_some_and(|seen| seen.log == latest.log && seen.at > latest.at) {
             drop(state);
             return Err(self.own.disown(ends.node));
         }
 
+        // The check has passed, so our current end may be announced. Remember the peer's end too.
         state.announced.insert(ends.node, self.own.now());
         if let Some(own) = ends.own.map(from_wire) {
             let known = state.peers.entry(ends.node).or_default();

@@ -1,5 +1,8 @@
 //! Tells a machine about changes of leadership, in order, and notices when a group has stopped for
 //! good.
+//!
+//! A newly elected leader is reported as leading only after it has applied an entry of its own
+//! term. Until then, its state machine may lack entries that earlier leaders have committed.
 
 use std::sync::Arc;
 
@@ -77,6 +80,7 @@ struct LeadershipNotifier {
     group: Group,
     machine: Arc<dyn Machine>,
     last_reported: Option<Leadership>,
+    /// The last known leader. It is kept during elections, so a re-election counts as no change.
     leader: Option<NodeId>,
     term: metrics::Gauge,
     leading: metrics::Gauge,

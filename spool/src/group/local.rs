@@ -1,5 +1,9 @@
 //! The note that a group stores with a local checkpoint of its machine. At the next start, it shows
 //! whether that state belongs to the group's log.
+//!
+//! A local checkpoint is a copy of the state machine on this node's disk, which saves replaying the
+//! log. The note holds the Raft metadata that the replay would have produced: the last applied
+//! entry, and the terms and memberships up to it.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +44,7 @@ pub(crate) enum NoteError {
 pub(crate) struct LocalNote {
     /// The last entry that the machine's state contains.
     pub(crate) applied: Position,
-    /// First applied index of each term since the replica's checkpoint.
+    /// The terms since the replica's checkpoint, keyed by the first applied index of each.
     pub(crate) terms: BTreeMap<u64, u64>,
     /// Memberships by the index of their entry; the first may be that of the checkpoint.
     pub(crate) memberships: BTreeMap<u64, StoredMembership>,

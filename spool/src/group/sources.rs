@@ -106,6 +106,7 @@ impl Sources {
         self.replica.as_ref().is_some_and(|replica| replica.dial.is_lost(node))
     }
 
+    /// Asks the replica to replace an entry by a checkpoint, so that its followers do not need it.
     pub(super) async fn dispense_with(&self, index: u64) -> Dispensable {
         match &self.replica {
             Some(replica) => (replica.dispenser)(index).await,
@@ -128,6 +129,7 @@ impl Sources {
         let Some(replica) = &self.replica else { return Stake::Nothing };
         let applied_end = self.applied_end.load(Ordering::Acquire);
         match replica.machine.stake(index, index < applied_end) {
+            // Earlier entries are still unapplied, so the queue just before this one is not known.
             Stake::Next { .. } if applied_end < index => Stake::Any,
             stake => stake,
         }
@@ -177,6 +179,7 @@ pub(super) fn covers(checkpoint: &wire::StoredCheckpoint, index: u64) -> bool {
     checkpoint.last.is_some_and(|last| last.index >= index)
 }
 
+/// Asks one node for its copy of the entry at `position`.
 async fn ask(dial: &dyn Dial, node: NodeId, group: GroupId, position: Position) -> PeerAnswer {
     // A node that was removed meanwhile has no address.
     let Some(channel) = dial.channel(node, PeerChannel::Bulk) else { return PeerAnswer::Lacking };

@@ -60,6 +60,7 @@ impl Group {
         self.check_successor(to).is_ok()
     }
 
+    /// Checks that this replica leads, and that `to` is another voter which keeps up and answers.
     fn check_successor(&self, to: NodeId) -> Result<(), ChangeError> {
         let status = self.status();
         if status.leader != Some(self.node()) {

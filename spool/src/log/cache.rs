@@ -51,6 +51,7 @@ impl Recent {
     /// Drops the entries from `index` on.
     pub(super) fn drop_from(&mut self, index: u64) {
         while let Some((_, entry)) = self.items.pop_back_if(|(_, e)| e.position.index >= index) {
+            // The removed entry was at position `len()`. Check whether it was among those on disk.
             if self.placed > self.items.len() {
                 self.placed -= 1;
                 self.placed_bytes -= cost(&entry);
@@ -91,6 +92,7 @@ impl Recent {
         self.items.front().map(|(_, entry)| entry.position.index)
     }
 
+    /// Updates the counts of entries on disk after the first entry has been removed.
     fn dropped_front(&mut self, entry: &Entry) {
         if self.placed > 0 {
             self.placed -= 1;

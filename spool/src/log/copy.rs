@@ -63,7 +63,8 @@ impl Log {
         Ok(())
     }
 
-    /// Reads the first entries of a range, at least one.
+    /// Reads the first entries of `start..end`, at least one. Stops before a damaged entry, unless
+    /// that is the first one, which is then returned alone with the payload `blank`.
     fn read_despite_damage(
         &self,
         group: GroupId,

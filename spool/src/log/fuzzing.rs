@@ -42,6 +42,7 @@ const SEGMENTS_MAX: usize = 3;
 pub fn log_record(data: &[u8]) {
     let Some((&plan, rest)) = data.split_first() else { return };
     let _ = parse(Stamp { generation: u64::from(plan), salt: 0 }, rest);
+
     let segments = usize::from(plan & 3).min(SEGMENTS_MAX);
     let disk = Memory::default();
     let part_len = (rest.len() / segments.max(1)).max(1);
@@ -80,6 +81,7 @@ fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
     let mut at = SEGMENT_HEADER;
     let mut flush = FlushSummary::new(0, at as u64);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEADER) {
+        // Read the input as a header, and reduce kind, group and length to plausible values.
         let mut record = Record {
             kind: Kind::from_byte(rest[field::KIND] % (Kind::LAST + 1)).unwrap_or(Kind::Entry),
             flag: rest[field::FLAGS] & 1 != 0,
@@ -90,8 +92,8 @@ fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
         };
         let mut len = u32_at(rest, field::LEN) as usize % (rest.len() - HEADER + 1).min(200);
 
-        // Half of the markers are right, and half of the other records that contain offsets or
-        // generations.
+        // Commit markers, seals and heads refer to offsets or generations, which random input
+        // hardly ever matches. One input bit decides whether these fields get valid values.
         let is_right = rest[field::RESERVED] & 1 == 0;
         if record.kind == Kind::Commit && is_right && rest.len() >= HEADER + 8 {
             record = marker(flush.number, flush.start, flush.count, flush.check);
@@ -104,6 +106,7 @@ fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
             record.term = record.term % stamp.generation.max(1) + 1;
         }
 
+        // Write the record back with a valid checksum, and track the flush for the next marker.
         let Some(place) = rest.get_mut(..padded(len)) else { return };
         record.payload = bytes::Bytes::copy_from_slice(&place[HEADER..HEADER + len]);
         let header = record.header(stamp);

@@ -84,7 +84,9 @@ impl Queue {
     }
 
     /// Takes all records that fit into one flush and into `space` bytes of the segment.
+    /// `None` means that the segment has no room for any further flush.
     pub(super) fn take(&mut self, space: Option<usize>) -> NextBatch {
+        // The smallest possible batch is the first item with all items that are joined to it.
         let Some(first) = self.items.front().map(Item::disk_bytes) else { return NextBatch::Empty };
         let joined = self.items.iter().skip(1).take_while(|item| item.joined);
         let first = first + joined.map(Item::disk_bytes).sum::<usize>();

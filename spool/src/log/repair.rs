@@ -1,5 +1,9 @@
 //! Repairs damaged records in place (docs/internals/log-format.md §11).
 //!
+//! An intact copy of the entry comes from another replica or from [`Log::correct`].
+//! [`Log::restore`] encodes it as a [`Patch`], which holds the bytes of the whole record, and
+//! queues that for the writer thread. The writer overwrites the record, and reads it back.
+//!
 //! The writer makes the repair, because only the writer frees segments. Any other thread might
 //! write into a file that has been reused.
 
@@ -45,10 +49,14 @@ impl Log {
             Place::Memory(entry) => return Ok(Some(entry)),
             Place::Disk { slot, file, stamp } => (slot, file, stamp),
         };
+
+        // Read the record once more, because the fault may have been transient.
         let position = Position { term: slot.term, index };
         if let Ok(payload) = slot.read(group, index, &*file, stamp) {
             return Ok(Some(Entry { position, payload }));
         }
+
+        // Try to correct one bit, and accept the result only if it is the expected entry.
         let Some(mut bytes) = read_record(slot, &*file) else { return Ok(None) };
         let corrected = correct_bit(stamp, &mut bytes, is_last_copy).filter(|record| {
             record.kind == Kind::Entry
@@ -99,12 +107,14 @@ impl Log {
         let payload = entry.payload.clone();
         let mut record = Record { kind: Kind::Entry, flag: is_first, group, term, index, payload };
         let mut header = record.header(stamp);
+
         let mut old = [0; HEADER];
         if file.read_at(slot.offset.into(), &mut old).is_ok() && is_intact(&old, &record, stamp) {
             // The old checksum shows whether these are the bytes that were written.
             record.flag = old[field::FLAGS] != 0;
             header = record.header(stamp);
-            // If the payloads are equal, it is the checksum that is damaged.
+            // One differing bit is taken for damage in the stored checksum. So is a larger
+            // difference if the payloads are equal. Otherwise `entry` is not the original.
             if (u32_at(&old, field::CRC) ^ u32_at(&header, field::CRC)).count_ones() > 1
                 && self.damaged_payload(group, index).as_ref() != Some(&record.payload)
             {
@@ -118,7 +128,7 @@ impl Log {
         Ok(Patch { generation: slot.generation, offset: slot.offset.into(), bytes })
     }
 
-    /// Ends the log because of an entry that nobody can restore.
+    /// Marks the whole log as damaged because no node can restore an entry, and returns the error.
     pub(crate) fn give_up(&self, group: GroupId, index: u64) -> LogError {
         match self.locate(group, index) {
             Ok(Place::Disk { slot, .. }) => {

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 /// Place of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
+    /// The number of the segment that contains the entry.
     pub(super) generation: u64,
     pub(super) term: u64,
     pub(super) offset: u32,
@@ -28,7 +29,7 @@ struct Run {
     term: u64,
 }
 
-/// Number of dropped entries by generation.
+/// Pairs of a segment's generation and a number of entries that were dropped from that segment.
 pub(super) type Dropped = Vec<(u64, u64)>;
 
 /// The slots of consecutive entries.
@@ -125,6 +126,8 @@ impl Slots {
         let dropped = self.count(self.first, upto);
         let gone = usize::try_from(upto.saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.places.drain(..gone.min(self.places.len()));
+
+        // Keep the last run that starts at or before `begin`, because it describes that entry.
         let passed = self.runs.partition_point(|run| run.first <= begin).saturating_sub(1);
         self.runs.drain(..passed);
         self.first = self.first.max(begin);

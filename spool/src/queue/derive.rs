@@ -29,6 +29,7 @@ pub struct Draft {
     may_use_chunks: bool,
     /// The content, as long as it is short enough for the outcome itself.
     inline: BytesMut,
+    /// Writes the content as chunks once it has outgrown `inline`.
     writer: Option<MessageWriter>,
     bytes: u64,
 }
@@ -72,8 +73,8 @@ impl Draft {
 
     /// Returns the message for [`super::Outcome::creates`], once all of its content is committed.
     ///
-    /// While some node is too old for that, a long message enters the queue here, ahead of the
-    /// outcome. It is then never lost, but a crash between the two creates it twice.
+    /// While some node cannot read outcomes that refer to chunks, a long message enters the queue
+    /// here, before the outcome. It is never lost, but a crash between the two creates it twice.
     ///
     /// # Errors
     /// As for [`MessageWriter::accept`].

@@ -15,7 +15,7 @@ use crate::limits::IMPORT_DAYS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The day of a time.
+/// Returns the number of whole days since 1970.
 const fn day(at: UnixMs) -> u64 {
     at.0 / DAY_MS
 }
@@ -36,6 +36,7 @@ pub(super) struct Imports {
 
 #[derive(Clone, Copy, Debug)]
 struct ImportRecord {
+    /// The log index of the importing entry, or 0 if the record comes from a Raft checkpoint.
     index: u64,
     day: u64,
     cluster: usize,
@@ -51,7 +52,8 @@ impl ImportRecord {
 }
 
 impl Imports {
-    /// Whether this message was imported, from the view of an import at `at`.
+    /// Whether this message was imported at most [`IMPORT_DAYS`] before `at`. If the newest import
+    /// is later than `at`, the age is measured from that import instead.
     pub(super) fn contains(&self, former: &FormerId, at: UnixMs) -> bool {
         let cluster = self.clusters.iter().position(|known| *known == former.cluster);
         let key = cluster.zip(Key::of(former.id));
@@ -91,6 +93,7 @@ impl Imports {
         self.records.retain(|import| {
             let has_expired = import.has_expired(upto, newest);
             let key = (import.cluster, import.key);
+            // If the message was imported again on a later day, `days` must keep that import.
             if has_expired && self.days.get(&key) == Some(&import.day) {
                 self.days.remove(&key);
             }
@@ -100,6 +103,7 @@ impl Imports {
             self.changes += 1;
         }
 
+        // Every later checkpoint covers these imports too, so their indexes need not be stored.
         let mut state = self.write(upto);
         for part in &mut state {
             part.indexes.clear();
@@ -112,6 +116,7 @@ impl Imports {
         self.write(u64::MAX)
     }
 
+    /// Encodes the imports up to the log index `upto`.
     fn write(&self, upto: u64) -> Vec<pb::Imported> {
         let mut parts: Vec<pb::Imported> = Vec::new();
         let mut last = None;
@@ -154,6 +159,7 @@ impl Imports {
         Ok(imports)
     }
 
+    /// Returns the position of a name in `clusters`, and adds the name if it is new.
     fn cluster(&mut self, name: &str) -> usize {
         let known = self.clusters.iter().position(|known| known == name);
         known.unwrap_or_else(|| {

@@ -53,6 +53,7 @@ pub struct MemoryGroup {
     machine: Arc<QueueMachine>,
     #[cfg(test)]
     pub(super) ids: Arc<IdGenerator>,
+    /// The payloads of the committed entries, by index.
     pub(super) log: Mutex<Vec<Bytes>>,
     pub(super) mode: Mutex<Mode>,
     /// One permit for each proposal that may be committed.
@@ -61,6 +62,7 @@ pub struct MemoryGroup {
     /// Number of proposals that are waiting now, and its maximum.
     waiting: AtomicU64,
     pub(super) waiting_most: AtomicU64,
+    /// The last index that can no longer be read, or 0 if nothing has been trimmed.
     trimmed: AtomicU64,
     pub(super) trim_wanted: watch::Sender<Option<u64>>,
     /// Whether `forward` finds a leader.

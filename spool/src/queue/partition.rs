@@ -22,7 +22,9 @@ use crate::{
 pub struct Partition {
     replica: Arc<Replica>,
     group: Group,
+    /// The periodic task that trims the log and cleans up abandoned uploads.
     upkeep: AbortHandle,
+    /// The task that rewrites old messages, so that their segments can be freed.
     carrier: AbortHandle,
 }
 

@@ -42,6 +42,7 @@ pub struct Checkpoints {
 struct Inner {
     directory: Directory,
     node: NodeId,
+    /// Identifies the log, so that a checkpoint of another log is not loaded.
     identity: [u8; 16],
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -72,7 +73,7 @@ pub(super) struct Loaded {
     pub(super) file: Continued,
 }
 
-/// The file of a checkpoint that was read and accepted, to continue it.
+/// The open file of a loaded checkpoint, to which later changes can be appended.
 pub(super) struct Continued(Writer);
 
 impl Checkpoints {
@@ -109,7 +110,7 @@ impl Checkpoints {
         }
     }
 
-    /// Reads the checkpoint of a partition. Blocks on the disk.
+    /// Reads the newest valid checkpoint of a partition. Blocks on the disk.
     pub(super) fn load(&self, partition: PartitionId) -> Option<Loaded> {
         let Inner { directory, .. } = &*self.inner;
         let files = directory.files(partition).unwrap_or_default();
@@ -164,6 +165,7 @@ impl Checkpoints {
         let writer = self.inner.shared.lock().remove(&partition);
         match writer {
             Some(writer) => writer.locked().forget(),
+            // The empty path matches no file, so all of them are removed.
             None => self.inner.directory.remove_others(partition, Path::new("")),
         }
     }

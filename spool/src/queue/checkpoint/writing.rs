@@ -1,7 +1,9 @@
 //! Writes the checkpoint of one partition, in rounds.
 //!
-//! A round appends the messages that have changed to the file, and ends with a *mark*, which makes
-//! them count. When the file has grown too much, a round begins a new one with all messages.
+//! A round appends the changed messages to the file in *pieces*: batches small enough to be copied
+//! while the index is locked. It ends with a *mark*, a commit record that holds the rest of the
+//! index. Pieces after the last mark are ignored when the file is read. When the file has grown too
+//! much, a round begins a new one with all messages.
 
 use std::{
     io,
@@ -27,7 +29,7 @@ use crate::{
     queue::machine::QueueMachine,
 };
 
-/// Returns the note of the partition's group for an entry.
+/// Returns the Raft metadata to store with a checkpoint that ends at this entry (`group::local`).
 pub(super) type Note = Box<dyn Fn(Position) -> Option<Bytes> + Send>;
 
 /// Writer of one partition's checkpoint.
@@ -36,6 +38,7 @@ pub(super) struct CheckpointWriter {
     pub(super) note: Note,
     pub(super) directory: Directory,
     pub(super) owner: Owner,
+    /// The current file, or `None` if the next round has to begin a new one.
     pub(super) writer: Option<Writer>,
     /// Position of the last mark.
     pub(super) written: Option<Position>,
@@ -67,6 +70,7 @@ impl CheckpointWriter {
                     self.directory.remove(writer.path());
                 }
             }
+            // Some changes were not written, so the next round must write all messages.
             self.machine.lock().index.track();
         }
     }
@@ -164,6 +168,7 @@ impl CheckpointWriter {
         rest.group = note;
         self.machine.write_observed();
 
+        // The first mark makes a new file usable. Only then may the older files be removed.
         let is_first_mark = !writer.is_begun();
         writer.mark(rest, imports)?;
         self.written = Some(at);

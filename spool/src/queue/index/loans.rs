@@ -52,7 +52,8 @@ impl Loans {
 }
 
 impl Index {
-    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first.
+    /// Returns up to `limit` messages that are due at `now`, earliest first. `turn` selects either
+    /// first attempts or retries.
     pub(in crate::queue) fn lendable(
         &mut self,
         now: UnixMs,
@@ -102,6 +103,7 @@ impl Index {
         self.head(id).map(|head| head.turn())
     }
 
+    /// Returns and forgets the messages that were rescheduled or removed while they were lent.
     pub(in crate::queue) fn take_changed_loans(&mut self) -> Vec<MessageId> {
         std::mem::take(&mut self.loans.changed).into_iter().map(Key::id).collect()
     }

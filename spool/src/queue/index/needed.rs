@@ -1,4 +1,8 @@
 //! Reports which part of the log the queue needs, and why.
+//!
+//! A replica rebuilds the queue by *replaying* the log. Each message and each upload has a *pin*:
+//! the index of the oldest entry that is needed to rebuild it. The log must be kept from the lowest
+//! pin on, and sometimes from an earlier entry on which later decisions depend (`queue::history`).
 
 use std::ops::Bound;
 
@@ -110,7 +114,8 @@ impl Index {
         self.pins.first().is_some_and(|pin| pin <= upto)
     }
 
-    /// The lowest start from `upto` on that no refusal forbids.
+    /// Returns the lowest index from `upto` on after which a replay may start. It must not start
+    /// between a refused entry and the earlier entry that caused the refusal.
     pub(in crate::queue) fn reach(&self, upto: u64) -> u64 {
         self.history.reach(upto)
     }

@@ -2,7 +2,8 @@
 //! [`QueuedMessage`] on demand.
 //!
 //! A local checkpoint contains the same bytes. They begin with the fields that the index itself
-//! needs, as varints. A `Kept` of `queue.proto` follows.
+//! needs (the [`Head`]), as varints. The Protobuf message `Kept` of `queue.proto` follows, with the
+//! envelope and one `Attempt` for each recipient, which holds that recipient's delivery state.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,7 @@ pub(in crate::queue) struct Slot {
 pub(super) struct Head {
     pub(super) held: bool,
     pub(super) tried: AttemptFlags,
+    /// Whether a delay warning has been sent.
     warned: bool,
     /// Whether the body is in `Chunk` entries.
     chunked: bool,
@@ -147,6 +149,7 @@ const fn flag(is_set: bool, bit: u64) -> u64 {
 struct Progress {
     #[prost(enumeration = "pb::RecipientState", tag = "2")]
     state: i32,
+    /// The final addresses of this recipient that need no further attempt.
     #[prost(string, repeated, tag = "6")]
     done: Vec<String>,
 }
@@ -158,6 +161,7 @@ fn is_open(attempt: &Progress) -> bool {
 impl Slot {
     /// Encodes a message without its added header fields.
     pub(super) fn new(head: &Head, mut message: QueuedMessage) -> Self {
+        // Chunk indexes are stored relative to the pin, which keeps their varints short.
         let chunks = match &message.body {
             Body::Inline { .. } => Vec::new(),
             Body::Chunks { indexes } => {
@@ -255,6 +259,7 @@ impl Slot {
     /// one. Most outcomes do, and then the envelope need not be decoded.
     pub(super) fn is_finished_by(&self, outcome: &AttemptOutcome) -> bool {
         let mut finished = outcome.finished.iter();
+        // This is the number of the current recipient, and after the loop the total.
         let mut count = 0;
         for bytes in self.attempts() {
             let Ok(attempt) = Progress::decode(bytes) else { return false };

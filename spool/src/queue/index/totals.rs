@@ -4,6 +4,9 @@
 //! Messages are counted in the order of their ids, and only when somebody asks. So this costs
 //! nothing on a follower, or for mail that leaves at once. The totals are derived from the
 //! messages, so checkpoints do not contain them.
+//!
+//! [`Index::count`] advances a cursor through the queue. When a message up to the cursor is added,
+//! changed or removed, [`Totals::enter`] and [`Totals::leave`] adjust the totals at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,7 +50,7 @@ pub struct ClassTotal {
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::queue) struct Totals {
-    /// Exactly the messages up to this one are counted.
+    /// The cursor: exactly the messages up to this one are counted. `None` if none is.
     last: Option<Key>,
     classes: BTreeMap<Arc<Class>, ClassTotal>,
     /// The counted messages, sorted by class.
@@ -56,6 +59,7 @@ pub(in crate::queue) struct Totals {
 }
 
 impl Totals {
+    /// Decodes a message if the cursor has reached it.
     fn open_if_counted(&self, key: Key, slot: &Slot) -> Option<QueuedMessage> {
         if Some(key) > self.last {
             return None;
@@ -124,6 +128,7 @@ impl Totals {
     }
 }
 
+/// Iterates over the messages of the class with this number, beginning at `from`.
 fn keys_of(members: &BTreeSet<Member>, class: u64, from: Key) -> impl Iterator<Item = Key> {
     let range = Member::new(class, from)..=Member::new(class, Key::MAX);
     members.range(range).map(|member| member.key())

@@ -3,6 +3,9 @@
 //! A round begins with all messages, or with those that have changed since the last round. If a
 //! message changes after it was written, it is written again. The last piece is taken together with
 //! the rest of the index, so all pieces together contain the index at that moment.
+//!
+//! A *piece* is a sequence of messages. Each consists of its key, its length as a little-endian
+//! `u32`, and the bytes of its [`Slot`]. On reading, a later copy replaces an earlier one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -189,8 +192,8 @@ impl Index {
         self.applied.map(|index| Position { term: self.term, index })
     }
 
-    /// Returns the index without its messages and without the grace, which exists only on the
-    /// leader. `None` before the first entry.
+    /// Returns the index without its messages and without the grace period after a takeover, which
+    /// exists only on the leader. `None` before the first entry.
     pub(in crate::queue) fn rest(&self) -> Option<pb::IndexState> {
         let applied = self.position()?;
         let uploads = self.uploads.iter().map(|(id, partial)| write_upload(*id, partial));
@@ -234,6 +237,7 @@ impl Index {
             ..Self::default()
         };
 
+        // Adding the messages recomputes the totals, which must match the stored ones.
         for (key, slot) in loaded.messages {
             let head = slot.head().ok_or(FormatError::Invalid("a message that cannot be read"))?;
             index.add(key, &head, slot);

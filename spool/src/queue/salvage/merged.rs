@@ -9,7 +9,8 @@ use crate::{
     log::salvage_reader::{Damage, SalvageReader},
 };
 
-/// The entries of a group. The best log counts; what it lacks comes from the others.
+/// The entries of a group. They are read from the best log, and its gaps are filled from the
+/// others. A log is identified by its position in `logs`.
 pub(super) struct Merged {
     logs: Arc<[SalvageReader]>,
     group: GroupId,
@@ -28,7 +29,7 @@ pub(super) fn best(logs: &[SalvageReader], group: GroupId) -> Option<usize> {
 }
 
 impl Merged {
-    /// Merges the entries behind `start`, the end of the best log's checkpoint.
+    /// Merges the entries after `start`, the end of the best log's checkpoint.
     pub(super) fn new(
         logs: Arc<[SalvageReader]>,
         group: GroupId,
@@ -46,7 +47,8 @@ impl Merged {
         merged
     }
 
-    /// Looks for entries that the best log lacks. Their terms must fit the entries around them.
+    /// Records in `gaps` which log supplies each entry that the best log lacks. Terms never
+    /// decrease along a log, so a copy fits only if its term lies between those of its neighbours.
     fn fill(&mut self) {
         let mut min_term = 0;
         for index in self.range.clone() {
@@ -68,6 +70,7 @@ impl Merged {
                 }
             }
 
+            // Consecutive entries from the same source share one gap.
             match self.gaps.last_mut() {
                 Some((range, last)) if range.end == index && *last == log => range.end += 1,
                 _ => self.gaps.push((index..index + 1, log)),
@@ -79,7 +82,7 @@ impl Merged {
         self.logs.get(log)?.term(self.group, index)
     }
 
-    /// The indexes of the entries that count.
+    /// The indexes from the first entry after the checkpoint to the end of the best log.
     pub(super) fn range(&self) -> Range<u64> {
         self.range.clone()
     }
