@@ -64,6 +64,7 @@ impl<'a> NewCredential<'a> {
         role: String,
         lifetime: Option<Duration>,
     ) -> Result<pb::CreateCredentialRequest, PlaneError> {
+        // 0 asks for the default lifetime, so a given one is sent as at least 1 ms.
         let lifetime_ms =
             lifetime.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1));
         let csr = pki::request(&self.key)?;

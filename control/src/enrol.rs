@@ -1,4 +1,7 @@
 //! Creating a cluster (`ppswd init`), and joining one with a token (`ppswd join`).
+//!
+//! A join token authenticates both sides. The new machine recognises the cluster by the token's CA
+//! fingerprint, and the cluster admits the machine because it knows the token's secret.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -96,6 +99,7 @@ pub async fn join(
         control: listen.to_string(),
         machine,
     };
+
     let mut reason = "it has not replied".to_owned();
     let tries = enrol_until_answered(peer, &token.fingerprint, &request, &mut reason);
     let reply = timeout(limits::JOIN_TIMEOUT, tries).await.unwrap_or_else(|_| {
@@ -130,6 +134,7 @@ pub async fn join(
     Ok(reply.node)
 }
 
+/// Fails if the data directory already belongs to a node.
 fn refuse_member(data: &Path) -> Result<(), PlaneError> {
     let dir = identity::dir(data);
     if files::exists(&dir) {
@@ -188,6 +193,7 @@ async fn enrol(
     Ok(reply.into_inner())
 }
 
+/// Converts a failure to connect into a status. Only `Unavailable` leads to another try.
 fn not_connected(peer: &str, error: &tonic::transport::Error) -> tonic::Status {
     let why = deepest(error);
     if is_foreign(error) {

@@ -2,6 +2,10 @@
 //!
 //! All messages go to one partition, which refuses those that it has imported before. An earlier
 //! run may have chosen another partition, so all partitions that have a leader are asked first.
+//!
+//! An import has two steps. [`find`] tells the client which messages the cluster has already, and
+//! chooses the partition. The client then streams each other message as a head and pieces of
+//! content. [`relay`] passes them to the partition's leader, where [`here`] commits the message.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -41,6 +45,7 @@ pub(crate) async fn find(
         ));
     }
     state.require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
+    // Reject invalid ids before other nodes are asked.
     former_ids(&request)?;
 
     let mut ids = BTreeSet::new();
@@ -53,8 +58,8 @@ pub(crate) async fn find(
     let mut silent: Vec<PartitionId> = state.partitions.keys().copied().collect();
     silent.retain(|id| partitions.iter().all(|found| found.partition != *id));
 
-    // The cluster already has the messages in a log of its own, unless a recovery has lost them.
-    // Those of a silent partition are imported anyway, because it delivers nothing.
+    // If the messages come from this very cluster, it has them already, unless a recovery has lost
+    // them. Those of a partition that did not answer are imported anyway, as it delivers nothing.
     if request.cluster == context.identity().cluster && !request.diverged {
         let known = request.messages.iter().filter(|message| {
             let pb::FormerMessage { partition, term, index, .. } = **message;
@@ -72,7 +77,8 @@ pub(crate) async fn find(
     })
 }
 
-/// Returns the first partition that stays and can remember more messages.
+/// Chooses the partition for the import. It is the first one that is not being retired, and that
+/// has room to remember the ids of more imported messages.
 fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<PartitionId, Status> {
     let staying: Vec<_> =
         partitions.iter().filter(|found| !state.is_orphan(found.partition)).collect();
@@ -127,7 +133,7 @@ pub(crate) async fn find_here(
 
 /// Whether a partition has a message of its own cluster, or has the entry that brought it.
 async fn has(partition: &Partition, id: MessageId, message: &pb::FormerMessage) -> bool {
-    // A process that went back in time may have used an id twice.
+    // A process that went back in time may have used an id twice, so compare the arrival times too.
     if let Some(queued) = partition.get(id)
         && message.received_ms.is_none_or(|received| received == queued.envelope.received.0)
     {
@@ -168,6 +174,7 @@ pub(crate) async fn relay(
     if context.groups.get(partition).is_some_and(|group| group.leads()) {
         return here(context, head, chunks).await;
     }
+
     let first = pb::ImportPiece { head: Some(head), content: Default::default() };
     // If the operator's stream breaks, this one ends too early, and the leader refuses the message.
     let rest = chunks.take_while(|chunk| futures::future::ready(chunk.is_ok()));
@@ -216,7 +223,8 @@ async fn next(chunks: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::Impo
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("the upload of the message has stalled")))
 }
 
-/// Adds a message to a partition that this node leads.
+/// Adds a message to a partition that this node leads. The reply has the message's new id, which is
+/// empty if the message was imported before.
 pub(crate) async fn here(
     context: &Context,
     head: pb::ImportHead,

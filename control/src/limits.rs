@@ -74,8 +74,8 @@ pub const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// hang when a node is down.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but whatever a
-/// node lends after it is lost.
+/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but the timeout
+/// is generous because shares that arrive after it are lost.
 pub const BORROW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for a voter to show that it stores entries and reaches the others. One that needs longer
@@ -153,7 +153,8 @@ pub const CHANGE_PATHS_MAX: usize = 100;
 /// replaces whole files.
 pub const EDIT_BYTES_MAX: usize = 128 << 10;
 
-/// Size of the journal. It is folded at a quarter of this, so it only fills up if folding fails.
+/// Size of the journal of edits. Its edits are folded into the tables' files at a quarter of this
+/// size, so it only fills up if folding fails.
 pub const JOURNAL_BYTES_MAX: usize = 1 << 20;
 
 /// Format of a backup: the one that is written, and the newest that is read.
@@ -181,7 +182,7 @@ pub const BLOB_IDLE_MAX: Duration = Duration::from_secs(3600);
 /// How long a push waits for the nodes to run the new version after it was committed.
 pub const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the nodes are asked whether they run it.
+/// How often a push asks the nodes whether they run the new version.
 pub const ACTIVATION_POLL: Duration = Duration::from_millis(50);
 
 /// Errors that the answer to a push lists.

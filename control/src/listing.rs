@@ -41,6 +41,7 @@ pub fn item(
         BY_OPERATOR.to_owned()
     };
 
+    // The next attempt is due with the earliest unfinished recipient. A held message has none.
     let next = message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min();
     let next = next.map(|due| due.max(message.not_before)).filter(|_| !held);
     pb::QueueItem {
@@ -64,6 +65,7 @@ pub fn item(
         label: envelope.label.clone(),
         lock,
         reason,
+        // The spam score is stored in hundredths of a point.
         score: quarantine.and_then(|quarantine| quarantine.score).map(|s| f64::from(s) / 100.0),
         unconfirmed: false,
         omitted_recipients: 0,

@@ -93,6 +93,7 @@ pub async fn recover(
         )));
     }
 
+    // Find the partitions that can be carried over, because this node has a replica of them.
     let carried: BTreeSet<PartitionId> = groups
         .iter()
         .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
@@ -113,6 +114,8 @@ pub async fn recover(
         return Ok(recovered);
     }
 
+    // Check that the other nodes are really lost. Recovering while a group still has a majority
+    // would split the cluster in two.
     let addresses = book.members.iter().map(|member| (member.id, member.control.clone()));
     let known = state.members.values().map(|member| (member.id, member.control.clone()));
     let dialer = PeerDialer::new(&identity);
@@ -127,7 +130,8 @@ pub async fn recover(
     Ok(recovered)
 }
 
-/// Makes `node` the only voter of the control group and of the partitions that it has `carried`.
+/// Makes `node` the only voter of the control group, of its home partition, and of the partitions
+/// in `carried`.
 async fn go_on_alone(
     log: &Log,
     state: &State,
@@ -142,6 +146,8 @@ async fn go_on_alone(
         let known_term = state.lineage(id).terms().last().map_or(0, |last| last.term);
         partitions.insert(id, dormant::continued(log, id, known_term)?);
     }
+
+    // Compute the state of the control group without the other members.
     let input = RecoveryInput {
         partitions,
         revision: book.revision,
@@ -150,6 +156,7 @@ async fn go_on_alone(
     };
     let new_state = state.alone(node, &input).to_proto().encode_to_vec().into();
 
+    // Write the changes of all groups at once. Only the control group's state is replaced.
     let mut groups = BTreeMap::new();
     for (partition, lineage) in input.partitions {
         groups.insert(partition, Continuation { lineage, state: None });
@@ -183,6 +190,7 @@ fn read(options: Options) -> Result<OpenedLog, LogError> {
     Ok(OpenedLog { log, state, groups })
 }
 
+/// Whether `node` is a voter of `group`, according to the log.
 fn votes(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
     groups.get(&group).is_some_and(|group| group.voters.iter().any(|set| set.contains(&node)))
 }
@@ -229,10 +237,14 @@ fn refuse_majority(
 ) -> Result<(), PlaneError> {
     let mut up = answering.clone();
     up.insert(node);
+
     // Where this node has no replica, only the wanted voters are known.
     let wanted = state.partitions.iter().filter(|(id, _)| !groups.contains_key(id));
     let wanted = wanted.map(|(id, set)| (*id, vec![set.clone()]));
     let mut all = groups.iter().map(|(id, group)| (*id, group.voters.clone())).chain(wanted);
+
+    // During a membership change, a group has two sets of voters and needs a majority of each.
+    // A set that consists of this node alone says nothing about the others.
     let working = all.find(|(_, sets)| {
         !sets.is_empty() && sets.iter().all(|set| has_majority(set, &up) && *set != [node])
     });

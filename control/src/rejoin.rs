@@ -41,8 +41,10 @@ use crate::{
 /// Time between two rounds of asking all members.
 const RETRY: Duration = Duration::from_millis(500);
 
+/// Continues "node 3 …" in the status of a node that waits.
 const WAITS: &str = "cannot use its log, and waits to rejoin the cluster under a new number";
 
+/// Advice for the operator if no member can decide on the request.
 const WITHOUT_MAJORITY: &str = "Start the other nodes. If most nodes are lost, damaged or old copies, run `ppswd recover` on the \
                                 one with the newest data instead";
 
@@ -100,6 +102,7 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
         return Ok(node);
     }
     let application = Application::new(data, listen)?;
+    // If the time runs out, the error is the last reason that any member has given.
     let mut not_now = None;
     let asked = application.ask(|why| not_now = why.or_else(|| not_now.take()));
     let reply = timeout(limits::JOIN_TIMEOUT, asked).await.map_err(|_| match not_now {
@@ -120,7 +123,9 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
 pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
     let application = Application::new(data, listen)?;
     let Application { old, book, dialer, .. } = &application;
-    // Without its log, the node knows only what its address book says.
+
+    // Without its log, the node has no cluster state. So the guard gets channels that never
+    // change, and knows only the revocations in the address book.
     let guard = Guard {
         cluster: old.cluster.clone(),
         state: watch::channel(Arc::default()).1,
@@ -130,6 +135,7 @@ pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<Nod
     };
     let waiting =
         Waiting::new(old.node, Arc::new(guard), dial::server_tls(old)?, Arc::clone(dialer));
+
     let asked = application.ask(|why| match why {
         Some(why) => waiting.tell(format!("{WAITS}: {why}")),
         None => waiting.tell(format!("{WAITS}. {WITHOUT_MAJORITY}")),
@@ -138,15 +144,17 @@ pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<Nod
     replace_identity(data, application, reply)
 }
 
+/// Stores the identity that the cluster has issued, and switches to it (steps 2 to 4).
 fn replace_identity(
     data: &Path,
     Application { old, key, .. }: Application,
     reply: EnrolReply,
 ) -> Result<NodeId, PlaneError> {
-    // The CA may be being replaced.
+    // The reply has two CAs while one is being replaced, so it only has to include ours.
     if !pki::has_fingerprint(&reply.ca, &pki::fingerprint(&old.ca)?) {
         return Err(PlaneError::Peer("the cluster answered with a different CA".to_owned()));
     }
+
     let members = reply
         .members
         .into_iter()
@@ -216,6 +224,7 @@ struct Application {
     old: Identity,
     book: AddressBook,
     dialer: Arc<PeerDialer>,
+    /// The private key of the new identity.
     key: String,
     request: RejoinRequest,
 }
@@ -237,6 +246,7 @@ impl Application {
     ///
     /// `not_now` is called after each unsuccessful round, with the reason if a member gave one.
     async fn ask(&self, mut not_now: impl FnMut(Option<String>)) -> Result<EnrolReply, PlaneError> {
+        // The last answer of each member is kept, so that only changes are logged.
         let mut answers = BTreeMap::new();
         loop {
             let mut reason = None;

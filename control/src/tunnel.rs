@@ -1,5 +1,10 @@
 //! Tunnels over gRPC, through which a node uses the local servers, the programs and the source
 //! addresses of another node. The first piece of a stream names the target, and the rest is data.
+//!
+//! The caller gets one end of an in-memory pipe, whose other end is copied to and from a
+//! bidirectional `Reach` stream. The other node connects to the target, and copies between that
+//! stream and its socket. The target is a loopback address, unless the tunnel is *outward*. Then it
+//! can be any server, and the first piece of the answer carries the name to use in `EHLO`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -63,6 +68,8 @@ pub(crate) async fn open_outward(
     begin(context, &node.to_string(), first, CONNECT_TIMEOUT + SECOND_CONNECT_TIMEOUT).await
 }
 
+/// Opens a tunnel to the target in `first`, and waits up to `limit` until it is connected. Returns
+/// the caller's end and the name to greet with, which is empty unless the tunnel is outward.
 async fn begin(
     context: &Context,
     node: &str,
@@ -200,13 +207,14 @@ async fn connect(
     Ok((server, Some(pb::ReachPiece { helo_name, ..pb::ReachPiece::default() })))
 }
 
-/// Reads until the end, or a fault, which the other side sees as the end.
+/// Turns a reader into a stream of pieces. A read error looks like a normal end to the other side.
 fn pieces(reader: impl AsyncRead + Send + 'static) -> impl Stream<Item = pb::ReachPiece> + Send {
     let read = ReaderStream::with_capacity(reader, BUFFER_BYTES);
     let read = read.take_while(|read| ready(read.is_ok())).filter_map(|read| ready(read.ok()));
     read.map(|content| pb::ReachPiece { content, ..pb::ReachPiece::default() })
 }
 
+/// Writes the content of the incoming pieces, and shuts the writer down when they end.
 async fn copy(mut pieces: Streaming<pb::ReachPiece>, mut writer: impl AsyncWrite + Unpin) {
     while let Ok(Some(piece)) = pieces.message().await {
         if writer.write_all(&piece.content).await.is_err() {

@@ -1,4 +1,8 @@
 //! `certificates set|order|list|remove`: manages the TLS certificates that nodes show to clients.
+//!
+//! A new certificate is first stored as `next`. The leader of the control group makes it the
+//! `active` one when it is valid and the published TLSA records accept it. Until then, the leader
+//! gives the reason for the delay in `waits_for`.
 
 use std::{
     fmt,
@@ -50,6 +54,8 @@ pub(crate) async fn run(
         CertificatesCommand::Order(order) => {
             let wants_dns = order.challenge == Challenge::Dns;
             let stored = admin.order_certificate(request(*order)?).await?.into_inner().certificates;
+
+            // An older node ignores `dns_challenge`, so check that the setting was stored.
             let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
             let mut settings = renewals.flat_map(|acme| &acme.settings);
             if wants_dns && !settings.any(|settings| settings.dns_challenge) {
@@ -129,6 +135,7 @@ fn read_optional(
     Ok(text)
 }
 
+/// Formats a time, where 0 stands for "now".
 fn format_time(unix_ms: u64) -> String {
     rfc3339(unix_ms).as_str().unwrap_or("now").to_owned()
 }
@@ -144,6 +151,7 @@ fn state(certificate: &ServerCertificate) -> &'static str {
     }
 }
 
+/// Returns the host names of a certificate in their original order, without duplicates.
 fn all_names(certificate: &ServerCertificate) -> Vec<&str> {
     let mut all = Vec::new();
     for name in names(certificate) {
@@ -154,7 +162,8 @@ fn all_names(certificate: &ServerCertificate) -> Vec<&str> {
     all
 }
 
-/// Returns the content of the TLSA record for the key of a certificate.
+/// Returns the content of the TLSA record for the key of a certificate. `3 1 1` stands for the
+/// SHA-256 hash of the server's own public key.
 fn tlsa(issued: &IssuedCertificate) -> String {
     format!("3 1 1 {}", HEXLOWER.encode(&issued.key_sha256))
 }

@@ -51,6 +51,7 @@ pub(crate) async fn forget(
 #[serde(transparent)]
 struct Clients {
     clients: Vec<Client>,
+    /// The number of matches before `--limit` was applied.
     #[serde(skip)]
     found: u64,
 }
@@ -67,6 +68,7 @@ impl fmt::Display for Clients {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
+
         for client in &self.clients {
             let domain = match client.domain.as_deref() {
                 None => "all",
@@ -83,6 +85,7 @@ impl fmt::Display for Clients {
             let texts = [client.client.clone(), domain.to_owned(), client.reputation.clone()];
             table.add_row(texts.into_iter().chain(numbers.map(|number| number.to_string())));
         }
+
         writeln!(f, "{table}")?;
         if self.found > self.clients.len() as u64 {
             writeln!(f, "{} of {}; --limit shows more", self.clients.len(), self.found)?;
@@ -94,6 +97,7 @@ impl fmt::Display for Clients {
 #[derive(Serialize)]
 struct Client {
     client: String,
+    /// The sender domain. It is `None` for the total of all domains, and empty for bounces.
     domain: Option<String>,
     reputation: String,
     accepted: u32,

@@ -73,6 +73,7 @@ pub(crate) async fn rotate_secret(admin: &mut Admin, as_json: bool) -> Result<()
     Ok(())
 }
 
+/// Builds the request for a new key. If `pem` is empty, the cluster generates the key.
 fn request(key: NewKey, pem: String, rotate: bool) -> AddDkimRequest {
     let NewKey { domain, selector, ed25519 } = key;
     AddDkimRequest { domain, selector: selector.unwrap_or_default(), ed25519, key: pem, rotate }

@@ -87,7 +87,9 @@ struct Finding<'a> {
     check: &'a str,
     state: &'static str,
     message: String,
+    /// The records that the operator should publish to fix the problem.
     records: Vec<&'a str>,
+    /// The message without those records.
     #[serde(skip)]
     summary: &'a str,
 }

@@ -112,6 +112,7 @@ pub(crate) async fn fetch(
     Ok(if report.problem.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
+/// Prints a report on a domain's aliases. With `mail`, it is also sent to the domain's postmaster.
 pub(crate) async fn check(
     admin: &mut Admin,
     domain: &str,
@@ -167,6 +168,7 @@ impl fmt::Display for Domains<'_> {
 #[derive(Serialize)]
 struct Domain<'a> {
     domain: &'a str,
+    /// Whether an alias table is in use for the domain.
     live: bool,
     aliases: u64,
     addresses: u64,
@@ -380,9 +382,12 @@ struct Check<'a> {
     domain: &'a str,
     aliases: u64,
     warnings: &'a [String],
+    /// The checks that were left out, each with the reason.
     incomplete: &'a [String],
     problem: Option<FetchProblem<'a>>,
+    /// The id of the message in which the report was sent.
     letter: Option<&'a str>,
+    /// Whether the operator has asked for the report to be sent.
     #[serde(skip)]
     mail: bool,
 }

@@ -27,6 +27,7 @@ const RECONNECT_ATTEMPTS: usize = 60;
 pub(crate) struct Options {
     pub(crate) since: Option<Duration>,
     pub(crate) node: Option<String>,
+    /// How long to wait for new events. If it is zero, only past events are shown.
     pub(crate) duration: Duration,
 }
 
@@ -37,6 +38,8 @@ pub(crate) async fn events(
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut admin = address::connect(cluster).await?;
+
+    // In the request, `node: 0` selects all nodes, and `since_ms: 0` selects the `last` few events.
     let node = match &options.node {
         Some(given) => status::find_node(&status::ask(&mut admin).await?, given)?,
         None => 0,
@@ -48,6 +51,7 @@ pub(crate) async fn events(
         for_ms: millis(options.duration),
         last: PAST_EVENTS,
     };
+
     let watch = async {
         loop {
             watch(&mut admin, &mut request, as_json).await?;
@@ -136,6 +140,7 @@ fn text(field: &str) -> Option<Value> {
     non_empty(field).map(Value::from)
 }
 
+/// The number of events that a node has dropped because they were not read fast enough.
 #[derive(Serialize)]
 struct Lost {
     node: u64,
@@ -180,7 +185,7 @@ impl fmt::Display for Line<'_> {
     }
 }
 
-/// `14:02:31.123 node-2 (ppsw-2.example.edu) drain_begun by=anna`
+/// Formats an event like `14:02:31.123 node-2 (ppsw-2.example.edu) drain_begun by=anna`.
 fn format_event(event: &Event) -> String {
     let node = format!("node-{}", event.node);
     let name = match event.host_name.as_str() {

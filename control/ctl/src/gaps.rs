@@ -1,7 +1,9 @@
 //! Finds out which partitions are missing from an answer about the queue.
 //!
 //! Only the leader of a partition reports its messages, so an answer has a gap wherever the leader
-//! was absent, did not answer, or changed during the request.
+//! was absent, did not answer, or changed during the request. To detect this, the cluster's status
+//! is fetched before and after the request, and the leaders and their Raft terms are compared.
+//! In a status, leader 0 means that the partition has no leader.
 
 use ppsw_control::unknown_partitions;
 use ppsw_proto::control::{GroupStatus, StatusReply};
@@ -66,6 +68,7 @@ fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64])
         .filter(|group| may_be_incomplete(group, before, node, silent))
         .collect();
 
+    // Explain the partitions without a leader first, then those whose leader is silent or new.
     let mut reasons = unknown_partitions(after);
     let is_transient = reasons.is_empty() && !missing.is_empty();
     reasons.extend(missing.iter().filter(|group| group.leader != 0).map(|group| {

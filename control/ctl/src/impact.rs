@@ -13,6 +13,7 @@ pub(crate) struct Impact<'a> {
     recent: Counts,
     examples: &'a [String],
     not_checked: &'a [String],
+    /// Whether a [`Grace`] period defers the new failures.
     #[serde(skip)]
     has_grace: bool,
 }
@@ -77,13 +78,16 @@ impl fmt::Display for Impact<'_> {
     }
 }
 
+/// The number of recipients that were checked, and of those that the new version affects.
 #[derive(Serialize)]
 struct Counts {
     checked: u64,
     refused: u64,
     rerouted: u64,
+    /// Recipients whose mail will wait, because their addresses now belong to other people.
     #[serde(skip_serializing_if = "is_zero")]
     withheld: u64,
+    /// Whether only a sample of the recipients was checked.
     partial: bool,
 }
 
@@ -131,8 +135,10 @@ impl fmt::Display for Revived<'_> {
 /// The period after a push in which the failures that the new version causes are only deferred.
 #[derive(Serialize)]
 pub(crate) struct Grace {
+    /// The number of the standing rule that defers the failures.
     rule: u64,
     version: u64,
+    /// The version that was active before, or 0 if the nodes used their own directories.
     baseline: u64,
     since: Time,
     until: Time,

@@ -1,4 +1,8 @@
 //! `status --log`: the sizes of the nodes' logs, and what keeps old segments from being deleted.
+//!
+//! The Raft groups of a node share one log, which is stored in segment files. Each group keeps the
+//! segments from its oldest entry to the end of the log. Group 0 is the control group, and the
+//! others are partitions of the queue.
 
 use std::fmt;
 
@@ -56,6 +60,7 @@ fn kept_table(nodes: &[Node<'_>]) -> Table {
     table
 }
 
+/// Explains why the oldest entry of a group is still kept.
 fn needed_for(kept: &KeptLog) -> String {
     match &kept.reason {
         Some(Reason::Message(message)) => {
@@ -84,6 +89,7 @@ fn group(number: u32) -> String {
 #[derive(Serialize)]
 struct Logs<'a> {
     nodes: Vec<Node<'a>>,
+    /// The nodes that did not answer.
     silent: &'a [u64],
 }
 
@@ -105,7 +111,9 @@ struct Node<'a> {
     id: u64,
     segments: u64,
     bytes: u64,
+    /// The approximate size of the part that messages still need.
     live_bytes: u64,
+    /// The size of the log above which old entries are rewritten to free their segments.
     bound_bytes: u64,
     free_bytes: u64,
     kept: Vec<RetainedSegments<'a>>,
@@ -163,6 +171,7 @@ impl<'a> RetainedSegments<'a> {
     }
 }
 
+/// The JSON form of the reason that [`needed_for`] puts into words.
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 enum Need<'a> {

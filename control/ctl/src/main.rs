@@ -1,4 +1,7 @@
 //! `ppswctl`: the command line tool for operators and scripts.
+//!
+//! [`run`] passes each command to the module that implements it. Most commands call a node over
+//! gRPC, and turn the reply into a [`Report`], which is printed as text or, with `--json`, as JSON.
 
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "`say!` and `note!` do not panic")]
 
@@ -176,13 +179,14 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     match runtime.block_on(run(args)) {
         Ok(code) => code,
         Err(failure) => {
-            // Nodes do not know the name of the command.
+            // Nodes do not know the name of the command, so insert it into their message.
             let name = format!("`{}` needs", command_name(&matches));
             let text = failure.to_string().replacen("this command needs", &name, 1);
-            // After a result, a second object would make the output useless.
+            // If a result has been printed, a second object would make the output invalid JSON.
             if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_)) {
                 let code = failure.exit_code();
                 say!("{}", serde_json::json!({ "error": text, "code": code }));
@@ -209,12 +213,12 @@ fn print(report: &impl Report, as_json: bool) {
     }
 }
 
-/// Nodes send an empty text where a report has `null`.
+/// Maps the empty string, which nodes send for an absent value, to `None` (`null` in JSON).
 fn non_empty(text: &str) -> Option<&str> {
     if text.is_empty() { None } else { Some(text) }
 }
 
-/// Nodes send 0 where a report has `null`.
+/// Maps 0, which nodes send for an absent value, to `None` (`null` in JSON).
 fn non_zero<T: PartialEq + From<u8>>(number: T) -> Option<T> {
     if number == T::from(0) { None } else { Some(number) }
 }

@@ -43,7 +43,8 @@ pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, NameError
         });
     }
 
-    // A dead machine and its replacement may have the same name.
+    // A dead machine and its replacement may have the same name. Prefer the one that is running,
+    // or else the newest.
     let node = running.first().map_or(newest.id, |member| member.id);
     let others: Vec<String> = candidates
         .iter()

@@ -24,6 +24,7 @@ pub(crate) struct Removal {
     pub(crate) node: String,
     pub(crate) reason: String,
     pub(crate) force: bool,
+    /// Removes the node even if it may have the last intact copy of a log entry.
     pub(crate) give_up_entries: bool,
 }
 
@@ -49,11 +50,13 @@ pub(crate) async fn remove(
     if !given_up.is_empty() {
         note!("ppswctl: warning: nobody waits for these entries any longer:\n{given_up}");
     }
-    // On standard error with --json, because the command may still time out.
+    // Print these now, because the command may still time out. With --json, they go to standard
+    // error.
     for text in rebuilt.iter().map(describe_rebuild) {
         if as_json { note!("ppswctl: {text}") } else { say!("{text}") }
     }
 
+    // Poll until the node is no longer a member, and print the progress whenever it changes.
     let mut shown = String::new();
     let waited = timeout(time_limit, async {
         loop {
@@ -73,6 +76,7 @@ pub(crate) async fn remove(
         )));
     };
 
+    // The node's home partition has the node's number, and lives on until it is empty.
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
     let messages = partition.map_or(0, |partition| partition.messages);
     let report = Removed {
@@ -132,11 +136,14 @@ impl fmt::Display for Removed<'_> {
     }
 }
 
+/// A partition that had lost its majority, and was rebuilt on `node`.
 #[derive(Serialize)]
 struct Rebuilt<'a> {
     partition: u32,
     node: u64,
+    /// Whether the partition starts empty, because no node that answered had a replica.
     empty: bool,
+    /// The voters that did not answer.
     silent: &'a [u64],
 }
 
@@ -166,6 +173,8 @@ pub(crate) async fn set_placement(
     if voters.is_none() && replace_after.is_none() {
         return Err(Failure::Usage("expected --voters or --replace-after".to_owned()));
     }
+
+    // In the request, 0 leaves a setting unchanged.
     let replace_after_ms = replace_after.map_or(0, |time| millis(time).max(1));
     let request = SetPlacementRequest { voters: voters.unwrap_or(0), replace_after_ms };
     admin.set_placement(request).await?;

@@ -18,7 +18,7 @@ use crate::{Failure, args::PolicyTest, import::Import};
 
 /// Compiles the policy and the tables of a directory.
 pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
-    // Exit code 1 is for results that differ.
+    // Report a usage error (exit code 2), because exit code 1 means that results differ.
     let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
     Configuration::from_files(&files)
         .map_err(|reports| invalid(dir, reports.iter().map(Problem::of_report)))
@@ -58,6 +58,7 @@ pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode
     if cases.is_empty() {
         return Err(Failure::Usage(format!("{}: expected at least one test", path.display())));
     }
+
     let simulator = Simulator::new(configuration, Arc::new(zone));
     let mut failed = Vec::new();
     for case in &cases {
@@ -66,6 +67,7 @@ pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode
             failed.push(FailedCase { name: &case.name, line: case.line, failures });
         }
     }
+
     let passed = cases.len() - failed.len();
     let report = TestRun { passed, failed: &failed, path: &path };
     crate::print(&report, as_json);

@@ -44,6 +44,9 @@ pub(crate) async fn operate(
         check(&request, selection.dry_run)?;
         let plan = Plan { verb: &verb, standing: selection.standing };
         let filter = request.filter.get_or_insert_default();
+
+        // A confirmed command must not affect mail that the preview did not count, so the filter is
+        // narrowed before and after the preview. A standing rule is meant to match later mail too.
         if !selection.dry_run && selection.standing.is_none() {
             preview::limit_to_present_matches(admin, filter).await;
         }
@@ -130,14 +133,19 @@ fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The text leaves out the messages, because each was printed when it arrived.
+/// The result of an operation. Its text form leaves out the messages, because each was printed when
+/// it arrived.
 #[derive(Serialize)]
 struct OperationReport<'a> {
+    /// The past participle of the verb, such as "held".
     done: &'static str,
     messages: Vec<Item<'a>>,
+    /// The requested message ids that were not found.
     missing: &'a [String],
+    /// The nodes that did not answer.
     silent: &'a [u64],
     missing_partitions: &'a [u32],
+    /// The number of deliveries that were too far along to be stopped.
     under_way: u64,
     #[serde(skip)]
     gaps: &'a Gaps,

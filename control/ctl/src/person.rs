@@ -35,7 +35,7 @@ pub(crate) async fn change(
     Ok(())
 }
 
-/// The node decides which fields there are.
+/// The report about a person. It is untyped JSON, because the node decides which fields there are.
 #[derive(Serialize)]
 struct Person<'a>(&'a Value);
 
@@ -49,6 +49,7 @@ impl fmt::Display for Person<'_> {
 struct Changes {
     dry_run: bool,
     changed: Vec<String>,
+    /// The steps that the operator still has to take.
     remaining: Vec<String>,
 }
 

@@ -32,6 +32,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         print_warnings(configuration).await;
     }
 
+    // Also report the rows that could not be converted, and the faulty entries that still load.
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
     if as_json {
@@ -155,6 +156,7 @@ struct Mistake<'a> {
     help: Option<&'a str>,
 }
 
+/// Converts an error of the configuration for the JSON output.
 fn problem(problem: &Problem) -> Mistake<'_> {
     Mistake {
         file: problem.file.as_deref(),
@@ -165,6 +167,7 @@ fn problem(problem: &Problem) -> Mistake<'_> {
     }
 }
 
+/// Converts an error in a table for the JSON output.
 fn fault(fault: &TableError) -> Mistake<'_> {
     Mistake {
         file: Some(fault.file.as_str()),

@@ -26,6 +26,7 @@ use crate::{
 /// The directory that contains `main.cf`.
 struct Folder {
     path: PathBuf,
+    /// The same path as a string, which [`Directory::path`] has to return by reference.
     text: String,
 }
 
@@ -50,6 +51,8 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
     let path = dir.canonicalize().map_err(|error| unusable(dir, error))?;
     let path = find_configuration(path);
 
+    // The nodes' files are written to `node_files_dir`, and the policy expects to find them in
+    // `node_directory` on each node. `components` removes a trailing slash from the path.
     let absolute_out = std::path::absolute(out).map_err(|error| unwritable(out, &error))?;
     let node_files_dir =
         PathBuf::from(format!("{}.node-files", absolute_out.components().as_path().display()));

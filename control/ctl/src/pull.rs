@@ -20,6 +20,7 @@ use crate::{
     tables::download,
 };
 
+/// A pushed version of the policy and its tables, from the cluster or from a backup.
 struct Version {
     /// A backup does not record the number.
     number: Option<u64>,
@@ -39,6 +40,8 @@ pub(crate) async fn pull(
         Some((file, passphrase_file)) => from_backup(backup::read(file, passphrase_file)?)?,
         None => from_cluster(target, options.version).await?,
     };
+
+    // Check each path, so that no file is written outside the directory.
     let mut contents = BTreeMap::new();
     for pb::BackupFile { path, content, .. } in version.files {
         if !is_path(&path) {
@@ -46,10 +49,12 @@ pub(crate) async fn pull(
         }
         contents.insert(path, content.to_vec());
     }
-    // The directory may get password hashes.
+
+    // The directory is private, because the files may contain password hashes.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(|error| unwritable(dir, &error))?;
     write_directory(dir, &contents)?;
+
     let report = Pulled {
         version: version.number,
         files: contents.into_keys().collect(),

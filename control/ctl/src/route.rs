@@ -1,4 +1,7 @@
 //! `route`: shows how mail for an address would be routed, and what each router decides.
+//!
+//! Routers may replace an address by others, so the addresses form a tree, whose nodes are called
+//! *stops*. The output shows this tree, and then the *targets*, which are the final addresses.
 
 use std::{fmt, process::ExitCode};
 
@@ -67,6 +70,7 @@ pub(crate) async fn route(
     Ok(ExitCode::from(worst))
 }
 
+/// Routes an address in the simulator, and returns the result in the form of a node's reply.
 async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteReply, Failure> {
     if request.tls {
         return Err(Failure::Usage(
@@ -110,6 +114,7 @@ struct Routing<'a> {
     address: &'a str,
     stops: Vec<Stop<'a>>,
     targets: Vec<Target<'a>>,
+    /// Whether the text shows only the routers that have decided.
     #[serde(skip)]
     short: bool,
 }
@@ -167,6 +172,7 @@ impl fmt::Display for Routing<'_> {
 #[derive(Serialize)]
 struct Stop<'a> {
     address: &'a str,
+    /// The index of the stop that has produced this address, or `None` for the root.
     parent: Option<u32>,
     routers: Vec<Router<'a>>,
 }
@@ -175,6 +181,7 @@ impl<'a> Stop<'a> {
     fn new(stop: &'a RouteStop) -> Self {
         Self {
             address: &stop.address,
+            // The reply counts stops from 1, and uses 0 for "no parent".
             parent: stop.parent.checked_sub(1),
             routers: stop.routers.iter().map(Router::new).collect(),
         }
@@ -207,8 +214,11 @@ impl<'a> Router<'a> {
 struct Target<'a> {
     address: &'a str,
     parents: &'a [String],
+    /// The address for bounces, if routing has set one. Otherwise it is empty.
     errors_to: &'a str,
+    /// Whether routing has set the null sender, so that failures cause no bounce.
     discards_errors: bool,
+    /// If this delivery is an additional copy, the router that has made it.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<&'a str>,
     #[serde(flatten)]

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::{Failure, address::Admin, age::millis, non_empty};
 
+/// Adds a rule that applies the queue operation `order` to all matching mail for `duration`.
 pub(crate) async fn add(
     admin: &mut Admin,
     order: OperateRequest,
@@ -54,7 +55,7 @@ pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure
     Ok(())
 }
 
-/// Sheds a percentage of a personality's sessions.
+/// Sheds load by turning away a percentage of a personality's sessions.
 pub(crate) async fn shed(
     admin: &mut Admin,
     personality: String,
@@ -197,6 +198,7 @@ impl<'a> Rule<'a> {
     }
 }
 
+/// Names the action of a rule. The kind of a rule follows from which of its fields are set.
 fn verb(rule: &StandingRule) -> String {
     let verb = match rule.order.as_ref().map(OperateRequest::verb) {
         None if rule.shed.is_some() => "shed",

@@ -20,10 +20,13 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
     if filter.duration.is_zero() || filter.count == Some(0) {
         return Err(Failure::Usage("--for and --count: expected more than 0".to_owned()));
     }
+
+    // Node 0 stands for all nodes.
     let node = match &filter.node {
         Some(given) => status::find_node(&status::ask(admin).await?, given)?,
         None => 0,
     };
+
     let mut left = filter.count;
     let mut pages = admin.trace(request(filter, node)).await?.into_inner();
     loop {
@@ -64,7 +67,7 @@ fn request(filter: Trace, node: u64) -> TraceRequest {
     }
 }
 
-/// Reports on standard error whether a node is being traced.
+/// Reports on standard error whether a node is being traced. An empty page confirms that it is.
 fn print_state(page: &TracePage) {
     if !page.trouble.is_empty() {
         note!("ppswctl: cannot trace node {}: {}", page.node, page.trouble);
@@ -79,6 +82,7 @@ fn print_lost(node: u64, lost: u64, as_json: bool) {
     }
 }
 
+/// The number of lines that a node has dropped because they were not read fast enough.
 #[derive(Serialize)]
 struct Lost {
     node: u64,
@@ -91,7 +95,7 @@ impl fmt::Display for Lost {
     }
 }
 
-/// `14:02:31.123 node-1 in 17 192.0.2.1 <- MAIL FROM:<a@b>`
+/// A traced line, which is shown like `14:02:31.123 node-1 in 17 192.0.2.1 <- MAIL FROM:<a@b>`.
 #[derive(Serialize)]
 struct Line<'a> {
     time: Value,

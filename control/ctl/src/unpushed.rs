@@ -58,6 +58,7 @@ pub(crate) fn sides(a: String, b: String, dir: Option<PathBuf>) -> (String, Side
     match dir {
         Some(dir) => (a, Side::Directory(dir)),
         None if is_directory(&b) => (a, Side::Directory(b.into())),
+        // This is `tables diff DIR`, where `b` has its default value.
         None if is_directory(&a) && b == "active" => {
             ("pushed".to_owned(), Side::Directory(a.into()))
         }

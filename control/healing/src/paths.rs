@@ -3,6 +3,9 @@
 //! A node always makes the attempts that it would make without peers. The address of a peer is only
 //! an additional attempt, for the recipients that the node's own address cannot serve. So an answer
 //! through a peer counts only if the server has accepted the message, or may have.
+//!
+//! The caller drives a [`Search`]. It tries each path that [`Search::next_path`] returns, reports
+//! the outcomes to [`Search::hear`], and finally asks [`Search::choice`] for each recipient.
 
 use std::collections::VecDeque;
 
@@ -21,7 +24,7 @@ pub enum Path {
 /// A failure that another source address might not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
-    /// No server has spoken.
+    /// No server of the destination has answered.
     Unreachable,
     /// The server refuses the source address.
     Blocked,
@@ -99,6 +102,7 @@ impl Search {
         };
         match outcome {
             PathOutcome::Accepted | PathOutcome::Uncertain => recipient.settled_by = Some(node),
+            // This is a deliberate bug, which tests can switch on in a debug build.
             PathOutcome::Declined { obstacle: None, .. } if is_broken(Rule::BorrowedPath) => {
                 recipient.settled_by = Some(node);
             }

@@ -1,5 +1,7 @@
 //! The operator's side of a push. The client sends the hashes of all files, then the blobs that the
 //! node lacks, and then the push itself.
+//!
+//! A *blob* is the content of a file, identified by its SHA-256 hash.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +45,7 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
         let done = Done::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });
     }
+
     let push = pb::PushRequest {
         files: refs,
         expected: offered.generation,
@@ -114,6 +117,8 @@ pub async fn change(
 ) -> Result<Done, Status> {
     let contents = files.iter().filter_map(|(_, content)| content.clone());
     upload(admin, contents.map(|content| (BlobHash::of(&content), content)).collect()).await?;
+
+    // The request names each content by its hash. An empty hash resets the table.
     let files = files.into_iter().map(|(path, content)| pb::ChangedFile {
         path,
         sha256: content.map(|content| BlobHash::of(&content).to_bytes()).unwrap_or_default(),
@@ -131,6 +136,7 @@ pub async fn restore(
     mut backup: pb::BackupContent,
     replace: bool,
 ) -> Result<Done, Status> {
+    // The contents are uploaded as blobs, so the request keeps only their hashes and sizes.
     let mut blobs = BTreeMap::new();
     for file in &mut backup.files {
         let content = std::mem::take(&mut file.content);

@@ -64,8 +64,8 @@ impl Context {
     }
 
     /// Asks all members about the partitions that they lead. Returns the answers, and the
-    /// partitions that nobody has `searched`. It stops waiting once all partitions are covered, so
-    /// a node that is down causes no delay.
+    /// partitions that no answer covers. `searched` returns the partitions that one answer covers.
+    /// The wait ends once all partitions are covered, so a node that is down causes no delay.
     pub(crate) async fn ask_leaders<Q: Question>(
         &self,
         question: &Q,

@@ -3,6 +3,10 @@
 //! A node's *peers* are the other voters of its home partition. They help it by answering DNS
 //! queries, and by *lending* their IP addresses for deliveries. A node that cannot work at all
 //! *stands aside*, which means that it leaves its partitions to them.
+//!
+//! In each round of *checkups*, a node tests its own disk, resolver and scanners, and asks its
+//! peers for their results. It *falls short* if it fails a check that a peer passes, which shows
+//! that the fault is local.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +34,8 @@ const SUBSTITUTES_MAX: usize = 2;
 pub struct Lenders {
     /// Those that can be asked now, the fittest first.
     pub present: Vec<NodeId>,
-    /// Another one is drained or silent, so nobody knows whether a server would accept its address.
+    /// Whether a peer that would lend its address is drained or silent. A server might accept that
+    /// address later.
     pub is_one_away: bool,
 }
 
@@ -53,6 +58,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
+    /// Starts or extends the testing of these scanners, and forgets those whose time is over.
     pub(crate) fn watch_scanners(&mut self, names: Vec<String>, now: Instant) {
         self.scanners.retain(|_, until| now < *until);
         self.scanners.extend(names.into_iter().map(|name| (name, now + SCANNER_WATCHED)));
@@ -69,7 +75,8 @@ impl Condition {
 
     /// Stores the results of a round.
     pub(crate) fn record(&mut self, own: Vec<pb::SelfCheck>, peers: Checkups) {
-        // A doubt stays while a peer is silent, because that may be the peer that has raised it.
+        // A doubt ends when this node's result for the check changes. But it stays while a peer is
+        // silent, because that may be the peer whose result has raised it.
         self.doubts.retain(|check| !self.misses.is_empty() && own.contains(check));
         for check in peers.values().flat_map(|peer| falls_short(&own, &peer.checks)) {
             if check.kind() == FaultKind::Resolver && !self.doubts.contains(check) {
@@ -115,7 +122,8 @@ impl Context {
         condition.peers.get(&node).is_some_and(|peer| peer.stands_aside)
     }
 
-    /// Whether the home node of a partition stands aside, or is about to.
+    /// Whether this node has to stand in for the home node of a partition, because that node stands
+    /// aside or is about to.
     pub(crate) fn stands_in_for(&self, partition: PartitionId) -> bool {
         let condition = self.condition.locked();
         let home = condition.peers.get(&NodeId::from(partition));
@@ -200,6 +208,7 @@ impl Context {
         Lenders { present, is_one_away }
     }
 
+    /// Returns the peers that can help now, those with the fewest failed checks first.
     fn available_peers(&self) -> Vec<NodeId> {
         let state = self.last_state();
         let mut peers = self.peers();

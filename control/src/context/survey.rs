@@ -1,5 +1,9 @@
 //! Probes, by which voters show that they really work. A report is not enough, because a node still
 //! sends one when its disk hangs or its link drops large packets.
+//!
+//! A survey first collects the status report of each member. It then asks those that have answered
+//! to write to their disks, to apply their groups' logs up to given indexes, and to reach their
+//! peers.
 
 use std::{
     collections::BTreeSet,
@@ -58,6 +62,7 @@ impl Context {
         for (&id, &index) in &request.applied {
             let group = self.groups.get(id).filter(|group| !group.has_diverged());
             let applied = group.and_then(|group| group.status().applied_index);
+            // `None` is less than any index, so a missing or diverged replica counts as behind.
             if applied < Some(index) {
                 behind.push(id);
             }
@@ -74,11 +79,14 @@ impl Context {
         };
         let stored = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
         let own = join(stored, timeout(limits::PROBE_TIMEOUT, catch_up));
+
         let begun = self.clock.instant();
         let links = request.peers.iter().map(|peer| async move {
             let round_trip = reach::excessive_round_trip(&self.dialer, *peer);
             (*peer, join(self.link_works(*peer, begun), round_trip).await)
         });
+
+        // The result of `catch_up` is not needed, because the replicas are checked again below.
         let ((stored, _), links) = join(own, join_all(links)).await;
 
         // Damaged replicas count as behind, because older nodes ignore `damaged` in the report.

@@ -177,6 +177,8 @@ impl EventLog {
     }
 }
 
+/// Streams new events, one on each page. The stream owns `permit`, so the watcher counts towards
+/// [`WATCHERS_MAX`] until the stream is dropped.
 fn pages(
     live: broadcast::Receiver<pb::Event>,
     permit: OwnedSemaphorePermit,

@@ -28,6 +28,7 @@ const CERTIFICATE: Advice =
     Advice { next_step: "Renew or replace it.", runbook: "PpswCertificateExpires" };
 
 pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
+    // The grace rule of a push is taken from the status, so skip it among the standing rules.
     let rules = facts.standing.iter().filter(|rule| rule.grace.is_none());
     let rules = facts.status.push_grace.iter().chain(rules);
     let mut problems: Vec<Problem> = rules.filter_map(|rule| of_rule(facts, rule)).collect();
@@ -62,6 +63,7 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
         return Some(PUSH.critical(text));
     }
 
+    // Any other rule is a queue operation (`order`), or else it suspends a destination.
     let stops_all = match &rule.order {
         Some(order) => order.filter.as_ref().is_none_or(|it| *it == pb::QueueFilter::default()),
         None => rule.destination == "*",
@@ -84,7 +86,7 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
         pb::QueueVerb::Drop => "drops",
         _ => "redirects",
     };
-    // The conditions may contain mail addresses.
+    // The rule's filter is left out of the text, because it may contain mail addresses.
     Some(STANDING.warning(format!("operator rule {} {verb} some of it until {until}", rule.id)))
 }
 
@@ -92,12 +94,15 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
 /// contain the names of operators.
 #[must_use]
 pub fn certificate_warnings(status: &pb::StatusReply, now: UnixMs) -> Vec<String> {
+    // Nodes with the same warning share an entry. The entries are sorted by the time of expiry,
+    // for which a problem that exists already has 0.
     let mut found = BTreeMap::<(u64, String), BTreeSet<NodeId>>::new();
     for (node, info) in expiry::public_certificates(status) {
         let Some(text) = expiry::warning(&info, now) else { continue };
         let urgency = if info.problem.is_empty() { info.expires_ms } else { 0 };
         found.entry((urgency, text)).or_default().extend(node);
     }
+
     let mut warnings = Vec::new();
     for ((_, text), nodes) in found {
         let nodes = Vec::from_iter(nodes);

@@ -1,4 +1,8 @@
 //! The usual shares of refusals, bounces and discarded mail at this site, from its hourly counts.
+//!
+//! Two tests compare the present with this baseline. [`Usual`] says how long a series of refusals
+//! can get by chance. [`Excess`] detects an unusual share of *lost* mail, which is mail that was
+//! bounced or discarded.
 
 use std::{collections::BTreeMap, ops::RangeBounds};
 
@@ -7,10 +11,10 @@ use ppsw_proto::control::Outcomes;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Fewer events say nothing about what is usual.
+/// The number of past outcomes that a baseline needs.
 const HISTORY_MIN: u64 = 100;
 
-/// Fewer addresses say nothing about the present.
+/// The number of recently finished addresses that is needed to judge the present.
 const RECENT_MIN: u64 = 20;
 
 /// The share of refusals that is assumed without a history.
@@ -19,6 +23,8 @@ const REFUSED_AT_FIRST: f64 = 0.9;
 /// A series of refusals is not the usual junk if its probability is below this. The value is very
 /// low, because junk comes in bursts.
 const UNLIKELY: f64 = 1e-6;
+
+/// A shorter series of refusals is never unusual.
 const IN_A_ROW_MIN: u64 = 10;
 
 /// A share of lost mail is unusual if it exceeds this, and also the usual one by this factor.
@@ -28,7 +34,7 @@ const LOST_FACTOR: f64 = 3.0;
 /// The limit for that share without a history.
 const LOST_AT_FIRST_MAX: f64 = 0.5;
 
-/// The outcomes of all nodes in each hour since 1970.
+/// The outcomes of all nodes in each hour. The key counts hours since the Unix epoch.
 pub type Hours = BTreeMap<u64, Outcomes>;
 
 /// Adds the counts of `more` to `sum`.
@@ -75,6 +81,9 @@ impl Usual {
     pub(super) fn refusals_in_a_row_max(&self) -> u64 {
         let Outcomes { accepted, refused, .. } = self.0;
         let all = accepted + refused;
+
+        // A series of n refusals has the probability usual^n, so solve usual^n = UNLIKELY for n.
+        // Dividing by `all + 1` keeps the base of the logarithm below 1.
         let usual = if all < HISTORY_MIN { REFUSED_AT_FIRST } else { share(refused, all + 1) };
         (UNLIKELY.log(usual).ceil() as u64).max(IN_A_ROW_MIN)
     }
@@ -89,7 +98,8 @@ pub(super) struct Excess {
 }
 
 impl Excess {
-    /// Looks at this hour, and also at the last one while this one has seen little mail.
+    /// Compares the recent share of the outcomes that `lost` counts with that of all earlier hours.
+    /// "Recent" means this hour, and also the previous one while this one has seen little mail.
     pub(super) fn find(hours: &Hours, now: UnixMs, lost: fn(&Outcomes) -> u64) -> Option<Self> {
         let current = now.0 / HOUR_MS;
         let first = [current, current.saturating_sub(1)]

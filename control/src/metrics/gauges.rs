@@ -40,7 +40,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             update_lags(&context, &mut published);
             update_certificates(&context);
             let asked = Arc::clone(&context);
-            // This decodes messages.
+            // Finding the oldest messages decodes them, which is too slow for an async task.
             if spawn_blocking(move || update_ages(&asked)).await.is_err() {
                 return;
             }
@@ -62,7 +62,7 @@ fn update_soft_bounce(context: &Context) {
 fn update_push_grace(context: &Context) {
     let now = context.now();
     let state = context.last_state();
-    // A new route that works is no reason for an alert.
+    // A grace period counts only if mail is failing. A new route that works needs no alert.
     let failing = state.grace(now).filter(|rule| {
         rule.grace.is_some_and(|grace| grace.refuses) || context.hooks.grace_has_deferred()
     });
@@ -70,6 +70,7 @@ fn update_push_grace(context: &Context) {
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 
+/// Sets the earliest expiry for each kind of certificate, or infinity if none needs replacing.
 fn update_certificates(context: &Context) {
     let all = [context.certificates(), context.shared_certificates()].concat();
     for kind in CERTIFICATES {
@@ -144,6 +145,8 @@ fn bytes_gauge(group: u32, node: NodeId) -> metrics::Gauge {
     gauge!("ppsw_raft_replica_lag_bytes", "group" => group.to_string(), "node" => node.to_string())
 }
 
+/// Sets the age of the oldest queued and the oldest held message of each partition. For a partition
+/// without a leader, it also sets the numbers of these messages.
 fn update_ages(context: &Context) {
     let now = context.now().0;
     for partition in context.spool.partitions() {
@@ -157,6 +160,7 @@ fn update_ages(context: &Context) {
             let is_needed = (leads || is_leaderless) && count > 0;
             let since = if is_needed { oldest(&partition, state) } else { None };
             let age = since.map_or(0, |since| now.saturating_sub(since)) as f64 / 1000.0;
+
             gauge!("ppsw_queue_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
                 .set(if leads { age } else { 0.0 });
             // Without these, mail would vanish from the dashboard just when it is stuck.

@@ -56,7 +56,7 @@ pub(crate) async fn anywhere(
     .await
 }
 
-/// Asks the nodes that have the CA's key, until one answers.
+/// Asks the nodes that have the CA's key, beginning with the cluster's first, until one answers.
 pub(crate) async fn ask<T>(
     context: &Context,
     request: impl Fn(NodeClient<Channel>) -> BoxFuture<'static, Result<Response<T>, Status>>
@@ -105,6 +105,8 @@ pub(crate) fn here(
     Ok(pb::SignReply { certificate, ca_key: identity.ca_key.clone().unwrap_or_default() })
 }
 
+/// Signs a node's certificate, if the request is for the key with which the node has joined, or for
+/// the key with which it has authenticated this call.
 fn sign_node(
     context: &Context,
     authority: &Authority,
@@ -114,7 +116,7 @@ fn sign_node(
 ) -> Result<String, Status> {
     let key_hash =
         pki::request_key_hash(csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    // The first node was never admitted. It renews its certificate with the key that it has.
+    // The first node has never joined, so only its present certificate can vouch for its key.
     let renews = caller.is_some_and(|caller| caller.node == node && caller.key_hash == key_hash);
 
     // Either state may be the newer one: the context lags a moment behind the replica, but the

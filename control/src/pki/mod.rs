@@ -51,7 +51,7 @@ const RENEWAL_PART: i64 = 3;
 /// Last line of a certificate in a PEM file.
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
-/// `serialNumber` of X.520.
+/// The object identifier of the attribute `serialNumber` in X.520.
 const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
 
 /// The year 9000. Later times do not fit into a certificate.
@@ -354,7 +354,7 @@ pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
 }
 
 /// Whether a node has to renew its certificate, because it ends soon, because it was made while the
-/// clock was wrong, or because another CA signs now.
+/// clock was wrong, or because it is not from `ca`, the name of the CA that signs now.
 ///
 /// # Errors
 /// If the certificate is malformed.
@@ -483,15 +483,18 @@ fn ca_params(cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
     params
 }
 
+/// Returns the parameters from which all certificates start: subject, key usage and validity.
 fn params(role: &str, cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, role);
     subject.push(DnType::OrganizationalUnitName, cluster);
     subject.push(DnType::CommonName, name);
+
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+
     let backdate = u64::try_from(CERTIFICATE_BACKDATE.as_millis()).unwrap_or(0);
     let (year, month, day) = date(UnixMs(now.0.saturating_sub(backdate)), 0);
     params.not_before = rcgen::date_time_ymd(year, month, day);

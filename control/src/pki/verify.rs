@@ -1,5 +1,9 @@
 //! The certificate verifier for clients that do not know which node they will reach: operators and
 //! joining machines.
+//!
+//! The name that the client has dialled is ignored. Instead, the verifier derives the expected DNS
+//! name from the certificate's subject, and runs the usual WebPKI checks with that name against the
+//! cluster's CA.
 
 use std::sync::Arc;
 

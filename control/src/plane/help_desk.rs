@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl Plane {
-    /// Returns the commands of the role `operator`, for somebody whom the caller has admitted.
+    /// Returns a handle that runs the commands of the role `operator` in the name of `name`. The
+    /// caller must have authorised that person.
     #[must_use]
     pub fn operator(&self, name: String) -> Operator {
         Operator { context: Arc::clone(&self.context), name }
@@ -36,6 +37,7 @@ impl Plane {
         search::everywhere(&self.context, query).await.map_err(refused)
     }
 
+    /// Fails unless all nodes are new enough for [`ACCOUNTS_LEVEL`].
     fn require_accounts(&self) -> Result<(), PlaneError> {
         let supported = self.context.last_state().require_level(ACCOUNTS_LEVEL);
         supported.map_err(|why| PlaneError::Refused(why.to_string()))
@@ -52,7 +54,7 @@ impl Plane {
     /// Applies a verb to a message or one of its recipients. Returns false if that is not queued.
     ///
     /// # Errors
-    /// Why nothing has changed, or that this is not known.
+    /// The operation was refused, or its outcome is unknown. The text says which.
     pub async fn operate(
         &self,
         id: String,

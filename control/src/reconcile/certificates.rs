@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
         }
         last_error = error;
 
-        // The senders live in `context`, so these only report changes.
+        // The senders live in `context`, so neither channel can close while this task runs.
         tokio::select! {
             () = stop.cancelled() => return,
             _ = changes.changed() => {}
@@ -52,6 +52,9 @@ async fn update(context: &Context) -> Result<(), PlaneError> {
     let state = context.state();
     let before = context.identity();
     let mut identity = Identity::clone(&before);
+
+    // `authorities` is empty until the first CA is replaced. After that, trust the CAs in it. A
+    // node that can sign also switches to the key of the newest one.
     let newest = state.authorities.last();
     if let Some(newest) = newest {
         identity.ca = trusted(&state);
@@ -79,6 +82,7 @@ async fn update(context: &Context) -> Result<(), PlaneError> {
         tracing::info!("certificates of this node updated");
     }
 
+    // Tell the control group that this node now has a certificate from the newest CA.
     if let Some(newest) = newest
         && !state.adopted.contains(&context.node)
         && state.members.contains_key(&context.node)
@@ -120,7 +124,7 @@ fn trusted(state: &State) -> String {
     }
 }
 
-/// Returns the name of the CA whose key this node has.
+/// Returns the name of the CA whose key this node has, or an empty string if it has no such key.
 fn signs_for(identity: &Identity) -> Result<String, pki::PkiError> {
     identity.authority()?.map_or(Ok(String::new()), |ca| pki::ca_name(ca.certificate()))
 }

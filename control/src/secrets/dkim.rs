@@ -1,4 +1,7 @@
 //! Creates and reads the private keys that sign mail (DKIM, RFC 6376), and signs with them.
+//!
+//! AWS-LC generates keys and signs. The `rsa` crate converts RSA keys between encodings, and signs
+//! with imported keys that are too short for AWS-LC.
 
 use std::{fmt, ops::Range};
 
@@ -175,6 +178,7 @@ pub(crate) fn import(pem: &str) -> Result<NewKey, KeyError> {
     }
 }
 
+/// Encodes an RSA key and its DNS record, and checks that nodes can sign with the key.
 fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, KeyError> {
     let private = key.to_pkcs8_der().map_err(KeyError::rsa_encoding)?;
     let public = key.to_public_key().to_public_key_der().map_err(KeyError::rsa_encoding)?;
@@ -220,7 +224,7 @@ fn is_short(key: &rsa::PrivateKey) -> bool {
     SHORT_RSA_BITS.contains(&key.n().bit_width())
 }
 
-/// Keys from OpenSSL lack the public half, so it cannot be compared.
+/// Reads an Ed25519 key in PKCS #8. The public half is optional, because OpenSSL leaves it out.
 fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, KeyError> {
     Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(KeyError::InvalidEd25519)
 }
@@ -242,6 +246,7 @@ pub fn zone_text(text: &str) -> String {
     strings.join(" ")
 }
 
+/// Quotes one string of a zone file. Special bytes are escaped as `\DDD`, in decimal.
 fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from('"');
     for &byte in bytes {

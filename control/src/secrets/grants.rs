@@ -1,4 +1,11 @@
 //! Gives a node the newest refresh token of an OAuth grant, and stores its successor for all nodes.
+//!
+//! A provider may replace a refresh token whenever it is used, so only one node may use it at a
+//! time. That node *claims* the grant in the control group, asks the provider, and *releases* the
+//! grant together with the new token. A claim that is not released lapses after `CLAIM_MS`.
+//!
+//! Tokens are stored encrypted. So `open` and `close`, which submit the claim and the release,
+//! run on a node with the CA's key. Other nodes call them over gRPC.
 
 use std::{sync::Arc, time::Duration};
 
@@ -55,9 +62,11 @@ impl Grants {
         if context.state().require_level(GRANT_LEVEL).is_err() {
             return Ok(RefreshToken::default());
         }
+
         let request = pb::OpenGrantRequest { id: id.to_owned(), node: context.node };
         let mut pause = PAUSE_MIN;
         let mut waited = Duration::ZERO;
+        // This waits long enough for the claim of a stopped node to lapse.
         while waited < Duration::from_millis(CLAIM_MS) + 2 * PAUSE_MAX {
             let opened = if context.identity().ca_key.is_some() {
                 open(context, request.clone()).await

@@ -1,4 +1,7 @@
-//! Credentials of operators and the CA, for administrators.
+//! Handles the requests of administrators to create and revoke credentials, and to replace the CA.
+//!
+//! A *credential* is an operator's client certificate, with a name and a role. Replacing the CA
+//! takes two steps: [`rotate_ca`] adds a new one, and [`retire_ca`] ends the trust in the old one.
 
 use std::time::Duration;
 
@@ -47,7 +50,9 @@ pub(super) async fn create(
     Ok(pb::CreateCredentialReply { credential: Some(credential), certificate, ca })
 }
 
-/// Returns a certificate and its description. Just after `ca rotate`, a node still signs with the
+/// Has a request signed, and returns the certificate and its description.
+///
+/// Retries until the issuer is the newest CA. Just after `ca rotate`, a node still signs with the
 /// old CA, and `ca retire` would lock out the owner of such a credential.
 async fn sign_with_newest_ca(
     context: &Context,
@@ -98,6 +103,8 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
         )));
     };
 
+    // The new CA's key is encrypted in the vault, where nodes with the old CA's key can read it.
+    // The vault's key is encrypted with the new CA's key, so that secrets outlive the old CA.
     let next = current.successor(context.now()).map_err(internal)?;
     let vault = context.vault().map_err(Status::failed_precondition)?;
     let sealed_key =

@@ -116,6 +116,8 @@ pub(crate) async fn apply(
         searched.extend(page.searched);
     }
 
+    // No node has found the message. That proves its absence only if every partition was searched.
+    // Older nodes do not report what they have searched, so there it is enough that all answered.
     let state = context.last_state();
     if state.settings.feature_level >= DERIVE_LEVEL {
         // During an election or a handover, all nodes may answer without searching some partition.

@@ -1,5 +1,9 @@
 //! The gRPC service for joining machines. It is the only one without a client certificate, so it
 //! accepts only small requests and checks the token first.
+//!
+//! A machine sends the secret of a join token and a certificate signing request (CSR). The control
+//! group admits the machine and assigns its node number. A node with the CA's key then signs the
+//! certificate for that number.
 
 use std::sync::Arc;
 
@@ -44,7 +48,7 @@ impl Join for Service {
                 "this node does not know the state of the cluster yet",
             ));
         }
-        // The control group decides. This check only keeps strangers away from it.
+        // The control group checks the token again. This check keeps strangers out of its log.
         if !knows_token(context, &state, &token_hash, now_ms).await {
             metrics::counter!("ppsw_control_refused_joins_total").increment(1);
             return Err(Status::permission_denied(
@@ -119,7 +123,8 @@ pub(crate) async fn readmit(
     Ok(reply)
 }
 
-/// Completes the answer to an admitted machine.
+/// Has the certificate of a new member signed, and builds the reply. `admitted` is the control
+/// group's encoded answer, which contains the node number.
 async fn enrolled(
     context: &Context,
     admitted: Bytes,

@@ -100,7 +100,8 @@ pub(crate) fn run(
     }
 }
 
-/// Begins TLS with the certificates of the moment. Slow handshakes do not delay others.
+/// Runs a TLS handshake on each connection, with the current certificates. Handshakes run
+/// concurrently, so slow ones do not delay others. Those that fail or time out are dropped.
 fn encrypt(
     connections: impl Stream<Item = io::Result<TcpStream>>,
     tls: Receiver<Arc<ServerConfig>>,
@@ -131,6 +132,7 @@ fn accept(
     stream::unfold(listener, |mut listener| async move {
         let mut accepted = listener.next().await?;
         if accepted.as_ref().is_err_and(|error| !concerns_one_connection(error)) {
+            // The process may be out of file descriptors, so the second try may use the reserve.
             let next = poll_fn(|context| {
                 descriptors::open_for_nodes(|| listener.poll_next_unpin(context))
             });
@@ -152,6 +154,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }
 
+/// Combines all services behind the access check.
 fn routes(context: &Arc<Context>, guard: Arc<Guard>) -> Routes {
     let limit = limits::MESSAGE_BYTES_MAX;
     let nodes = NodeServer::new(node::Service(Arc::clone(context)))

@@ -1,4 +1,8 @@
 //! Applies verbs such as hold and bounce to queued messages, on the leader of each partition.
+//!
+//! The node that receives the request runs [`everywhere`], which passes it to each node in turn.
+//! Each runs [`here`], and streams back pages with one result per message. Its final page lists
+//! the partitions that it has searched, so that the caller can tell whether any were missed.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -52,6 +56,7 @@ pub(super) fn everywhere(
     stream::iter(parts).flatten().boxed()
 }
 
+/// Applies the request on one node, which may be this one. A failure reports the node as silent.
 fn on_node(
     context: Arc<Context>,
     node: NodeId,
@@ -145,10 +150,12 @@ async fn apply(context: Arc<Context>, target: Target, wanted: Arc<QueueAction>) 
         None => context.hooks.operate(partition, message.id, &recipients, &wanted).await,
     };
 
+    // A verb that is meant to stop delivery cannot stop transactions that await the server's reply.
     let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
     let mut under_way = 0;
     if stops {
-        // At least one transaction of a former leader is under way if an address is parked.
+        // An address is parked while a former leader awaits such a reply. Several addresses may
+        // share a transaction, so together they count as one.
         let parked = message.parked(&recipients, context.now()).take(1).count();
         under_way = context.hooks.unanswered(Some(key)).len().max(parked);
     }

@@ -116,12 +116,14 @@ impl Operator {
         Destinations::new(asking.await, DestinationAction::Show)
     }
 
+    /// Returns the destinations to which the nodes have slowed down their deliveries.
     pub async fn slowed(&self) -> Vec<Slowed> {
         let state = self.context.last_state();
         let reports = self.context.reports(&state).await;
         Slowed::all(&overview::status(&state, &reports, &overview::Probes::new()))
     }
 
+    /// Returns the standing rules that suspend deliveries to a destination.
     #[must_use]
     pub fn suspensions(&self) -> Vec<pb::StandingRule> {
         let mut rules = self.context.standing_rules();
@@ -169,6 +171,7 @@ impl Operator {
     }
 }
 
+/// Converts the gRPC status of a command into an error for the console.
 fn explain(status: Status) -> HookError {
     let text = status.message().to_owned();
     match status.code() {

@@ -1,4 +1,7 @@
 //! Lists held spam by its recipients. An index keeps the cost independent of other people's mail.
+//!
+//! Each partition indexes its held spam by [`quarantine_key`]. That is normally the main address of
+//! the person who owns the recipient's address. It is empty for recipients without an owner.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -80,8 +83,12 @@ pub(crate) async fn in_replicas(
     (reply, is_complete)
 }
 
+/// Answers a request from these partitions. It can ask for messages (by `id` or by `addresses`),
+/// and for the addresses that have held spam (by `prefixes`, or page by page with `after`).
 async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb::QuarantineReply {
     let mut reply = pb::QuarantineReply::default();
+
+    // Find the requested messages. Hits in the index are only collected here, and read below.
     let id: Option<MessageId> = request.id.as_ref().and_then(|id| id.parse().ok());
     let mut found = Vec::new();
     for partition in partitions {
@@ -96,6 +103,7 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
         }
     }
 
+    // List the requested addresses.
     for prefix in &request.prefixes {
         for partition in partitions {
             let room = LISTED_MAX - reply.addresses.len();

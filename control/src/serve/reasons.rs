@@ -14,6 +14,9 @@ const COUNTED_MAX: usize = 4;
 const HIDDEN: &str = "***";
 
 /// Finds the most frequent error in bounded memory (the algorithm "Space-Saving").
+///
+/// It holds a few errors with their counts. When it is full, a new error replaces the rarest one
+/// and inherits its count, so counts can be too high.
 #[derive(Debug, Default)]
 pub(super) struct Errors(Vec<(String, u64)>);
 
@@ -60,7 +63,9 @@ pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) ->
 /// Hides mail addresses, single words in angle brackets, and the local part of the recipient.
 pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
     let local_part = bare(AddrSpec::new(recipient).local());
-    // A quoted local part may contain spaces.
+
+    // Split the text into words, each with the separator that ends it. A quoted local part may
+    // contain spaces, so quoted text stays in one piece if there is such an address.
     let has_quoted = text.contains("\"@");
     let mut in_quotes = false;
     let chunks = text.split_inclusive(|c: char| {

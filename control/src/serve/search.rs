@@ -35,6 +35,7 @@ struct Matches {
     arrived: BTreeSet<String>,
     /// The ids of messages with a matching recipient.
     addressed: BTreeSet<String>,
+    /// Whether a node has more matches than it has reported.
     more: bool,
     problems: BTreeSet<String>,
     silent: BTreeSet<NodeId>,
@@ -52,6 +53,7 @@ pub(crate) async fn everywhere(
     let others = context.dialer.known().into_iter().filter(|node| *node != context.node);
     let mut clients: Clients = others.map(|node| (node, context.dialer.transfer(node))).collect();
 
+    // First round: ask the logs for the ids of matching messages.
     let state = context.state();
     let both = query.recipient.is_some() && is_about_arrival(&query);
     let limit = if both { CANDIDATES_MAX } else { query.limit };
@@ -60,7 +62,8 @@ pub(crate) async fn everywhere(
     found.add_all(ask(context, &clients, &logs)?).await;
     clients.retain(|node, _| !found.silent.contains(node));
 
-    // The log of a removed node is gone.
+    // Ask the message histories too if a log is missing, because its node is silent or was removed
+    // since the searched period began. They know only about mail that was accepted.
     let mut removed = state.removed.values();
     let history = !query.not_accepted
         && (!found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms));
@@ -76,6 +79,8 @@ pub(crate) async fn everywhere(
         found.add_all(ask(context, &clients, &histories)?).await;
     }
 
+    // Report a silent node only if the histories cannot replace its log: they may not reach back
+    // far enough, or not cover its partitions.
     let answered: BTreeSet<NodeId> = clients.keys().copied().chain([context.node]).collect();
     let is_old = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
     let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
@@ -88,6 +93,7 @@ pub(crate) async fn everywhere(
         ..pb::MailLogPage::default()
     };
 
+    // Second round: fetch the lines of the chosen messages.
     let lines = if ids.is_empty() {
         stream::empty().boxed()
     } else {

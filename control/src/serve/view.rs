@@ -169,7 +169,8 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
     (view, cost)
 }
 
-/// The name of a slowed destination can contain a sender, and its reply a recipient.
+/// Hides the mail addresses in a status. The name of a slowed destination can contain a sender, and
+/// its reply a recipient.
 fn hide_addresses(status: &mut pb::StatusReply) {
     let reports = status.nodes.iter_mut().filter_map(|node| node.report.as_mut());
     for slowed in reports.flat_map(|report| &mut report.slowed) {

@@ -42,6 +42,7 @@ use crate::{
 /// The call by which a node asks for an entry.
 const READ: &str = "/ppsw.raft.v1.Raft/Read";
 
+/// The call behind `ppswctl status`.
 const STATUS: &str = "/ppsw.control.v1.Admin/Status";
 
 /// The parts of the gRPC server that exist before the groups run.
@@ -146,7 +147,8 @@ impl Waiting {
     }
 }
 
-/// Refuses most calls as unavailable. If they were unknown, the node would seem to be an old one.
+/// Middleware that lets [`READ`] through, and forwards an operator's [`STATUS`] to a running node.
+/// Other calls fail as "unavailable", because "unimplemented" would suggest an old release.
 async fn answer(Shared(waiting): Shared<Waiting>, request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Peer>() else { return starting() };
     // Only requests of operators are forwarded. This node may not know that a calling node was

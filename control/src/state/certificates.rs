@@ -36,6 +36,8 @@ pub fn names(certificate: &pb::ServerCertificate) -> impl Iterator<Item = &Strin
 #[must_use]
 pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
     let acme = certificate.acme.as_ref()?;
+    // The active certificate counts only if it was issued for the present ACME settings. Without
+    // any certificate, an order is due at once.
     let active = certificate.active.as_ref().filter(|_| acme.issued);
     let newest = certificate.next.as_ref().or(active);
     let mut due = newest.map_or(0, |newest| renewal_ms(acme, newest));
@@ -131,6 +133,8 @@ impl State {
             return refusal.into();
         }
 
+        // This is a compare-and-swap on `serial`, which is the revision at which the certificate
+        // was last stored, or 0 if there is none.
         let present = self.certificates.get(&name);
         let serial = present.map_or(0, |present| present.serial);
         let new =
@@ -155,6 +159,7 @@ impl State {
         Reply::Done
     }
 
+    /// Checks the limits on size and number, and that no other certificate has one of the names.
     fn check_certificate(&self, new: &pb::ServerCertificate) -> Result<(), Refusal> {
         check_text("a name", &new.name)?;
         let bytes = new.encoded_len();

@@ -1,7 +1,14 @@
 //! Credentials of operators, and replacements of the CA.
 //!
+//! A *credential* is an operator's client certificate. Several can have the same name, so they are
+//! keyed by name and time of creation. In `expires_ms` and `revoked_ms`, 0 means "not set".
+//!
 //! A revocation consists of a name and a time, and refuses all certificates of this name that were
 //! made until then. So it also ends certificates that the control group has never seen.
+//!
+//! The CA is replaced in three steps: a new one is added, each node *adopts* it by getting a new
+//! certificate, and the old one is *retired*. `State::authorities` is empty before the first
+//! replacement, `[old, new]` during a replacement, and `[new]` after it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,6 +67,8 @@ impl State {
     /// Returns all credentials with their states.
     #[must_use]
     pub fn list_credentials(&self, now_ms: u64) -> Vec<pb::Credential> {
+        // The initial credentials may not be recorded yet. Placeholders stand in for them while the
+        // original CA is trusted, which is the only CA without a `link` to a predecessor.
         let original = self.authorities.first().filter(|ca| ca.link.is_empty());
         let made_by_init = INITIAL_CREDENTIALS.iter().filter(|(name, _)| {
             let known = self.credentials.keys().any(|(known, _)| known == name);
@@ -179,18 +188,21 @@ impl State {
         });
     }
 
+    /// Revokes all credentials of a name. `force` allows an unknown name, and the last admin.
     pub(super) fn revoke_credential(
         &mut self,
         revoke: &pb::RevokeCredential,
     ) -> Result<(), Refusal> {
         let pb::RevokeCredential { name, by, at_ms, force } = revoke;
         check_text("name", by)?;
+
         let mut revoked = self.list_credentials(*at_ms);
         revoked.retain(|known| known.name == *name);
         if revoked.is_empty() && !force {
             return Err(Refusal::UnknownCredential(name.clone()));
         }
         if revoked.is_empty() {
+            // The name is unknown, so a placeholder has to carry the revocation.
             check_text("name", name)?;
             if self.credentials.len() >= CREDENTIALS_MAX {
                 return Err(Refusal::NoRoomForRevocation { max: CREDENTIALS_MAX });
@@ -276,6 +288,7 @@ impl State {
             return Err(Refusal::CaNotAdopted { nodes: missing.join(", ") });
         }
 
+        // Find the names that have a valid credential from the old CA, but none from the new one.
         let (of_new, of_old): (Vec<_>, Vec<_>) = self
             .list_credentials(retire.at_ms)
             .into_iter()
@@ -289,7 +302,7 @@ impl State {
             return Err(Refusal::CredentialsNeedOldCa { names: ending.join(", ") });
         }
 
-        // Every node has the new CA's key, or none on purpose.
+        // Every node that should have the new CA's key has it, so the encrypted copy can go.
         let new = pb::Authority { sealed_key: Default::default(), ..new.clone() };
         self.authorities = Arc::new(vec![new]);
         Ok(())

@@ -2,6 +2,7 @@
 //!
 //! A key waits until the DNS has its record. Then it signs, and the key that signed before is
 //! retired. That one stays in the list while mail with its signature may still be on the way.
+//! A key's `signing_ms` and `retired_ms` are the times of these two steps, or 0 until they happen.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -5,6 +5,9 @@
 //!
 //! The *listing* is a blob that names the current file of each changed table. A command that
 //! replaces files carries a `Relist`, which swaps the listing for a new one.
+//!
+//! Concurrency control is optimistic. Edits are numbered consecutively, and each command states in
+//! `seen` the newest edit that its author knew. It fails if a later edit conflicts with it.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -127,6 +130,7 @@ impl State {
     pub(super) fn edit_tables(&mut self, command: pb::EditTables) -> Reply {
         let mut edit = command.edit.unwrap_or_default();
         if let Some(done) = self.journal.since(command.seen).find(|done| done.id == edit.id) {
+            // The command was repeated after a lost answer.
             return value_reply(&pb::Edited { number: done.number });
         }
         if let Err(refusal) = self.require_level(JOURNAL_LEVEL) {
@@ -136,6 +140,8 @@ impl State {
             return refusal.into();
         }
 
+        // Folded edits can no longer be compared, so any that the author has not seen count as a
+        // conflict.
         let is_overtaken = command.generation != self.versions.generation
             || command.seen < self.journal.folded
             || edit.tables.iter().any(|table| self.journal.conflicts(command.seen, table));
@@ -183,6 +189,7 @@ impl State {
         let listing = self.versions.listing;
         let journal = &self.journal;
         let is_current = match relist {
+            // A command without a listing is valid only until listings or edits have been used.
             None => listing.is_none() && journal.last == 0,
             Some(relist) => {
                 self.require_level(JOURNAL_LEVEL)?;

@@ -155,7 +155,8 @@ fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Statu
 }
 
 fn has_no_conditions(filter: &pb::QueueFilter) -> bool {
-    // Every message is older than 0 ms.
+    // Two fields do not count as conditions: an age of 0 ms, which every message exceeds, and
+    // `received_until_ms`, which only excludes mail that arrived after the operator saw the count.
     let older_than_ms = filter.older_than_ms.filter(|ms| *ms > 0);
     let conditions = pb::QueueFilter { older_than_ms, received_until_ms: None, ..filter.clone() };
     conditions == pb::QueueFilter::default()

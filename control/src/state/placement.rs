@@ -1,4 +1,8 @@
 //! Placement of partitions on nodes, and the next safe step towards it.
+//!
+//! The layout determines the *wanted* voters of each partition, and [`misplaced`] finds where the
+//! recorded placement differs. The leader of each Raft group then adds or removes one voter at a
+//! time, as [`next_step`] says. A partition has the same number as its *home* node.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -56,6 +60,7 @@ pub fn next_step(
     up: &BTreeSet<NodeId>,
     round: usize,
 ) -> Option<Step> {
+    // Step 1: remove a dead voter.
     let surplus: Vec<NodeId> =
         current.iter().copied().filter(|node| !wanted.contains(node) && *node != leader).collect();
     for &node in &surplus {
@@ -65,14 +70,15 @@ pub fn next_step(
         }
     }
 
+    // Step 2: add a voter that answers.
     let missing = wanted.iter().copied().filter(|node| !current.contains(node));
     let (answering, absent): (Vec<NodeId>, Vec<NodeId>) = missing.partition(|n| up.contains(n));
     if !answering.is_empty() {
         return answering.get(round % answering.len()).copied().map(Step::Add);
     }
 
-    // While a wanted voter is down, the old replica is kept in its place. But a node that is being
-    // removed does not wait for one that is away.
+    // Step 3: remove an unwanted voter. While a wanted voter is down, the old replica is kept in
+    // its place. But a node that is being removed does not wait for one that is marked as away.
     let are_away = absent.iter().all(|node| state.away.contains_key(node));
     for node in surplus {
         let may_go = absent.is_empty() || (are_away && state.is_leaving(node));
@@ -83,6 +89,7 @@ pub fn next_step(
         }
     }
 
+    // Step 4: add a voter that is down. Groups of 2n and of 2n + 1 voters both need n + 1 votes.
     let has_room = current.len() < wanted.len() && current.len().is_multiple_of(2);
     if has_room { absent.first().copied().map(Step::AddAbsent) } else { None }
 }
@@ -90,6 +97,8 @@ pub fn next_step(
 /// Returns the voters with which an interrupted change should end. These are the wanted ones if
 /// possible, or else the new ones, and they must include the leader. Returns `None` if the old or
 /// the new voters have no majority, so that the change cannot be committed now.
+///
+/// `joint` holds the sets of voters in Raft's joint consensus: first the old one, then the new one.
 #[must_use]
 pub fn end_of_change<'a>(
     joint: &'a [Vec<NodeId>],
@@ -118,6 +127,7 @@ pub fn has_majority(voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
 }
 
 /// Returns the voters to which an unwanted leader can hand over, the most up-to-date first.
+/// `matched` gives the index of the last log entry that a node is known to have.
 #[must_use]
 pub fn successors(
     wanted: &[NodeId],

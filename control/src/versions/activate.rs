@@ -74,6 +74,7 @@ pub(super) async fn submit(
     let value = match context.command(change).await {
         Ok(value) => value,
         Err(CommandError::Refused(why)) => {
+            // If the state has moved on, the refusal may only mean that the command was outdated.
             if has_changed_since(context, state).await {
                 return Ok(None);
             }
@@ -134,9 +135,11 @@ pub(super) async fn prepare_here(
 /// Refuses a configuration that some member is too old for. That member may be down, and so cannot
 /// be relied on to refuse it.
 async fn check_level(context: &Context, compiled: &Arc<dyn Compiled>) -> Result<(), VersionError> {
+    // If all members support this release's level, they support whatever it can compile.
     if context.state().require_level(FEATURE_LEVEL).is_ok() {
         return Ok(());
     }
+
     let compiled = Arc::clone(compiled);
     let level = files::blocking(move || compiled.feature_level()).await?;
     // A new cluster needs a moment to learn what its members support.

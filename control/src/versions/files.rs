@@ -1,5 +1,8 @@
 //! Reads the active files. They have three layers: the pushed version, the tables that have been
 //! replaced since, and the edits of the journal on top.
+//!
+//! Files are stored as *blobs*, which are named by their hashes. The *manifest* maps paths to blobs
+//! for the first layer, and the *listing* does so for the second.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,6 +48,7 @@ impl ActiveFiles {
         let (manifest, _) = prepare::manifest(context, manifest_hash, None).await?;
         let listing = match versions.listing {
             Some(hash) => listing(context, hash).await?,
+            // Until there is a listing, the state itself names the replaced tables.
             None => Arc::new(Listing(versions.changes.clone())),
         };
         Ok(Self { state, manifest_hash, manifest, listing })
@@ -59,7 +63,8 @@ impl ActiveFiles {
         FileSet { manifest: self.manifest_hash, changes: listing.hashes() }
     }
 
-    /// Returns the file to which the edits of a table apply.
+    /// Returns the file to which the edits of a table apply. Unless the listing has the table, its
+    /// first edit pins that file, so that a later push does not replace it.
     pub(crate) fn base(&self, path: &str) -> Option<BlobHash> {
         self.listing.get(path).or_else(|| match self.state.journal.of(path).next() {
             Some(first) => BlobHash::from_bytes(&first.base),
@@ -157,6 +162,7 @@ impl ActiveFiles {
     }
 }
 
+/// Returns the listing with this hash, from the cache or else from its blob.
 async fn listing(context: &Arc<Context>, hash: BlobHash) -> Result<Arc<Listing>, VersionError> {
     if let Some(known) = context.store.listings.get(&hash) {
         return Ok(known);

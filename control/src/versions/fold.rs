@@ -53,13 +53,15 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 fn is_due(state: &State, now_ms: u64) -> bool {
     let oldest = state.journal.since(0).next().and_then(|edit| edit.credit.as_ref());
-    // Changed tables of older versions move from the state into a listing.
+    // Older releases kept the list of changed tables in the state. A fold moves it into a listing.
     let is_unlisted = !state.versions.changes.is_empty();
     let is_large = state.journal.bytes() >= FOLD_BYTES;
     let is_old = oldest.is_some_and(|credit| credit.at_ms.abs_diff(now_ms) >= FOLD_AGE_MS);
     state.require_level(JOURNAL_LEVEL).is_ok() && (is_unlisted || is_large || is_old)
 }
 
+/// Writes a new file for each edited table and a listing that names them, distributes these blobs,
+/// and submits the command that switches to them.
 async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionError> {
     let files = ActiveFiles::of(context, state).await?;
     let mut listing = Listing::clone(&files.listing);
@@ -68,6 +70,9 @@ async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionEr
     for (path, credit) in files.edited() {
         let content = files.read(context, path).await?.unwrap_or_default();
         let content = edit::trimmed(context, path, content).await?;
+
+        // Compiling validates the table and counts its entries. The history of a domain or list is
+        // not used for mail, so it is not compiled.
         let mut entries = 0;
         if !is_history(path) {
             let running = edit::running(context)?;
@@ -81,6 +86,7 @@ async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionEr
                 Err(error) => return Err(error),
             }
         }
+
         let table = files.describe(path, &content, entries, credit);
         hashes.extend(BlobHash::from_bytes(&table.sha256));
         listing.0.insert(path.to_owned(), table);

@@ -1,5 +1,8 @@
 //! Asks the members what a prepared version would do to their mail. The answer may start a grace
 //! period, but never keeps the version from becoming active.
+//!
+//! Each member tries the version on two samples: its queued mail, and the mail that it has recently
+//! delivered. Whatever could not be checked, such as a silent node, is reported as a *gap*.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough refused recipients to recognise a mistake by.
 const EXAMPLES_MAX: usize = 3;
 
-/// Adds up the findings of all members, and names those that have none.
+/// Adds up the findings of all members, and lists the nodes and partitions that were not checked.
 pub(super) async fn everywhere(
     context: &Arc<Context>,
     state: &State,
@@ -103,7 +106,7 @@ fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
     sum.unrepaired += part.unrepaired;
 }
 
-/// Merges the addresses of one node. If any node reports none, the sum is unknown as well.
+/// Merges the addresses of one node. `None` means unknown, and makes the sum unknown as well.
 fn add_addresses(sum: &mut Option<pb::ImpactAddresses>, part: Option<pb::ImpactAddresses>) {
     *sum = sum.take().zip(part).map(|(sum, part)| pb::ImpactAddresses {
         checked: unite(sum.checked, part.checked),

@@ -1,6 +1,9 @@
 //! Records which users a change of tables adds and removes, before the change becomes active.
 //!
 //! The records keep mail and rights of a former user from passing to a new user of the same name.
+//!
+//! They are themselves lines in tables. Comparing the running configuration with the next one
+//! yields an [`Entry`] for each line to set or remove, and [`store`] submits them as one edit.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -45,7 +48,8 @@ pub(crate) async fn change(
 }
 
 /// Records the users that `compiled` adds and removes, before it is activated. The edits of the
-/// journal count for all tables but the `replaced` ones.
+/// journal count for all tables but the `replaced` ones. A push or a rollback, which may affect any
+/// table, leaves `replaced` empty.
 pub(super) async fn before_files(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -95,6 +99,7 @@ fn store(
 ) -> BoxFuture<'_, Result<(), VersionError>> {
     Box::pin(async move {
         for _ in 0..TRIES {
+            // The plan reads the running configuration, so that must include all edits so far.
             let state = activate::up_to_date_state(context).await?;
             edit::until_used(context, state.journal.last).await;
             let running = edit::running(context)?;
@@ -128,6 +133,7 @@ async fn table_edits(
     files: &ActiveFiles,
     entries: Vec<Entry>,
 ) -> Result<Vec<pb::TableEdit>, VersionError> {
+    // Group the values by table and key. `None` removes the line.
     let mut tables: BTreeMap<String, BTreeMap<String, Option<String>>> = BTreeMap::new();
     for Entry { table, key, value } in entries {
         tables.entry(table).or_default().insert(key, value);
@@ -137,6 +143,7 @@ async fn table_edits(
     for (path, values) in tables {
         let content = files.read(context, &path).await?.unwrap_or_default();
         let text = String::from_utf8_lossy(&content);
+        // The present lines by their keys, which end at the first colon or space.
         let old: HashMap<&str, &str> =
             text.lines().filter_map(|line| Some((line.split([':', ' ']).next()?, line))).collect();
         let lines = values.iter().map(|(key, value)| pb::LineEdit {

@@ -1,6 +1,11 @@
 //! Encrypts backups with a passphrase in the format of age (c2sp.org/age), so that they can be
 //! opened without ppswitch.
 //!
+//! Each file has a random *file key*. The text header holds that key, encrypted with a key that
+//! scrypt derives from the passphrase, and ends with an HMAC. The payload is a nonce followed by
+//! chunks that are encrypted with ChaCha20-Poly1305. HKDF derives the keys for the HMAC and for the
+//! payload from the file key.
+//!
 //! The `age` crate would add 75 crates to the build, for kinds of keys and translations that we do
 //! not use. A test compares this implementation with the `age` program.
 
@@ -53,6 +58,7 @@ pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8
     let mac = BASE64.encode(hmac::sign(&header_key(&*file_key)?, header.as_bytes()));
     let mut file = [format!("{header} {mac}\n").as_bytes(), &nonce].concat();
 
+    // Even an empty input gets one chunk, which marks the end of the file.
     let key = payload_key(&*file_key, &nonce)?;
     let count = plain.len().div_ceil(CHUNK_BYTES).max(1);
     for number in 0..count {
@@ -105,6 +111,7 @@ fn random() -> Result<[u8; RANDOM_BYTES], CryptError> {
     SystemRandom::new().fill(&mut bytes).map(|()| bytes).map_err(|_| CryptError::Random)
 }
 
+/// Derives the key that encrypts the file key. The format fixes scrypt's `r` at 8 and `p` at 1.
 fn wrapping_key(passphrase: &str, salt: &[u8], work: u8) -> Result<LessSafeKey, CryptError> {
     let salt = [format!("{FIRST_LINE}/scrypt").as_bytes(), salt].concat();
     let parameters = scrypt::Params::new(work, 8, 1).map_err(|_| CryptError::Format)?;
@@ -125,7 +132,8 @@ fn payload_key(file_key: &[u8], nonce: &[u8]) -> Result<LessSafeKey, CryptError>
     Ok(LessSafeKey::new(key.into()))
 }
 
-/// The last byte marks the last chunk, so that a truncated file is noticed.
+/// Returns the nonce for chunk `number` of `count`. It is an 11-byte big-endian counter, followed
+/// by a byte that marks the last chunk, so that a truncated file is noticed.
 fn chunk_nonce(number: usize, count: usize) -> [u8; NONCE_LEN] {
     let mut nonce = [0; NONCE_LEN];
     nonce[3..11].copy_from_slice(&(number as u64).to_be_bytes());

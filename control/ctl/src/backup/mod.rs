@@ -91,6 +91,7 @@ fn invalid(path: &Path, why: impl fmt::Display) -> Failure {
     Failure::Usage(format!("{}: {why}", path.display()))
 }
 
+/// Reads the passphrase from the first line of a file.
 fn passphrase(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let content = files::read(path, PASSPHRASE_BYTES_MAX);
     let content = Zeroizing::new(content.map_err(|error| invalid(path, error))?);

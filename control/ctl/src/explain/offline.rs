@@ -17,10 +17,11 @@ const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The reply to DATA that asks for the message (RFC 5321 section 4.2.2).
 const START_MAIL_INPUT: u16 = 354;
 
+/// A simulated session, and the stream of commands and message content that drives it.
 struct Dialogue<'a, I> {
     session: Session<'a>,
     inputs: I,
-    /// The message so far, after `354`.
+    /// The message received so far. It is `Some` between the `354` reply and the final dot.
     message: Option<Vec<u8>>,
     is_closed: bool,
 }
@@ -52,6 +53,7 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
 
     let session = simulator.session(&client).await;
     let mut dialogue = Dialogue { session, inputs, message: None, is_closed: false };
+    // The first call switches on the recording of explanations.
     dialogue.session.explanations();
     let banner = dialogue.session.connect().await;
     let first = dialogue.step(String::new(), [banner]);
@@ -67,6 +69,7 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
         while !self.is_closed {
             match (self.inputs.next().await?, &mut self.message) {
                 (Input::Line(line), None) => {
+                    // `last` is a second reply, which closes a session that has reached a limit.
                     let (reply, last) = self.session.command(&line).await;
                     if reply.code() == START_MAIL_INPUT {
                         self.message = Some(Vec::new());
@@ -91,12 +94,14 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
         None
     }
 
+    /// Submits the collected message, as the final dot does.
     async fn end(&mut self) -> SessionStep {
         let bytes = self.message.take().unwrap_or_default();
         let replies = self.session.content(&Content { bytes, ..Content::default() }).await;
         self.step(".".to_owned(), replies.each.into_iter().chain([replies.last]))
     }
 
+    /// Builds the step for a command and its replies, and notes whether they close the session.
     fn step(&mut self, command: String, replies: impl IntoIterator<Item = Reply>) -> SessionStep {
         let mut bytes = Vec::new();
         for reply in replies {

@@ -1,4 +1,7 @@
-//! Reads `events.jsonl` of ppswitch.
+//! Reads ppswitch's own mail log, `events.jsonl`, for a replay.
+//!
+//! Each line is one event. An accepted message has several, from `arrival` to `completion`, which
+//! the [`Collector`] joins by the message's id. A `rejection` is complete in itself.
 
 use std::net::SocketAddr;
 
@@ -48,7 +51,7 @@ struct Event {
     rule: u64,
 }
 
-/// Returns `None` if the line is not understood.
+/// Passes the event on one line to the collector. Returns `None` if the line is not understood.
 pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
     let event: Event = serde_json::from_str(line).ok()?;
     let id = event.id.as_str();
@@ -87,6 +90,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
 }
 
 impl Event {
+    /// Rebuilds the envelope without its recipients. Returns `None` without a valid client address.
     fn envelope(&self) -> Option<Envelope> {
         let server = self.server.parse::<SocketAddr>().ok();
         let client = Client {
@@ -105,6 +109,7 @@ impl Event {
         })
     }
 
+    /// Records where a delivery attempt went.
     fn attempt(&self, collector: &mut Collector<'_>) {
         let end = match (self.host_address.parse::<SocketAddr>(), self.event.as_str()) {
             (Ok(at), _) => {
@@ -114,10 +119,12 @@ impl Event {
             (_, "failure") => End::Failed,
             _ => End::Waiting,
         };
+        // If routing has replaced the address, its first parent is the original recipient.
         let recipient = self.parents.first().unwrap_or(&self.address);
         collector.message(&self.id).add(recipient, Some(&self.address), end);
     }
 
+    /// Records a rejection. Only those up to RCPT can be replayed, because the log has no content.
     fn refusal(&self, collector: &mut Collector<'_>) -> Option<()> {
         let stages = [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt];
         match stages.into_iter().find(|stage| stage.name() == self.stage) {
@@ -126,6 +133,7 @@ impl Event {
                 let envelope = Envelope { recipients, ..self.envelope()? };
                 let unknown =
                     Unknowns::of(&[Unknown::Callout]).with(Unknown::Tls, self.tls.is_some());
+                // Soft bounce defers what the policy has refused permanently.
                 let is_permanent = self.permanent || self.soft_bounce;
                 collector.refusal(envelope, unknown, stage, is_permanent, &self.text);
             }

@@ -36,7 +36,7 @@ use ppsw_policy::{
 use self::{collector::Collector, line::Parser, record::Record, report::Report};
 use crate::{Failure, args::Replay, offline};
 
-/// Threads that evaluate. One thread cannot read fast enough for more.
+/// The most worker threads that evaluate records. The single reader cannot keep more of them busy.
 const THREADS_MAX: usize = 8;
 
 /// Records that a thread takes at once.
@@ -73,7 +73,8 @@ pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, 
     Ok(if report.changed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Evaluates all records that `read` passes to its argument.
+/// Runs `read` on this thread, and evaluates its records on worker threads. `read` gets a callback,
+/// to which it passes each record.
 fn evaluate(
     configuration: &Arc<Configuration>,
     zone: &Arc<Zone>,

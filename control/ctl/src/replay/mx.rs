@@ -1,4 +1,8 @@
 //! Compares the hosts in the logs with the MX records by which a policy would route.
+//!
+//! The replay itself does not use the real DNS. Where the policy routes by MX records, it only
+//! notes the domain and the logged host in `Report::by_mx`. Afterwards, [`check`] looks these
+//! domains up, or [`check_offline`] picks out the implausible hosts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +43,7 @@ pub(super) async fn check_offline(report: &mut Report, simulator: &Simulator) {
         } else {
             continue;
         };
+
         let change = Change {
             kind: Kind::NextHop,
             cause,

@@ -75,8 +75,11 @@ const NO_NAME: [&str; 10] = [
     "cannot find your",
 ];
 
-/// Returns the facts that may have caused a refusal. Fails with the cause if it cannot be replayed.
-/// Adds what the text says about the user and the DNS to the envelope.
+/// Guesses the cause of a refusal from key phrases and the enhanced status code in its text.
+///
+/// Returns the facts outside the envelope that may have caused the refusal, or `Err` with the cause
+/// if it cannot be replayed at all. Adds what the text says about the user and the DNS to
+/// `envelope`.
 pub(super) fn read(
     text: &str,
     is_permanent: bool,
@@ -84,6 +87,7 @@ pub(super) fn read(
 ) -> Result<Unknowns, Unknown> {
     let words = general(text, envelope).to_ascii_lowercase();
     let status = Enhanced::find(&words);
+    // This is the status code without its class, such as `1.8` for `5.1.8`.
     let detail = status.as_ref().and_then(|status| status.as_str().get(2..)).unwrap_or_default();
     if let Some((fact, _)) = UNSEEN.iter().find(|(_, phrases)| contains_any(&words, phrases)) {
         return Err(*fact);
@@ -109,6 +113,8 @@ pub(super) fn read(
         };
     }
 
+    // A custom text may come from a policy service. If the refusal is also temporary, it may be due
+    // to greylisting or a rate limit.
     let is_custom = !contains_any(&words, &BUILT_IN);
     Ok(Unknowns::of(&[Unknown::Server, Unknown::Callout])
         .with(Unknown::Dns, envelope.faulty_name.is_some())
@@ -128,6 +134,7 @@ fn domain(address: &str) -> String {
 /// Returns a text without the addresses and names of its envelope, so that it is the same for all
 /// refusals with one cause.
 pub(super) fn general(text: &str, envelope: &Envelope) -> String {
+    // First mask everything in angle brackets.
     let mut shown = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('<')
@@ -137,6 +144,8 @@ pub(super) fn general(text: &str, envelope: &Envelope) -> String {
         rest = after;
     }
     shown.push_str(rest);
+
+    // Then mask bare addresses. One without a dot or colon could be empty or an ordinary word.
     let client = envelope.client.address.to_string();
     let own = envelope.recipients.iter().chain([&envelope.sender, &client]);
     for part in own.filter(|part| part.contains(['.', ':'])) {

@@ -1,4 +1,7 @@
 //! The facts that logs give about an envelope, in the same form for all mail servers.
+//!
+//! A *recipient* is an address as the client gave it. Aliases and forwarding turn it into one or
+//! more *final addresses*, to which the mail is delivered.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -17,6 +20,7 @@ pub(super) struct Record {
     pub(super) body: Body,
 }
 
+/// The content of a record, which depends on whether the log says enough for a replay.
 #[derive(Debug)]
 pub(super) enum Body {
     /// The result was decided by something that cannot be replayed.
@@ -53,7 +57,7 @@ pub(super) struct Accepted {
     pub(super) is_unexplained: bool,
     /// By recipient and final address. The final address is `None` for a mailbox, file or program.
     pub(super) deliveries: BTreeMap<(String, Option<String>), End>,
-    /// There are no other final addresses.
+    /// Whether `deliveries` is known to list all final addresses of the message.
     pub(super) is_complete: bool,
 }
 

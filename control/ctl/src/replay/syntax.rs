@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-/// Words of a syslog header, with the tag.
+/// The most words in a syslog header, including the tag `PROGRAM[PROCESS]`.
 const HEADER_WORDS_MAX: usize = 8;
 
 /// A line of syslog, the journal or Postfix's postlogd.
@@ -23,6 +23,7 @@ impl<'a> Syslog<'a> {
             return Self::parse_rfc_5424(line);
         }
 
+        // The number of words in the time varies, so the header is read from its end.
         let (header, text) =
             line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
         let mut words = header.rsplit(' ');
@@ -73,7 +74,10 @@ impl<'a> Host<'a> {
     pub(super) fn split(text: &'a str) -> Option<(Self, &'a str)> {
         let (name, rest) = text.split_once('[').filter(|(name, _)| !name.contains(' '))?;
         let (inner, rest) = rest.split_once(']')?;
+        // An IPv6 address may end with a zone, as in `fe80::1%eth0`.
         let address = inner.trim_start_matches("IPv6:").split('%').next()?.parse().ok();
+
+        // A colon without a port number belongs to the rest of the text.
         let after = rest.strip_prefix(':').unwrap_or_default();
         let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
         let port = digits.parse().ok();

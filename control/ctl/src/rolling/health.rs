@@ -23,6 +23,8 @@ pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Op
         .or_else(|| first_defect(status))
 }
 
+/// Returns the first defect that keeps a running node from being a full voter, such as a damaged
+/// log or a lack of disk space.
 fn first_defect(status: &StatusReply) -> Option<String> {
     let survival = Survival::of(status);
     let mut members = status.nodes.iter().filter_map(|node| node.member.as_ref());
@@ -75,6 +77,8 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
     if group.leader == 0 {
         return Some(format!("{name} has no leader"));
     }
+
+    // `joint` is not empty while Raft is in the middle of a membership change (joint consensus).
     let wanted: BTreeSet<u64> = match group.id {
         0 => Layout::of_status(status).control_voters().into_iter().collect(),
         _ => group.wanted.iter().copied().collect(),

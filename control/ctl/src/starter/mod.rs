@@ -1,4 +1,7 @@
 //! `policy new`: writes the starter policy with the names of a site.
+//!
+//! The templates are compiled into the program. They use example names, which are replaced by the
+//! site's in both the contents and the paths of the files.
 
 mod values;
 
@@ -16,12 +19,14 @@ const DOMAIN: &str = "example.edu";
 const HOSTNAME: &str = "mx.example.edu";
 const ALIAS_DOMAIN: &str = "example.org";
 
+/// The table of the networks that may relay without a password.
 const INSIDE: &str = "tables/inside";
 
 const SMTP_PORT: u16 = 25;
 const SUBMISSION_PORT: u16 = 587;
 const IMPLICIT_TLS_PORT: u16 = 465;
 
+/// Expands to the path and the content of a file in `deploy/starter`.
 macro_rules! starter {
     ($path:literal) => {
         ($path, include_str!(concat!("../../../../deploy/starter/", $path)))
@@ -39,6 +44,7 @@ const FILES: [(&str, &str); 8] = [
     (TESTS, include_str!("tests.kdl")),
 ];
 
+/// The templates for `--relay-only`. [`routing`] generates the rest of their policy.
 const RELAY_FILES: [(&str, &str); 4] = [
     (POLICY, include_str!("relay.kdl")),
     starter!("tables/inside"),

@@ -56,6 +56,7 @@ pub(crate) async fn top(
 struct Poller {
     admin: Admin,
     last: Option<Snapshot>,
+    /// The latest summary of the queue, which is reused until `queue_due`.
     queue: QueueSummary,
     queue_due: Instant,
 }

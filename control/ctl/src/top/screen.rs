@@ -88,6 +88,7 @@ impl Screen {
         self.sort();
     }
 
+    /// Sorts the destinations, and keeps the scroll position within the list.
     fn sort(&mut self) {
         let order = self.order;
         let domains = &mut self.view.queue.domains;
@@ -116,6 +117,7 @@ impl Screen {
             Constraint::Length(1),
         ])
         .areas(frame.area());
+
         frame.render_widget(self.head(), head);
         frame.render_widget(self.nodes(), upper);
         frame.render_widget(group_table(&groups), middle);

@@ -14,7 +14,9 @@ const BUSY_SHOWN: usize = 3;
 
 /// The state of the cluster at one moment.
 pub(super) struct Snapshot {
+    /// The monotonic time, from which rates are computed.
     at: Instant,
+    /// The Unix time, from which ages are computed.
     now_ms: u64,
     status: StatusReply,
 }
@@ -92,7 +94,7 @@ impl View {
         })
     }
 
-    /// Formats an age; `-` if there is nothing.
+    /// Formats the time that has passed since `since_ms`, or `-` if that is 0 (no message).
     pub(super) fn age(&self, since_ms: u64) -> String {
         if since_ms == 0 { "-".to_owned() } else { span(self.now_ms.saturating_sub(since_ms)) }
     }
@@ -122,6 +124,7 @@ pub(super) struct Printout<'a> {
     cluster: &'a str,
     nodes: Vec<Node<'a>>,
     partitions: Vec<Partition>,
+    /// The leader of the control group, or 0 if it has none.
     control: Option<u64>,
     queue: queue::Totals<'a>,
     busy: Busy<'a>,

@@ -36,17 +36,20 @@ const WORDS: [(Cause, &str); 6] = [
 ];
 
 impl Cause {
+    /// Returns the cause for one recipient. `is_locked` says whether the sending user is locked.
     pub(super) fn of(message: &QueuedMessage, recipient: &RecipientEntry, is_locked: bool) -> Self {
         let is_held = message.state == MessageState::Held;
         let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam());
         hold.unwrap_or_else(|| Self::of_wait(recipient.state, recipient.reason))
     }
 
+    /// Like [`Self::of`], for recipients that the queue counts together in a class of messages.
     pub(super) fn in_class(class: &Class, recipients: &Recipients, is_locked: bool) -> Self {
         let hold = Self::of_hold(is_locked, class.is_held, class.is_held_as_spam);
         hold.unwrap_or_else(|| Self::of_wait(recipients.state, recipients.reason))
     }
 
+    /// Returns the cause that keeps the whole message from being delivered, if there is one.
     fn of_hold(is_locked: bool, is_held: bool, is_spam: bool) -> Option<Self> {
         if is_locked {
             return Some(Self::Locked);
@@ -57,6 +60,7 @@ impl Cause {
         Some(if is_spam { Self::Spam } else { Self::Held })
     }
 
+    /// Returns the cause that follows from a recipient's last attempt.
     fn of_wait(state: RecipientState, reason: Reason) -> Self {
         if state == RecipientState::New {
             return Self::New;

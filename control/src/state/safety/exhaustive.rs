@@ -1,5 +1,9 @@
-//! Tries all short sequences of events on small clusters, with the real state, placement and checks. Only Raft is a model:
-//! a group works while a majority of its voters runs.
+//! Tries all short sequences of events on small clusters, with the real state, placement and
+//! checks. Only Raft is a model: a group works while a majority of its voters runs.
+//!
+//! [`explore`] is a breadth-first search over [`World`]s. In each one, [`World::check`] compares
+//! the losses that the cluster claims to survive with what happens in the model. A cluster is
+//! written with one letter per node, which is its site. `-` is no site, and a capital is a witness.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -31,13 +35,14 @@ enum Event {
     Remove(NodeId),
 }
 
+/// One state of the simulated cluster.
 #[derive(Clone)]
 struct World {
     state: State,
     up: BTreeSet<NodeId>,
     /// The voters that each group really has.
     voters: BTreeMap<u32, Vec<NodeId>>,
-    /// For the message of a failure.
+    /// The events so far, with a dot for each round of reconciliation. Failed assertions show it.
     history: String,
 }
 
@@ -73,6 +78,7 @@ impl World {
         }
     }
 
+    /// Elects a running voter if the group has a majority. Witnesses and unwanted voters come last.
     fn leader(&self, group: u32) -> Option<NodeId> {
         let wanted = self.wanted(group);
         let running = self.voters[&group].iter().copied().filter(|node| self.up.contains(node));
@@ -144,6 +150,7 @@ impl World {
         Some(())
     }
 
+    /// Starts to remove a node, as an operator would. `None` if that is refused.
     fn remove(&mut self, node: NodeId, status: &pb::StatusReply) -> Option<()> {
         let forced = !self.up.contains(&node);
         let is_last = self.state.staying().all(|it| it == node || self.state.is_witness(it));
@@ -151,6 +158,7 @@ impl World {
         if forced && !is_last && self.has_majority(CONTROL_GROUP, &self.up) {
             assert_eq!(verdict, Ok(()), "{}: a dead node cannot be removed", self.history);
         }
+
         verdict.ok()?;
         self.command(Change::StartRemoval(pb::StartRemoval {
             node,
@@ -160,6 +168,8 @@ impl World {
         if !forced {
             return Some(());
         }
+
+        // A forced removal rebuilds each partition that has lost its majority from one replica.
         for rebuilt in rebuilds(&self.state, &self.reports(), |lost| lost == node) {
             self.voters.insert(rebuilt.partition, vec![rebuilt.node]);
             rebuilt.silent.into_iter().try_for_each(|silent| self.set_away(silent, true))?;
@@ -194,6 +204,7 @@ impl World {
         }
     }
 
+    /// Takes the next placement step in a group, and asserts that it is safe.
     fn change_voters(&mut self, id: u32) {
         let Some(leader) = self.leader(id) else { return };
         let mut voters = self.voters[&id].clone();
@@ -226,31 +237,41 @@ impl World {
 
     /// Puts each claim of the cluster to the test.
     fn check(&self, status: &pb::StatusReply) {
+        // Whether the groups that `groups` selects by their voters work without the `lost` nodes.
         let survives = |lost: &dyn Fn(NodeId) -> bool, groups: &dyn Fn(&[NodeId]) -> bool| {
             let up = self.up.iter().copied().filter(|node| !lost(*node)).collect();
             self.voters.iter().all(|(id, voters)| !groups(voters) || self.works(*id, &up))
         };
         let history = &self.history;
         let survival = Survival::of(status);
+
+        // Any `survival.nodes` nodes may be lost. `lost` is a bit set, with node 1 in bit 0.
         for lost in (1_u32..1 << 8).filter(|lost| lost.count_ones() as usize <= survival.nodes) {
             let is_true = survives(&|node| lost >> (node - 1) & 1 == 1, &|_| true);
             assert!(is_true, "{history}: it is false that the cluster {survival}");
         }
+
+        // A site may be lost if no group is said to stop without it.
         for loss in survival.sites.iter().filter(|loss| loss.stops.is_empty()) {
             let is_true = survives(&|node| self.state.members[&node].site == loss.site, &|_| true);
             assert!(is_true, "{history}: it is false that the cluster {survival}");
         }
+
+        // A node that is safe to drain may stop, together with those that are already drained.
         for node in self.up.iter().filter(|node| drain_is_safe(**node, status).is_ok()) {
             let is_lost = |other| other == *node || self.state.drained(other);
             let is_true = survives(&is_lost, &|voters| voters.contains(node));
             assert!(is_true, "{history}: node {node} is called safe to stop, and is not");
         }
+
+        // A cluster of its three original nodes works with any two of them.
         let has_three = self.state.next_node == 4 && self.state.staying().count() == 3;
         if has_three && self.up.len() >= 2 {
             assert!(survives(&|_| false, &|_| true), "{history}: two of three nodes do not work");
         }
     }
 
+    /// Lists the events to try next. Joins are limited to one per site, and to six nodes in all.
     fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
         let mut sites = HashSet::new();
@@ -269,7 +290,7 @@ impl World {
         events
     }
 
-    /// Everything that decides what can happen next.
+    /// Encodes everything that decides what can happen next, to recognise worlds already visited.
     fn key(&self) -> Vec<u8> {
         let State { members, partitions, away, drains, removals, next_node, .. } = &self.state;
         let mut key = vec![*next_node as u8];
@@ -287,7 +308,8 @@ impl World {
     }
 }
 
-/// Checks every state that `depth` events can lead to. The next event may come after any round of the reconciliation.
+/// Checks every state that `depth` events can lead to. The next event may come after any round of
+/// the reconciliation.
 fn explore(start: World, depth: usize) {
     let more = std::env::var("PPSW_MORE_EVENTS").map_or(0, |more| more.parse().unwrap());
     let name = start.history.clone();
@@ -300,6 +322,7 @@ fn explore(start: World, depth: usize) {
             world.check(&status);
             let events = if left == 0 { Vec::new() } else { world.events() };
             for mut world in events.into_iter().filter_map(|event| world.after(event, &status)) {
+                // Reconcile until a known world comes up, and queue each new one on the way.
                 let mut rounds = 0;
                 while seen.insert(world.key()) {
                     next.push(world.clone());

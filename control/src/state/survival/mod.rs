@@ -3,6 +3,10 @@
 //!
 //! A group works if a majority of its voters store its entries, reach each other, and include one
 //! that can lead.
+//!
+//! [`Survival`] is computed from one status of the cluster, in three parts: `members` says what
+//! each node can do, `quorums` which voters each Raft group can do without, and `ways` which
+//! destinations accept mail from only one node. This module turns them into verdicts and texts.
 
 mod members;
 mod quorums;
@@ -247,7 +251,7 @@ impl Survival {
         Err(self.explain(&format!("{groups} would have no majority without node {node}"), &others))
     }
 
-    /// Finds out why the `others` cannot do without a node.
+    /// Finds out why the `others` cannot do without a node. The message begins with `effect`.
     fn explain(&self, effect: &str, others: &BTreeSet<NodeId>) -> UnsafeStop {
         let down = self.members.filter(others, |member| !member.answers);
         if !down.is_empty() {
@@ -301,6 +305,7 @@ impl fmt::Display for Survival {
 }
 
 impl Survival {
+    /// Writes which losses the groups survive, in words that continue "the cluster …".
     fn describe_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.stopped.is_empty() {
             let groups = names(&self.stopped);
@@ -315,6 +320,7 @@ impl Survival {
             return write!(f, "survives no further loss: no leader has been elected in {groups}");
         }
 
+        // List the losses that are survived. "Any one site" implies "any one node".
         let (survived, fatal): (Vec<_>, Vec<_>) =
             self.sites.iter().partition(|loss| loss.stops.is_empty());
         let mut losses = Vec::new();
@@ -331,6 +337,7 @@ impl Survival {
             losses.extend(survived.iter().map(|loss| loss.name()));
         }
 
+        // Combine them with the sites whose loss would stop a group.
         let fatal: Vec<String> =
             fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
         let losses = losses.join(" or ");
@@ -348,6 +355,7 @@ impl Survival {
 }
 
 impl SiteLoss {
+    /// Finds the groups that would stop without a site's `nodes`, and puts the reasons into words.
     fn of(site: &str, nodes: &[NodeId], survival: &Survival) -> Self {
         let mut stops = Vec::new();
         // The groups that would stop, by the site's share of their voters.
