@@ -80,7 +80,8 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Appends the relaxed form of a field, without CRLF.
+/// Appends the relaxed form of a field, without CRLF: the name in lower case, and the value
+/// unfolded and trimmed, with each run of white space reduced to one space.
 pub(crate) fn write_relaxed(name: &[u8], value: &[u8], text: &mut Vec<u8>) {
     text.extend(name.iter().map(u8::to_ascii_lowercase));
     text.push(b':');

@@ -1,4 +1,6 @@
 //! Tag lists (RFC 6376 §3.2): the syntax of signatures, keys and DMARC records.
+//!
+//! A list consists of `name=value` pairs between semicolons, as in `v=DKIM1; k=rsa; t=y:s`.
 
 use std::ops::Range;
 
@@ -33,6 +35,7 @@ pub(crate) struct Tags<'a> {
 impl<'a> Tags<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Self {
         let mut list = Self { text, tags: Vec::new(), has_junk: false, is_ambiguous: false };
+        // `start..end` is the place of a part in `text`, and `at` the offset of `=` in that part.
         let mut start = 0;
         for (number, part) in text.split(|byte| *byte == b';').enumerate() {
             if number == TAGS_MAX {

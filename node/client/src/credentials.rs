@@ -1,4 +1,8 @@
 //! Finds a user and a password in a file with the format of Postfix's `smtp_sasl_password_maps`.
+//!
+//! Each entry is `KEY USER:PASSWORD`, and may continue on indented lines. A key is a sender
+//! (`anna@example.org` or `@example.org`), a host or gateway with an optional port
+//! (`smtp.example.org` or `[smtp.example.org]:587`), or `*`. The most specific match wins.
 
 use ppsw_mail::AddrSpec;
 use zeroize::Zeroizing;
@@ -27,6 +31,7 @@ pub(super) struct BadLine(usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
     Sender,
+    /// The sender without the `+suffix` of its local part.
     SenderWithoutSuffix,
     SenderDomain,
     HostAndPort,
@@ -37,6 +42,7 @@ enum Match {
 }
 
 impl CredentialQuery<'_> {
+    /// Returns the way in which a key matches this connection, if it does.
     fn matches(&self, key: &str) -> Option<Match> {
         if key == "*" {
             return Some(Match::Any);
@@ -44,12 +50,15 @@ impl CredentialQuery<'_> {
         if let Some((local, domain)) = AddrSpec::new(key).parts() {
             return self.matches_sender(local, domain);
         }
+
+        // The key is `name` or `[name]`, with an optional `:port`. `name` may begin with `ipv6:`.
         let (name, port) = match key.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((name, rest)) => (name, rest.strip_prefix(':')),
             None => key.split_once(':').map_or((key, None), |(name, port)| (name, Some(port))),
         };
         let has_tag = name.get(..5).is_some_and(|tag| tag.eq_ignore_ascii_case("ipv6:"));
         let name = if has_tag { name.get(5..)? } else { name };
+
         if port.is_some_and(|port| port_number(port) != Some(self.port)) {
             None
         } else if is_same_name(name, self.host) {
@@ -106,6 +115,7 @@ pub(super) fn find(
     wanted: CredentialQuery<'_>,
 ) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
     let mut lines = (1_usize..).zip(text.lines()).filter(|(_, line)| is_entry(line)).peekable();
+    // The best entry so far: its kind of match, its line number and its value.
     let mut best: Option<(Match, usize, Zeroizing<String>)> = None;
     while let Some((number, first)) = lines.next() {
         let mut entry = Zeroizing::new(first.to_owned());
@@ -114,7 +124,9 @@ pub(super) fn find(
         }
         let (key, value) =
             entry.trim().split_once([' ', '\t']).unwrap_or_else(|| (entry.trim(), ""));
-        // The space after the key may have been forgotten.
+
+        // If the space after this host's key was forgotten, the line counts as the weakest match.
+        // It is then reported as malformed, unless another entry wins.
         let is_joined = value.is_empty() && key.trim_start_matches('[').starts_with(wanted.host);
         let kind = match wanted.matches(key) {
             Some(kind) => kind,
@@ -125,6 +137,7 @@ pub(super) fn find(
             best = Some((kind, number, Zeroizing::new(value.trim_start().to_owned())));
         }
     }
+
     let Some((_, number, value)) = best else { return Ok(None) };
     let Some((user, password)) = value.split_once(':') else { return Err(BadLine(number)) };
     if user.is_empty() || value.contains('\0') {

@@ -6,7 +6,7 @@
 
 use ppsw_mail::smtp::plain_length;
 
-/// Room for the final dot or a `BDAT` command, so that adding it does not copy the content to a new buffer.
+/// Room for the final dot or a `BDAT` command, so that adding it does not reallocate the buffer.
 const FRAMING_BYTES: usize = 32;
 
 /// Turns chunks of a message into the data of an SMTP transaction.
@@ -34,6 +34,7 @@ pub struct DotStuffer {
 enum NulLineState {
     /// The line contains something else, or did not begin with a NUL.
     Harmless,
+    /// Only NULs so far.
     Only,
     /// NULs and one dot.
     AndDot,
@@ -53,7 +54,7 @@ impl NulLineState {
 }
 
 impl DotStuffer {
-    /// `strip_nul`: remove NUL bytes.
+    /// Creates an encoder for `DATA`. With `strip_nul`, it removes NUL bytes.
     pub fn new(strip_nul: bool) -> Self {
         Self {
             line_start: true,
@@ -74,6 +75,7 @@ impl DotStuffer {
         // Most chunks have CRLF line ends and no leading dots, so they keep their length.
         out.reserve(chunk.len() + FRAMING_BYTES);
         while let Some(&first) = chunk.first() {
+            // A CR ends the line in any case. If an LF follows, it belongs to the same line end.
             if self.has_pending_cr {
                 self.has_pending_cr = false;
                 self.end_line(out);
@@ -82,6 +84,8 @@ impl DotStuffer {
                     continue;
                 }
             }
+
+            // Fast path: copy the prefix that needs no changes, which may span many lines.
             if !self.strip_nul
                 && self.nul_line_state == NulLineState::Harmless
                 && !matches!(first, b'\n' | b'.' | 0)
@@ -93,6 +97,8 @@ impl DotStuffer {
                     self.line_start = last == b'\n';
                 }
             }
+
+            // Slow path: encode the text up to the next CR or LF, and consume that byte.
             let length = memchr::memchr2(b'\r', b'\n', chunk).unwrap_or(chunk.len());
             let (text, rest) = chunk.split_at(length);
             self.encode_text(text, out);
@@ -128,6 +134,7 @@ impl DotStuffer {
         self.line_start = true;
     }
 
+    /// Encodes a part of a line, which contains neither CR nor LF.
     fn encode_text(&mut self, text: &[u8], out: &mut Vec<u8>) {
         if self.strip_nul {
             for piece in text.split(|b| *b == 0).filter(|piece| !piece.is_empty()) {
@@ -138,6 +145,7 @@ impl DotStuffer {
         }
     }
 
+    /// Appends a non-empty part of a line. Doubles a leading dot, and tracks lines of NULs.
     fn encode_plain_text(&mut self, text: &[u8], out: &mut Vec<u8>) {
         if self.line_start {
             match text.first() {

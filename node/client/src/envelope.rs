@@ -1,4 +1,8 @@
 //! A message to send, its recipients, and their answers.
+//!
+//! A delivery may try several hosts for a recipient, for as long as its [`DeliveryAnswer`] is
+//! *open*. [`DeliveryAnswer::merge`] keeps the most informative of their answers, and
+//! [`DeliveryAnswer::finalise`] settles the result after the last host.
 
 use std::time::Duration;
 
@@ -21,6 +25,7 @@ pub struct Mail {
     pub require_tls: RequireTls,
     pub strip_nul: bool,
     pub fold_long_lines: bool,
+    /// How much of the message a bounce should return (`RET=`, RFC 3461).
     pub ret: Option<Ret>,
     pub envelope_id: String,
     /// Set for a content filter.
@@ -51,7 +56,8 @@ pub struct Rcpt {
 pub enum RecipientResult {
     Delivered(Diagnostic),
     Failed(Diagnostic),
-    /// `elsewhere`: another host may be asked now, because this one has not taken the message.
+    /// A temporary failure. With `elsewhere`, another host may be asked now, because this one has
+    /// not taken the message.
     Deferred {
         why: Diagnostic,
         elsewhere: bool,
@@ -60,7 +66,8 @@ pub enum RecipientResult {
     /// This node cannot read the message now. This is our own problem, and never a reason to give
     /// up.
     Unread(String),
-    /// A standing rule has suspended the destination, or a list has to wait. This is never a reason to give up.
+    /// A standing rule has suspended the destination, or a list has to wait. This is never a reason
+    /// to give up.
     Suspended {
         text: String,
         rule: Option<u64>,
@@ -103,8 +110,8 @@ pub struct DeliveryAnswer {
     pub is_unreached: bool,
     /// Time from the first connection to the answer.
     pub duration: Duration,
-    /// A success needs no report from the end of the attempt, normally because the host got the
-    /// recipient's `NOTIFY`.
+    /// Whether the attempt can omit its own report of a success. Normally this is because the host
+    /// got the recipient's `NOTIFY`, and so has taken over the reporting.
     pub sends_dsn: bool,
     /// How the connection was encrypted.
     pub encryption: Encryption,
@@ -138,6 +145,7 @@ impl DeliveryAnswer {
 
     /// Whether no host has opened a session, or none could be asked.
     pub fn is_unanswered(&self) -> bool {
+        // The ranks are listed at `priority`.
         matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
             && matches!(self.priority(), 0 | 1 | 3 | 4)
     }
@@ -146,7 +154,16 @@ impl DeliveryAnswer {
         matches!(self.answer, RecipientResult::Deferred { cause: Cause::Throttled { .. }, .. })
     }
 
-    /// Ranks answers by how much they tell the sender.
+    /// Ranks answers by how much they tell the sender:
+    ///
+    /// * 0: There was no host to ask.
+    /// * 1: There is no route to the host.
+    /// * 2: The host does not support the message.
+    /// * 3: Any other failure, such as a refused connection.
+    /// * 4: The host was too busy to open a session, or TLS failed.
+    /// * 5: The host deferred a command of the transaction.
+    /// * 6: The host objects to our rate.
+    /// * 7: The result is not a deferral that lets another host be asked.
     fn priority(&self) -> u8 {
         let RecipientResult::Deferred { cause, elsewhere: true, .. } = self.answer else {
             return 7;
@@ -170,6 +187,8 @@ impl DeliveryAnswer {
             new.other_host_replies = std::mem::take(&mut self.other_host_replies);
             std::mem::swap(self, &mut new);
         }
+
+        // From here on, `new` is the answer that was not chosen.
         if !is_same_host
             && let Some(host) = new.host
             && let RecipientResult::Deferred { why, .. } = new.answer

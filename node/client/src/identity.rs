@@ -1,4 +1,5 @@
-//! The identity under which a session appears to a host. Sessions are reused only under the same one.
+//! The identity under which a session appears to a host, and the files that hold its secrets.
+//! A session is reused only for mail that needs the same identity.
 
 use std::{
     io,
@@ -36,7 +37,7 @@ pub struct Identity {
     pub login: Option<Login>,
 }
 
-/// The credentials for one host.
+/// The credentials for one host: for SASL `EXTERNAL`, for a password mechanism, or for OAuth 2.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
     External { identity: String },
@@ -92,7 +93,7 @@ impl Identity {
         }
     }
 
-    /// Reads the client certificate. Each connection does so, and a renewal therefore needs no reload.
+    /// Reads the client certificate. Each connection does so, so a renewal needs no reload.
     pub(super) async fn load_certificate(
         &self,
         connector: &dyn Connector,
@@ -143,6 +144,7 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
 }
 
 impl Login {
+    /// Resolves a transport's `auth` setting. `None` if its credentials file has no matching entry.
     fn new(auth: &Auth, host: &HostAddress, sender: &str) -> Result<Option<Self>, FileError> {
         Ok(match auth.clone() {
             Auth::External { identity } => Some(Self::External { identity }),

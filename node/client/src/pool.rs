@@ -1,4 +1,8 @@
 //! Idle sessions, kept a few seconds for the next message to the same address.
+//!
+//! The pool is one short queue for all destinations. The newest matching session is reused, and the
+//! oldest is evicted. Evicted sessions are returned to the caller, who ends them. The pool also
+//! remembers which hosts limit the transactions per connection, and retires their sessions in time.
 
 use std::{
     collections::VecDeque,
@@ -22,6 +26,7 @@ const IDLE_CONNECTIONS_MAX: usize = 100;
 /// another reason. To find out costs one connection.
 const LIMIT_BELIEVED: Duration = Duration::from_secs(3600);
 
+/// Whether the session's destination has more connections than its limit now allows.
 fn is_surplus(session: &Session) -> bool {
     session.connection_counter.as_ref().is_some_and(ConnectionCounter::are_too_many)
 }
@@ -32,7 +37,7 @@ fn is_counted_by(session: &Session, counter: &ConnectionCounter) -> bool {
 
 pub struct SessionPool {
     clock: Arc<dyn Clock>,
-    /// Oldest first.
+    /// The sessions with the times at which they became idle, oldest first.
     idle: Mutex<VecDeque<(Instant, Session)>>,
     /// Hosts that limit the transactions over one connection: the limit, and when it was noticed.
     transaction_limits: Cache<SocketAddr, (u32, Instant)>,
@@ -94,6 +99,7 @@ impl SessionPool {
         self.transaction_limits.insert(host, (most, now));
     }
 
+    /// Returns how many transactions a host allows per connection, or `u32::MAX` if unknown.
     fn transaction_limit(&self, host: SocketAddr) -> u32 {
         // Few hosts have a limit, and `get` updates the cache's statistics even for a miss.
         if !self.transaction_limits.contains_key(&host) {
@@ -106,7 +112,8 @@ impl SessionPool {
         }
     }
 
-    /// Removes sessions that were idle for too long, or that another node needs. The caller ends them.
+    /// Removes sessions that were idle for too long, or whose destination has too many connections,
+    /// as when another node needs some. The caller ends them.
     pub fn take_expired(&self) -> Vec<Session> {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
@@ -128,6 +135,7 @@ impl SessionPool {
         idle.drain(..).map(|(_, session)| session).collect()
     }
 
+    /// Removes the newest matching session that may carry another transaction.
     fn remove(&self, connection: &ConnectionKey) -> Option<Session> {
         let limit = self.transaction_limit(connection.to);
         let mut idle = self.idle.locked();

@@ -1,4 +1,8 @@
-//! Races an IPv6 address of a mail server against an IPv4 address, and keeps the connection for the session.
+//! Races an IPv6 address of a mail server against an IPv4 address ("Happy Eyeballs").
+//!
+//! A session opens its own connection through a [`Connector`]. So [`race`] wraps its result in a
+//! [`RacedConnector`], which hands it out on the first call for the winning address, and passes all
+//! other calls on to the real connector.
 
 use std::{
     io,
@@ -17,14 +21,17 @@ use super::connect::{Connector, Dialer, Stream};
 
 /// A connector whose first connection is the result of a race.
 pub struct RacedConnector {
+    /// Whether the rival address has won.
     pub has_other_family_won: bool,
     /// The address to which `result` belongs.
     to: SocketAddr,
+    /// The connection or error that ended the race, until `connect` takes it.
     result: Mutex<Option<io::Result<Box<dyn Stream>>>>,
     connector: Arc<dyn Connector>,
 }
 
-/// Connects to `first`, and also to `rival` if that takes long. The rival wins only with a connection.
+/// Connects to `first`, and also to `rival` if that takes long. Each is a pair of source and server
+/// address. Any result of `first` ends the race, whereas `rival` wins only with a connection.
 pub async fn race(
     connector: &Arc<dyn Connector>,
     first: Ends,
@@ -52,6 +59,7 @@ struct Finisher {
     result: io::Result<Box<dyn Stream>>,
 }
 
+/// Connects to one address. `Ok` ends the race, even if it holds an error, and `Err` lets it go on.
 async fn attempt(
     connector: &dyn Connector,
     ends: Ends,

@@ -52,12 +52,14 @@ impl Reply {
 
     /// Returns the cause in the terms of retry rules.
     pub fn cause(&self, step: Step) -> Cause {
+        // The command that this is a reply to. There is none while the session is being opened.
         let to = match step {
             Step::Connect => None,
             Step::Mail => Some(Stage::Mail),
             Step::Rcpt => Some(Stage::Rcpt),
             Step::Data => Some(Stage::Data),
         };
+
         let limit = self.meaning(step).limit;
         let is_busy = self.code == 421 || to.is_none() && self.code / 100 == 4;
         if is_busy || matches!(limit, Some(Limit::Rate | Limit::Connections)) {
@@ -67,6 +69,7 @@ impl Reply {
                 is_of_rate: limit == Some(Limit::Rate),
             };
         }
+
         let Some(to) = to else { return Cause::Other };
         // RFC 3463 §3.3: "Mailbox full".
         let full = self.lines.first().is_some_and(|line| line.starts_with("4.2.2"));
@@ -99,15 +102,15 @@ pub enum ReplyError {
     Malformed(String),
 }
 
-/// Bytes that were read too early: they belong to later replies.
+/// Reads replies from a stream, and buffers any bytes that follow the current reply.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyBuffer {
     bytes: Vec<u8>,
 }
 
 impl ReplyBuffer {
-    /// Whether nothing arrived that nobody asked for. Otherwise the connection must not be used
-    /// again.
+    /// Whether all received bytes have been consumed. If some remain after the last expected reply,
+    /// the connection must not be used again.
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -149,7 +152,8 @@ impl ReplyBuffer {
             if self.bytes.len() > REMOTE_REPLY_LINE_BYTES_MAX {
                 return Err(ReplyError::Malformed("line too long".to_owned()));
             }
-            // Reading into the vector keeps a buffer out of the future of every transaction.
+            // This reads straight into the vector. A local array would live across the `await`, and
+            // so enlarge the future of every transaction.
             self.bytes.reserve(READ_BYTES);
             match (*stream).read_buf(&mut (&mut self.bytes).limit(READ_BYTES)).await {
                 Ok(0) => return Err(ReplyError::Closed),
@@ -174,6 +178,7 @@ fn parse_line(line: &[u8]) -> Result<(u16, bool, String), ReplyError> {
     if !(200..600).contains(&code) {
         return Err(malformed(line));
     }
+
     let (last, text) = match line.get(3) {
         None => (true, &[][..]),
         Some(b'-') => (false, &line[4..]),

@@ -1,5 +1,8 @@
 //! Verifies signatures with the key of any certificate that DANE allows. rustls alone refuses
 //! certificates of version 1, and AWS-LC refuses RSA keys of less than 2,048 bits.
+//!
+//! So certificates are parsed with `x509_parser`, and the algorithm is looked up in [`ALGORITHMS`]
+//! by the types of key and signature. Short RSA keys go to the `rsa` crate, and others to AWS-LC.
 
 use std::sync::LazyLock;
 
@@ -44,6 +47,7 @@ static RSA: [AnyRsa; 6] = [
     AnyRsa(alg_id::RSA_PSS_SHA512, PublicKey::pss_verify::<Sha512>),
 ];
 
+/// The algorithms that rustls provides through AWS-LC.
 static USUAL: LazyLock<&[&dyn SignatureVerificationAlgorithm]> = LazyLock::new(|| {
     rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all
 });
@@ -79,6 +83,7 @@ pub(super) fn verify_handshake(
         return Err(unadvertised_scheme());
     };
     let certificate = parse(certificate)?;
+    // Unlike TLS 1.2, TLS 1.3 ties each scheme to one type of key, and forbids PKCS #1 v1.5.
     if version != ProtocolVersion::TLSv1_2 && modern_key.as_deref() != Some(key_type(&certificate)?)
     {
         return Err(unadvertised_scheme());
@@ -96,6 +101,7 @@ pub(super) fn verify_certificate(
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Result<(), CertificateError> {
+    // Field 1 of a certificate is `signatureAlgorithm` (RFC 5280 §4.1).
     let algorithm = der_sequence_field(certificate.as_raw(), 1)?;
     let signed = certificate.tbs_certificate.as_ref();
     verify(issuer, algorithm, signed, &certificate.signature_value.data)
@@ -116,6 +122,7 @@ fn verify(
     known.verify_signature(key, message, signature).map_err(|_| CertificateError::BadSignature)
 }
 
+/// Returns the algorithm identifier of a certificate's key: field 0 of `SubjectPublicKeyInfo`.
 fn key_type<'a>(certificate: &X509Certificate<'a>) -> Result<&'a [u8], CertificateError> {
     der_sequence_field(certificate.tbs_certificate.subject_pki.raw, 0)
 }

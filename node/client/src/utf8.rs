@@ -42,8 +42,8 @@ pub(super) fn smtputf8_refusal() -> RecipientResult {
     }
 }
 
-/// Returns the value of `ORCPT` for a server without `SMTPUTF8` (RFC 6533 §3); empty if there is
-/// none.
+/// Returns the value of `ORCPT` for a server without `SMTPUTF8`, with `\x{HEX}` escapes (RFC 6533
+/// §3). Only the address type `utf-8` has these, so other values that are not ASCII become empty.
 fn ascii_original(original: &str) -> String {
     if !original.is_ascii() && !original.to_ascii_lowercase().starts_with("utf-8;") {
         return String::new();
@@ -69,13 +69,15 @@ pub(super) enum Utf8Support {
     Offered,
     /// Only what has an ASCII form.
     Missing,
-    /// It lacks the extension, but makes the final delivery, so it can do without the sender.
+    /// The server lacks the extension, but is a mail store, which makes the final delivery. It can
+    /// do without a sender or a subaddress that has no ASCII form.
     Store,
 }
 
 impl Utf8Support {
     pub(super) fn new(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
-        // A filter returns the envelope that it gets, so the message would lose its own for good.
+        // A content filter sends the message back with the envelope that it was given, so a
+        // downgrade would lose the original addresses for good.
         let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
             && !client.is_content_filter;
         if is_offered {
@@ -87,8 +89,9 @@ impl Utf8Support {
         }
     }
 
-    /// Returns the sender in ASCII. An invented address could be somebody else's, so a store gets the
-    /// null sender, which also keeps it from answering. Our own reports still go to the real one.
+    /// Returns the sender in ASCII. If there is no such form, a store gets the null sender: an
+    /// invented address could be somebody else's, and the null sender also keeps the store from
+    /// answering. Our own reports still go to the real sender.
     fn ascii_sender(self, sender: &str) -> Option<String> {
         let ascii = ascii_address(sender).map(Cow::into_owned);
         if self == Self::Store {
@@ -119,12 +122,13 @@ impl Utf8Support {
 pub(super) struct FittedEnvelope<'a> {
     pub(super) mail: Cow<'a, Mail>,
     pub(super) recipients: Cow<'a, [Rcpt]>,
-    /// Indexes of these recipients, if not all can be sent there.
+    /// The index of each of `recipients` in the original list. `None` if that list is unchanged.
     pub(super) sendable_recipients: Option<Vec<usize>>,
 }
 
 impl<'a> FittedEnvelope<'a> {
-    /// `in_header`: the header is not all ASCII.
+    /// Adapts an envelope to a server, and leaves out the recipients that cannot be sent there.
+    /// `in_header` says that the message's header is not all ASCII.
     pub(super) fn new(
         mail: &'a Mail,
         recipients: &'a [Rcpt],
@@ -141,6 +145,8 @@ impl<'a> FittedEnvelope<'a> {
         if !needed || support == Utf8Support::Offered {
             return Self { mail, recipients: Cow::Borrowed(recipients), sendable_recipients: None };
         }
+
+        // The envelope has to be converted to ASCII. Without a sender, no recipient can be sent.
         let Some(sender) = support.ascii_sender(&mail.sender) else {
             return Self {
                 mail,
@@ -149,6 +155,7 @@ impl<'a> FittedEnvelope<'a> {
             };
         };
         let mail = Cow::Owned(Mail { smtputf8: false, sender, ..mail.into_owned() });
+
         let mut sendable = Vec::new();
         let mut fitted = Vec::new();
         for (index, recipient) in recipients.iter().enumerate() {
@@ -201,7 +208,7 @@ impl BodySource for PeekableBody<'_> {
     }
 }
 
-/// Position in a header.
+/// The state of a scan for bytes that are not ASCII in a header. `Body` and `Utf8` are final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HeaderPosition {
     LineStart,

@@ -134,7 +134,8 @@ impl DeliveryContext {
         self.route_generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
+    /// Whether attempts may begin in a partition. This needs a usable clock, because retries would
+    /// otherwise be scheduled for the wrong time.
     pub(crate) fn may_deliver(&self, replica: &Replica) -> bool {
         replica.may_deliver() && (self.deps.may_use_clock)()
     }
@@ -163,11 +164,13 @@ impl DeliveryContext {
     pub(crate) fn log(&self, attempted: &AttemptContext<'_>, results: &[AddressResult]) {
         let message = attempted.message;
         let log = &self.deps.log;
+        // The replies of other hosts that have been logged. Addresses often share them.
         let mut logged = HashSet::new();
         for result in results {
             if self.logged_deliveries.take(message.id, &result.address) {
                 continue;
             }
+
             let peer = result.host.as_ref().map(|h| (h.name.as_str(), h.address.to_string()));
             let event = AddressEvent {
                 id: message.id,
@@ -183,6 +186,7 @@ impl DeliveryContext {
                 text: &result.text,
                 discarded: result.is_discarded,
             };
+
             for (host, text) in result
                 .other_host_replies
                 .iter()
@@ -197,6 +201,7 @@ impl DeliveryContext {
                     ..event
                 });
             }
+
             match result.verdict {
                 AddressStatus::Delivered => log.delivered(
                     &event,
@@ -259,7 +264,8 @@ impl DeliveryContext {
             let id = created.id;
             let envelope = &created.envelope;
             let size = created.size();
-            // A released copy keeps the client of its original.
+            // Count only reports as bounces. Mail from lists has its own protocol, and a copy that
+            // is released from quarantine keeps the client of its original.
             if envelope.origin.protocol != ppsw_lists::PROTOCOL && envelope.origin.client.is_empty()
             {
                 counter!("ppsw_bounces_total").increment(1);
@@ -353,7 +359,8 @@ impl DeliveryContext {
     }
 }
 
-/// How an attempt ended, as far as the scheduler must know. Among the ends of its rounds, the greatest counts.
+/// How an attempt ended, as far as the scheduler must know. If its rounds end differently, the
+/// variant that comes last here wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AttemptEnd {
     /// Recorded, or nothing to record.

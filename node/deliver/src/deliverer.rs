@@ -1,4 +1,4 @@
-//! Starts and stops delivery, and answers the rest of the node.
+//! The handle through which the rest of the node starts and stops delivery, and queries its state.
 
 use std::{
     pin::Pin,
@@ -105,8 +105,9 @@ impl Deliverer {
         tokio::time::timeout(max_wait, ended.wait_for(|ended| *ended)).await.is_ok()
     }
 
-    /// Checks a held message, contained like an attempt. Returns `None` if the check has panicked,
-    /// or the message is a suspect whose turn has not come.
+    /// Runs the check of a held message with the same protection against crashes as an attempt.
+    /// Returns `None` if the check has panicked, or if the message is suspected of an earlier crash
+    /// and must wait for other suspects.
     pub async fn contain<F: Future>(
         &self,
         replica: &Arc<Replica>,
@@ -121,6 +122,7 @@ impl Deliverer {
         self.dispatcher.context.transmitter.unreachable_host_faults()
     }
 
+    /// Describes the servers that have accepted this node's mail only from the address of a peer.
     pub fn detours(&self) -> Vec<ppsw_proto::control::Detour> {
         self.dispatcher.context.transmitter.detours()
     }
@@ -154,7 +156,8 @@ impl Deliverer {
         self.dispatcher.claims.unparked_in(partition)
     }
 
-    /// Returns the deliveries that can no longer be stopped, of one message or of all.
+    /// Returns the deliveries that have sent their final dot and await the answer, so that they can
+    /// no longer be stopped. `only` restricts the result to one message.
     #[must_use]
     pub fn unanswered(&self, only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
         let claims = &self.dispatcher.claims;

@@ -1,4 +1,7 @@
 //! Interfaces through which delivery uses the rest of ppswitch, so that tests can replace it.
+//!
+//! The traits come first, followed by their real implementations. [`ConfiguredRouter`] follows the
+//! active configuration, and hands out snapshots of it that implement [`Routing`].
 
 use std::{
     sync::{Arc, Mutex},
@@ -77,7 +80,8 @@ pub trait Routing: Send + Sync + 'static {
     fn grace_rule(&self) -> Option<u64> {
         None
     }
-    /// Finds the final addresses of these recipients that the grace period protects.
+    /// Finds the final addresses of these recipients that must not fail during the grace period
+    /// after a push of the configuration, because the push has changed their routes.
     async fn protected_addresses(
         &self,
         _message: &QueuedMessage,
@@ -264,6 +268,7 @@ struct RetryRules {
     for_other_domains: RetryRule,
 }
 
+/// A snapshot of a [`ConfiguredRouter`], with one version of the configuration.
 struct ConfiguredRouting {
     configuration: Arc<Configuration>,
     dns: Arc<dyn Dns>,
@@ -304,7 +309,7 @@ impl ConfiguredRouter {
         Self { sts: Some((sts, sessions)), ..self }
     }
 
-    /// Records there which senders use tagged return paths.
+    /// Records in `batv_senders` which senders use tagged return paths.
     #[must_use]
     pub fn with_batv_senders(self, batv_senders: BatvSenders) -> Self {
         Self { batv_senders, ..self }
@@ -378,13 +383,13 @@ impl ConfiguredRouting {
     }
 }
 
-/// Whether a message must not be sent without verified TLS. Nobody would hear that a bounce has failed
-/// (RFC 8689 §4.2.1, §5).
+/// Whether a message must not be sent without verified TLS. Bounces are exempt, because nobody
+/// would hear that one has failed (RFC 8689 §4.2.1, §5).
 fn requires_tls(envelope: &Envelope) -> bool {
     envelope.tls == TlsDemand::Required && !envelope.sender.is_empty()
 }
 
-/// Returns the context for routing a message now, which may be to its content filter.
+/// Like [`context_of`], but also says whether the message must first go to its content filter.
 fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
     let awaits_filter = provenance::awaits_filter(&message.envelope);
     MessageContext { awaits_filter, ..context_of(message) }
@@ -409,6 +414,7 @@ impl Routing for ConfiguredRouting {
         }
         routed
     }
+
     async fn route_within(
         &self,
         message: &QueuedMessage,
@@ -419,6 +425,8 @@ impl Routing for ConfiguredRouting {
         let context = delivery_context(message);
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
+
+        // Routing and the lookup of TLS policies each get half of the time.
         let deadline = Instant::now() + limit / 2;
         let mut routed =
             route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
@@ -429,12 +437,15 @@ impl Routing for ConfiguredRouting {
         }
         routed
     }
+
     async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
         provenance::checked_return_path(&self.dns, envelope).await
     }
+
     fn grace_rule(&self) -> Option<u64> {
         self.grace.as_ref().map(|grace| grace.suspension.rule)
     }
+
     async fn protected_addresses(
         &self,
         message: &QueuedMessage,
@@ -442,6 +453,7 @@ impl Routing for ConfiguredRouting {
     ) -> Option<ProtectedAddresses> {
         let grace = self.grace.clone()?;
         let Some(baseline) = &grace.baseline else {
+            // Without an earlier configuration to compare with, all addresses are protected.
             return Some(ProtectedAddresses { grace, keys: None });
         };
         let context = context_of(message);
@@ -453,15 +465,19 @@ impl Routing for ConfiguredRouting {
         let keys = Some(changed.iter().map(Target::key).collect());
         Some(ProtectedAddresses { grace, keys })
     }
+
     fn configuration(&self) -> Option<Arc<Configuration>> {
         Some(Arc::clone(&self.configuration))
     }
+
     fn dns(&self) -> Option<&Arc<dyn Dns>> {
         Some(&self.dns)
     }
+
     fn options(&self) -> &Options {
         self.configuration.options()
     }
+
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule {
         let rule = self.rules.for_all.as_ref();
         if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
@@ -471,6 +487,7 @@ impl Routing for ConfiguredRouting {
         let ours = self.configuration.retries_longer(domain);
         if ours { self.rules.for_own_domains.clone() } else { self.rules.for_other_domains.clone() }
     }
+
     fn tagged_sender(
         &self,
         sender: &str,
@@ -483,22 +500,27 @@ impl Routing for ConfiguredRouting {
         self.batv_senders.note(sender, user, marked.is_some(), SystemClock.now());
         marked
     }
+
     async fn fails_spf(&self, sender: &str) -> bool {
         let Some(host) = &self.sending_host else { return false };
         let is_ours = self.configuration.can_tag(sender);
         !is_ours && host.is_excluded(&self.dns, sender).await
     }
+
     fn verp_sender_for_member(&self, return_path: &str, member: &str) -> Option<String> {
         let name = self.configuration.list_of_bounces(return_path)?;
         let (_, domain) = AddrSpec::new(return_path).parts()?;
         ppsw_lists::return_path(&List { name, domain }, member)
     }
+
     fn is_own_domain(&self, domain: &str) -> bool {
         self.configuration.knows_domain(domain)
     }
+
     fn dkim_signs_for(&self, domain: &str) -> bool {
         self.configuration.signs_for(domain)
     }
+
     async fn infer_provenance(&self, envelope: &Envelope, authors: Authors) -> Provenance {
         provenance::inferred(&self.configuration, envelope, authors).await
     }

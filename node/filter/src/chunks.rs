@@ -1,4 +1,8 @@
 //! The content of a message on its way to one filter.
+//!
+//! Chunks arrive through a channel and wait in a queue. While the message is short, reading only
+//! advances an index into the queue, so the message can be replayed to another server. Once it
+//! outgrows [`KEPT_BYTES_MAX`], each chunk is dropped as soon as it has been read.
 
 use std::collections::VecDeque;
 
@@ -26,7 +30,7 @@ pub(crate) struct Chunks {
     /// Chunks after the header that were not read yet, or that are kept.
     waiting: VecDeque<Bytes>,
     waiting_bytes: usize,
-    /// Number of waiting chunks that were read.
+    /// The index in `waiting` of the next chunk to read. It stays 0 once chunks are no longer kept.
     read: usize,
     /// The message is still short enough for chunks to be kept after they are read.
     keeps_chunks: bool,
@@ -96,6 +100,7 @@ impl Chunks {
         !self.is_partly_gone
     }
 
+    /// Waits for one more chunk, or for the end of the message.
     async fn receive(&mut self) -> Result<(), FilterError> {
         let Some(chunk) = self.arriving.recv().await.ok_or(FilterError::Aborted)? else {
             self.has_ended = true;
@@ -109,6 +114,7 @@ impl Chunks {
         self.waiting_bytes += chunk.len();
         self.waiting.push_back(chunk);
         if self.keeps_chunks && self.waiting_bytes > KEPT_BYTES_MAX {
+            // The message has become too long to replay, so drop the chunks that were read.
             self.keeps_chunks = false;
             self.is_partly_gone = self.read > 0;
             let read = self.waiting.drain(..std::mem::take(&mut self.read));

@@ -10,7 +10,9 @@ use tokio::{
 
 use crate::failure::FilterError;
 
-/// Connects to `HOST:PORT` or to the path of a socket. With a confined dialer, mail passes all
+/// Connects to `HOST:PORT` or to the path of a socket.
+///
+/// The confined dialer of a demo node yields [`FilterError::SwitchedOff`]. Mail then passes all
 /// filters and policy services, and logins that need a server fail temporarily.
 pub(crate) async fn connect(
     dialer: &dyn Dialer,

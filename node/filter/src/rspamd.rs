@@ -73,7 +73,8 @@ async fn ask(
     let mut deadline = Instant::now() + filter.timeout;
     let mut response = std::pin::pin!(link.send_request(request));
     let mut next = Some(chunks.header().clone());
-    // The server may answer before it has read everything.
+    // Feed the message into the body of the request. `early` is the response if the server answers
+    // before it has read everything.
     let early = loop {
         let Some(chunk) = next else { break None };
         let send = timeout(filter.timeout, sender.send(Ok(Frame::data(chunk))));
@@ -107,6 +108,7 @@ async fn ask(
     Ok(filter_result)
 }
 
+/// Builds the request. Without a `length`, the body is sent in chunked encoding.
 fn request(
     address: &str,
     facts: &Facts,

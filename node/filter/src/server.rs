@@ -29,6 +29,7 @@ pub(crate) struct Server<C> {
     pub(crate) address: String,
     pub(crate) connections_max: usize,
     permits: Semaphore,
+    /// Each connection with the time at which it became idle, oldest first.
     idle: Mutex<Vec<(Instant, C)>>,
     breaker: Mutex<CircuitBreaker>,
 }
@@ -93,7 +94,8 @@ impl<C> Server<C> {
     }
 }
 
-/// A circuit breaker.
+/// Opens after [`FAILURES_MAX`] consecutive failures. It then lets one message through in each
+/// [`PROBE_INTERVAL`], until a success resets it.
 #[derive(Debug, Default)]
 struct CircuitBreaker {
     failures: u32,

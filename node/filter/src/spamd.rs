@@ -19,6 +19,7 @@ const RULES_SHOWN_MAX: usize = 12;
 /// A score beyond this, in either direction, is taken for an error.
 const SCORE_MAX: f64 = 1e6;
 
+/// Sends a message with the command `SYMBOLS`, which asks for a verdict and the matching rules.
 pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
@@ -48,6 +49,8 @@ struct SpamdAnswer {
 }
 
 impl SpamdAnswer {
+    /// Reads a status line, header fields up to an empty line, and a body with the names of the
+    /// matching rules, separated by commas. The field `Spam` has the verdict.
     async fn read(connection: &mut Connection) -> Result<Self, FilterError> {
         let first = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
         let text = String::from_utf8_lossy(&first);

@@ -1,4 +1,7 @@
 //! Reads dates as spreadsheets write them.
+//!
+//! A date such as 01/02/2027 has two meanings. It is read in the order that other dates of its
+//! column prove, such as 31/01/2027. If they prove neither order, or both, it is refused.
 
 use jiff::civil::Date;
 
@@ -102,7 +105,7 @@ fn meanings(cell: &str) -> Option<Meanings> {
     let second = parts.next()?;
     let third = parts.next()?;
 
-    // A time of day may follow.
+    // A time of day may follow, as a further word or after the `T` of ISO 8601.
     let (third, time) = match third.split_once('t') {
         Some((day, time)) => (day, Some(time)),
         None => (third, parts.next()),

@@ -85,16 +85,19 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
 
 /// Returns the content of the first cell, and the offset of the separator or line end after it.
 fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
+    // Where the search for the end of an unquoted cell begins.
     let mut from = 0;
     if let Some(inner) = text.trim_start_matches(' ').strip_prefix('"')
         && let Some(length) = quoted_length(inner)
     {
+        // The offset in `text` after the closing quotation mark.
         let after = text.len() - inner.len() + length + 1;
         let end = cell_end(text, after, separator);
         if text[after..end].trim().is_empty() {
             return (Cow::Owned(inner[..length].replace("\"\"", "\"")), end);
         }
         // The quotation marks belong to the content, as in `"Smith, Anna" <anna@example.org>`.
+        // Separators between them are skipped. If they span lines, the first one is a stray.
         if !inner[..length].contains('\n') {
             from = after;
         }
@@ -108,7 +111,8 @@ fn cell_end(text: &str, start: usize, separator: char) -> usize {
     text[start..].find([separator, '\n']).map_or(text.len(), |offset| start + offset)
 }
 
-/// Finds the quotation mark that closes a cell.
+/// Returns the offset of the quotation mark that closes a cell. `text` begins after the opening
+/// one, and a doubled mark is an escape.
 fn quoted_length(text: &str) -> Option<usize> {
     let mut at = 0;
     loop {

@@ -41,6 +41,7 @@ pub struct Record {
 #[must_use]
 pub fn unpack(file: &[u8]) -> Option<String> {
     let mut text = Vec::new();
+    // The two signatures are those of ZIP and gzip.
     match file {
         [b'P', b'K', ..] => {
             let mut archive = Archive::open(file).ok()?;
@@ -63,6 +64,7 @@ pub fn unpack(file: &[u8]) -> Option<String> {
 pub fn aggregate(text: &str) -> Option<Aggregate> {
     let mut report = Aggregate::default();
     let mut record = Record::default();
+    // The names of the open elements, as in `feedback/record/row/`.
     let mut path = String::new();
     // The length of the path before each open element.
     let mut parents = Vec::new();
@@ -82,6 +84,7 @@ pub fn aggregate(text: &str) -> Option<Aggregate> {
                 let value = content.trim();
                 let is_pass = value.eq_ignore_ascii_case("pass");
                 match path.strip_prefix("feedback/")? {
+                    // An empty rest means that the root element has ended.
                     "" if report.domain.is_empty() => return None,
                     "" => return Some(report),
                     "report_metadata/org_name/" => value.clone_into(&mut report.organization),

@@ -47,6 +47,7 @@ pub(crate) struct Text {
 }
 
 impl Source {
+    /// Reads a ZIP archive as a workbook, refuses other known formats, and decodes all else.
     pub(crate) fn read(
         file: &[u8],
         author: Author,
@@ -58,6 +59,7 @@ impl Source {
         if let Some((_, name)) = OTHER_FORMATS.iter().find(|(start, _)| file.starts_with(start)) {
             return Err(ImportError::Format(name));
         }
+
         let (text, is_guessed) = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
         if is_web_page(&text) {
@@ -101,6 +103,7 @@ fn is_web_page(text: &str) -> bool {
     ["<!doctype", "<html>", "<html "].iter().any(|tag| start.starts_with(tag))
 }
 
+/// Reads a line such as `sep=;`, which may be followed by empty cells.
 fn declared_separator(line: &str) -> Option<char> {
     let mut rest = line.trim_matches(['"', ' ']).strip_prefix("sep=")?.chars();
     let separator = rest.next().filter(|c| c.is_ascii_punctuation() || *c == '\t')?;

@@ -1,4 +1,8 @@
-//! Posts and requests that wait in the queue for a moderator or a confirmation, and what ends the wait.
+//! Posts and requests that wait in the queue for a moderator or a confirmation.
+//!
+//! They are ordinary held messages, whose quarantine reason begins with the address of the list. A
+//! moderator can decide by writing to `LIST-moderate+ID.MAC`, where the MAC covers the list's name
+//! and the message's ID. The decision becomes a queue action: release, reject or drop.
 
 use std::sync::Arc;
 
@@ -98,6 +102,7 @@ impl ListDeps {
         let reason = format!("{} by a moderator of {}", past_tense(decision), list.address());
         let wanted = QueueAction { verb, by: format!("moderator {by}"), reason };
 
+        // The ID does not tell whether this is a post or a request, so try both.
         for recipient in held_recipients(list) {
             let was_held = self.plane.decide(id.to_string(), recipient, &wanted).await;
             if was_held.map_err(ListError::Queue)? {

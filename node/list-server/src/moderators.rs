@@ -52,6 +52,9 @@ impl Job<'_> {
     ) -> Result<(), ListError> {
         let deps = self.deps();
         let decide = self.decision_address(id)?;
+
+        // Send a notice now if summaries are switched off or not yet supported by the cluster, if
+        // this attempt repeats an earlier one, or if the list is within its hourly limit.
         if !Settings::of(self.configuration.tables(), &self.list).batches_notices
             || !deps.plane.supports(SUMMARY_LEVEL)
             || deps.is_repeated(self.message.id, &self.list.other("moderators")).await
@@ -69,6 +72,7 @@ impl Job<'_> {
             return self.send_to_moderators(notice).await;
         }
 
+        // Otherwise queue the trigger of a summary, unless a queued one will cover this message.
         let Some(due) = deps.next_summary(&self.list).await else { return Ok(()) };
         let ending = format!("moderate+{SUMMARY}{}", due.plus(GRACE).0 / 1_000);
         let envelope = Envelope {
@@ -131,6 +135,7 @@ impl Job<'_> {
             let targets =
                 timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
             let all_fail = targets.is_ok_and(|targets| {
+                // Copies that a router with `unseen` makes do not count as reaching a moderator.
                 let mut own = targets.iter().filter(|target| target.copy.is_none());
                 own.all(|target| matches!(target.result, RouteResult::Fail(_)))
             });

@@ -16,7 +16,8 @@ pub const BOUNCES: &str = "bounces";
 /// The table with the addresses and domains that may neither post nor subscribe.
 pub const BANS: &str = "bans";
 
-/// The line of a suspended member is a comment: these two texts, each followed by a value.
+/// The line of a suspended member is a comment made from these two texts, as in
+/// `# no mail since 2027-01-31, because it bounces: anna@example.org`.
 const SUSPENDED_SINCE: &str = "# no mail since ";
 const SUSPENDED_ADDRESS: &str = ", because it bounces: ";
 

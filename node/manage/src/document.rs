@@ -62,7 +62,8 @@ impl Document {
     pub(crate) fn set(&mut self, key: &str, line: Option<&str>) {
         let mut unplaced = line;
         if let Some(indices) = self.indices.get_mut(key) {
-            // Forgets removed lines, so that no later call has to skip them.
+            // The first line with this key takes the new text, and any duplicates are removed. The
+            // indices of removed lines are dropped, so that no later call has to skip them.
             indices.retain(|index| {
                 let Some(old) = self.lines.get_mut(*index) else { return false };
                 *old = unplaced.take().map(str::to_owned);
@@ -92,6 +93,7 @@ impl Document {
 
     /// Returns the edit that turns this document into `new`, a changed copy of it.
     pub(crate) fn edit(&self, new: &Self, path: String) -> TableEdit {
+        // Lines keep their indices through all changes, so they can be compared by position.
         let mut lines = Vec::new();
         for index in 0..self.lines.len().max(new.lines.len()) {
             let before = self.line_at(index);

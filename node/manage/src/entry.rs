@@ -118,6 +118,8 @@ impl Entry {
         until: &str,
     ) -> Result<Self, Vec<Problem>> {
         let mut problems = Vec::new();
+
+        // The alias may be typed with or without the domain.
         let alias = match AddrSpec::new(alias.trim()).parts() {
             Some((alias, other)) if other.eq_ignore_ascii_case(domain) => alias,
             _ => alias.trim(),
@@ -156,6 +158,7 @@ impl Entry {
             problems.push(Problem::new("note", text));
         }
 
+        // Finally, make sure that the parser of the table accepts the resulting line.
         let entry = Self { alias, targets: targets.join(", "), note: note.to_owned(), until };
         if problems.is_empty()
             && let Err(errors) = aliases::Aliases::parse(entry.to_line().as_bytes())
@@ -213,6 +216,7 @@ pub(crate) fn one_address(text: &str) -> Result<String, AddressError> {
 pub(crate) fn senders(text: &str, limit: usize) -> Result<Vec<String>, SendersError> {
     let mut found = Vec::new();
     for word in typed::entries(text)? {
+        // Senders have the same syntax as the bans of a list: an address or a domain.
         let Some(entry) = ban(&word).filter(|entry| is_sender(entry)) else {
             return Err(SendersError::Invalid(word));
         };

@@ -37,6 +37,9 @@ pub(crate) async fn get(
     let kind = kind(&path)?;
     let named = ManagedObject { kind, name: name.to_lowercase() };
     let client = client_of(&site, &headers, client);
+
+    // An API token or a manager's session grants access. Without either, a program gets status
+    // 401, and a browser is sent to the sign-in page.
     let by_token = scripts::owner(&site, &named, &file, &headers, client).is_some();
     let object = match signed_in {
         _ if by_token => named,

@@ -34,7 +34,8 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    /// Reads the query of a URL, or a form in the same encoding. Stops after one field too many.
+    /// Reads the query of a URL, or a form in the same encoding. Keeps at most one field beyond
+    /// [`FIELDS_MAX`], so that the excess can be detected.
     pub(crate) fn parse(text: &[u8]) -> Self {
         Self {
             fields: form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect(),
@@ -42,7 +43,7 @@ impl Form {
         }
     }
 
-    /// Returns the last value that is not empty.
+    /// Returns the last value of a field that is not empty, or an empty string if there is none.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.all(name).filter(|value| !value.is_empty()).last().unwrap_or_default()
     }
@@ -78,6 +79,7 @@ impl Form {
         self.fields.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
+    /// Reads the body of a request, which is either URL-encoded or `multipart/form-data`.
     async fn read(request: Request, site: &Site) -> Result<Self, PageError> {
         if !is_multipart(request.headers()) {
             let body = Bytes::from_request(request, site).await;
@@ -95,6 +97,7 @@ impl Form {
             let name = part.name().unwrap_or_default().to_owned();
             let is_file = part.file_name().is_some();
             let content = part.bytes().await.map_err(bad_multipart)?;
+            // Browsers send an empty file if none was chosen, which does not count as an upload.
             if !is_file || content.is_empty() {
                 form.fields.push((name, String::from_utf8_lossy(&content).into_owned()));
             } else if form.files.len() < FILES_MAX {

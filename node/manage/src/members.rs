@@ -17,7 +17,8 @@ const TRIES: usize = 5;
 /// The name under which the history shows suspensions.
 const BY_BOUNCES: &str = "bounces";
 
-/// Applies a change that returns its records for the history, and saves it. Starts again after a conflict.
+/// Applies `change` to a draft of the list's tables, and saves it. `change` returns the records
+/// for the history. After a conflict with another writer, it runs again on a fresh draft.
 async fn save(
     site: &Site,
     list: &str,
@@ -44,7 +45,8 @@ fn member(draft: &mut Draft, key: &str) -> Option<String> {
     draft.table(MEMBERS)?.get(key).map(str::to_owned)
 }
 
-/// Adds an address to the members, or removes it.
+/// Adds an address to the members, or removes it. Concurrent requests for the same list are saved
+/// together as one batch.
 ///
 /// # Errors
 /// Why it did not work. It may work later.

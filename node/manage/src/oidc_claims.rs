@@ -2,6 +2,9 @@
 //!
 //! The name decides what somebody may manage, but at many providers people choose their own `email` and
 //! `preferred_username` (OpenID Connect Core 1.0 §5.7).
+//!
+//! A name in these claims that is a mail address therefore counts only if the provider has verified
+//! that address, or the operator trusts the claim.
 
 use ppsw_mail::AddrSpec;
 use serde_json::Value;
@@ -38,7 +41,7 @@ impl UserClaim {
         self.name == USER_NAME && !self.is_trusted
     }
 
-    /// Whether the claims of an ID token leave open who the user is.
+    /// Whether the ID token alone does not identify the user, so that UserInfo has to be fetched.
     pub(crate) fn needs_more(&self, token: &Value) -> bool {
         text(token, &self.name).is_none() || self.user(token, &Value::Null).is_err()
     }

@@ -23,13 +23,15 @@ use crate::{
 /// The author of these changes in the cluster's audit trail.
 const BY: &str = "expiry";
 
-/// A new maximum changes every password, and each change is work for every node.
+/// A round stops after about this many password updates. A new maximum lifetime can affect every
+/// password, and each update is work for every node.
 const CHANGES_PER_ROUND: usize = 500;
 
-/// A reminder is sent before it is recorded. This limits repetitions if the record fails.
+/// The shortest time between two copies of a reminder. A reminder is sent before it is marked as
+/// sent, so it is repeated if that write fails.
 const REPEAT_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
-/// Does what is due. Anything that fails is tried again in a later round.
+/// Runs one round over the tokens and passwords. Anything that fails is retried in a later round.
 pub(crate) async fn run(site: &Site) {
     if site.cluster.supports(EXPIRY_LEVEL) {
         check_tokens(site).await;

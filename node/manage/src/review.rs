@@ -1,4 +1,8 @@
 //! Shows what a form would change, and saves exactly that when the user agrees.
+//!
+//! A form is posted twice. The first request gets a preview, which carries the form's fields and a
+//! fingerprint of the changes (`seen`). The second request computes the changes again, and saves
+//! them only if the fingerprint still matches. Otherwise, the user gets a new preview.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use data_encoding::HEXLOWER;
@@ -95,12 +99,12 @@ pub(crate) async fn save(site: &Site, user: &User, draft: Draft) -> Result<u64, 
     })
 }
 
-/// Identifies a value that a form was opened with, so that a later change by somebody else is noticed.
+/// Hashes the value that a form was opened with, so that a concurrent change can be detected.
 pub(crate) fn stamp(value: &str) -> String {
     HEXLOWER.encode(&Sha256::digest(value)[..8])
 }
 
-/// Finds the change that was just saved, by the query of the page.
+/// Finds the change that was just saved. `number` is its number in the history, taken from the URL.
 pub(crate) async fn saved(site: &Site, object: &ManagedObject, number: &str) -> Option<Record> {
     let number: u64 = number.parse().ok()?;
     let text = site.cluster.read(&object.path("history")).await.ok()??;

@@ -23,6 +23,7 @@ impl<'a> Selection<'a> {
         self.0.get(field).trim()
     }
 
+    /// Returns the names and values of those `fields` that are not empty.
     fn filled(
         self,
         fields: &'static [&'static str],
@@ -64,7 +65,8 @@ impl<'a> Selection<'a> {
         words
     }
 
-    /// Returns the conditions in words that continue "the mail", each with the value that follows them.
+    /// Describes each condition as a phrase and a value, such as "that is from" and an address.
+    /// The value is empty if the phrase is complete without one.
     pub(crate) fn conditions(self) -> Vec<(&'static str, String)> {
         let ids = self.ids();
         let mut all = Vec::new();
@@ -84,6 +86,7 @@ impl<'a> Selection<'a> {
                 ("state", _) => ("that is", value),
                 ("cause", _) => ("that waits for the reason", value),
                 ("node", _) => ("that is delivered by node", value),
+                // Only `age` is left.
                 _ if value.starts_with('-') => ("that is younger than", &value[1..]),
                 _ => ("that is older than", value.trim_start_matches('+')),
             };
@@ -133,6 +136,7 @@ fn read(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String
         "state" => filter.state = Some(value.to_owned()),
         "cause" => filter.cause = Some(value.parse::<Cause>()?.to_string()),
         "node" => filter.node = value.parse().map_err(|_| "expected the number of a node")?,
+        // Only `age` is left. A leading minus means "younger than".
         _ => {
             let age = parse_duration(value.strip_prefix(['-', '+']).unwrap_or(value));
             let age = age.map_err(|_| "expected an age like 2h, or -5m for younger messages")?;

@@ -1,4 +1,7 @@
 //! The pages on which people without an account join or leave a list.
+//!
+//! A visitor enters an address on [`page`], and [`request`] has a signed link mailed to it. The
+//! link opens [`ask`], whose form posts to [`confirm`]. Links for leaving use the last two steps.
 
 use axum::{
     body::Bytes,

@@ -1,5 +1,8 @@
 //! Writes the message history: what this node's replicas learn about messages. `ppswctl log` uses it
 //! when the node with the mail log is gone.
+//!
+//! The queue first asks the [`Observer`] to describe a change, which yields one line for each
+//! event. Once the change has been applied, the queue hands those lines back to be recorded.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,7 +16,7 @@ use ppsw_spool::queue::{
 /// The initial size of the buffer for a change, which is enough for most.
 const LINE_BYTES: usize = 512;
 
-/// Partition and index of a log entry.
+/// The partition and the index of the Raft log entry that contains a change.
 type Entry = (PartitionId, u64);
 
 /// Describes changes of messages as events.
@@ -105,7 +108,8 @@ impl HistoryWriter {
                 .numbers("numbers", results.iter().map(|result| result.recipient));
         }
 
-        // A recipient is also finished when it shares the delivery of another one.
+        // The lines above usually imply which recipients are finished. If not, for example because
+        // one recipient shares the delivery of another, an extra line lists them.
         let ended = outcome
             .results
             .iter()

@@ -104,6 +104,7 @@ impl TrafficCounters {
         let pb::Outcomes { accepted, delivered, deferred, failed, refused, discarded } =
             counts.outcomes;
         let hour = pb::TrafficHour {
+            // The total only grows within an hour, so the newer of two reports has the higher one.
             revision: accepted + delivered + deferred + failed + refused + discarded,
             outcomes: Some(counts.outcomes),
             refusals: counts.refusals.top_counts(KEPT_MAX),

@@ -70,6 +70,7 @@ pub fn read_tree_with(
     if tree.errors.is_empty() { Ok(tree.files) } else { Err(tree.errors) }
 }
 
+/// Collects the files and errors during a walk through the configuration directory.
 struct Tree<'a> {
     files: BTreeMap<String, Vec<u8>>,
     errors: Vec<FileError>,
@@ -77,6 +78,7 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
+    /// Reads a directory recursively. `prefix` is its relative path with a final `/`, or empty.
     fn directory(&mut self, dir: &Path, prefix: &str, depth: usize) {
         let entries = match fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => entries,

@@ -163,6 +163,7 @@ fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     let fields: Vec<&str> = text.strip_prefix('$').ok_or(BadHash::Unknown)?.split('$').collect();
     let Some((kind, fields)) = fields.split_first() else { return Err(BadHash::Unknown) };
 
+    // The types `5` and `6` are SHA-256 and SHA-512. All lengths count digits of base64.
     let sha_length = if *kind == "5" { 43 } else { 86 };
     match (*kind, fields) {
         ("1", &[salt, checksum]) if salt.len() <= 8 && is_encoded(checksum, 22) => {
@@ -175,11 +176,13 @@ fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
             Ok(Hash::ShaCrypt(text))
         }
         ("y", [_, _, checksum]) if is_encoded(checksum, 43) => Ok(Hash::Yescrypt(text)),
+        // bcrypt joins 22 digits of salt and 31 of checksum in one field.
         ("2a" | "2b" | "2y", [cost, rest])
             if matches!(number(cost, ""), Some(4..=31)) && is_encoded(rest, 53) =>
         {
             Ok(Hash::Bcrypt(text))
         }
+        // The leading version field (`v=19`) is optional.
         ("argon2i" | "argon2id", [_, costs, salt, key] | [costs, salt, key])
             if is_argon2(costs, salt, key) =>
         {
@@ -202,6 +205,8 @@ fn number(text: &str, prefix: &str) -> Option<u32> {
     text.strip_prefix(prefix)?.parse().ok()
 }
 
+/// Whether the fields of an Argon2 hash are well formed. `costs` must give the memory, the number
+/// of passes and the parallelism, as in `m=65536,t=3,p=1`.
 fn is_argon2(costs: &str, salt: &str, key: &str) -> bool {
     // These are the least that the PHC string format allows.
     const SALT_BYTES_MIN: usize = 8;

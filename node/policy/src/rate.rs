@@ -46,8 +46,9 @@ pub struct Charge {
 /// A node's reply to a request about one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Answer {
+    /// The number of tokens that the node lends. Each token permits one event.
     pub lent: u32,
-    /// The events at that node, which fade exponentially with the time of the rate.
+    /// The number of events at that node, decaying exponentially over the period of the rate.
     pub recent: f64,
 }
 
@@ -87,11 +88,13 @@ impl Rate {
         if rate.each().is_zero() { None } else { Some(rate) }
     }
 
+    /// Returns the interval between two events at the sustained rate.
     fn each(&self) -> Duration {
         self.time / self.times.get()
     }
 
-    /// Keys are hashed, so their length does not matter, and other nodes learn no addresses.
+    /// Returns the id of the counter for `key` at this rate. It is a hash, so the length of the key
+    /// does not matter, and other nodes learn no addresses.
     fn id(&self, key: &str) -> CounterId {
         let mut hash = Sha256::new();
         hash.update(self.times.get().to_be_bytes());
@@ -121,7 +124,8 @@ impl Rates {
         self.with(|table, now| table.refund(rate, id, now));
     }
 
-    /// Counts an event if it is within the rate.
+    /// Counts an event if it is within the rate. While the outcome depends on answers from other
+    /// nodes, this polls the table, for at most [`WAIT_MAX`].
     pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> RateOutcome {
         let deadline = SystemClock.instant() + WAIT_MAX;
         loop {

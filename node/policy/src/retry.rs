@@ -1,5 +1,9 @@
 //! Retry rules in the format of Exim: `F,2h,15m; G,16h,30m,1.5; F,5d,8h`.
 //!
+//! Each step applies up to an age of the message, with fixed (`F`) or geometrically growing (`G`)
+//! intervals. The example retries every 15 minutes for 2 hours, then at intervals that grow from
+//! 30 minutes by a factor of 1.5 up to an age of 16 hours, and then every 8 hours up to 5 days.
+//!
 //! Crates for retries do not fit, because they count the attempts of a call. The schedule of a
 //! message depends on its age, and is part of the policy language.
 
@@ -119,8 +123,8 @@ pub enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorPattern {
     Any,
-    /// With `_A` or `_MX`, matches only hosts that come from such records. Hosts of a manual route
-    /// count as `A`.
+    /// With `_A` (`Some(false)`) or `_MX` (`Some(true)`), matches only hosts that come from such
+    /// records. Hosts of a manual route count as `A`. The timeouts use their field in the same way.
     Refused(Option<bool>),
     TimeoutConnect(Option<bool>),
     /// Also matches a timeout of the connection.
@@ -129,7 +133,7 @@ pub(crate) enum ErrorPattern {
     Tls,
     /// The mailbox is full (RFC 3463, X.2.2).
     Quota,
-    /// `None` stands for `x`, which matches any digit.
+    /// A command and the digits of its reply code. `None` stands for `x`, which matches any digit.
     Reply(Stage, [Option<u8>; 3]),
 }
 
@@ -171,6 +175,8 @@ impl ErrorPattern {
             ("quota", None) => return Some(Self::Quota),
             _ => {}
         }
+
+        // Only the form `COMMAND_4xx` remains.
         let (stage, code) = word.split_once('_')?;
         let stage = match stage {
             "mail" => Stage::Mail,

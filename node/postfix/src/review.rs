@@ -1,4 +1,7 @@
-//! Checks a translation as `ppswctl policy check` does, and translates again without what it refuses.
+//! Checks a translation as `ppswctl policy check` does, and repeats it with corrections.
+//!
+//! Each round translates the whole configuration. The table entries that fail the check, and any
+//! open relay that it finds, are recorded in [`Corrections`] for the next round to avoid.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +29,7 @@ routers { nexthop "unfinished" transport="smtp" relayhost="[unfinished.invalid]"
 transports { smtp "smtp"; }
 "#;
 
+/// The contents of files, by relative path.
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// An error in the policy or in a table.
@@ -57,6 +61,7 @@ pub(crate) async fn translate(
         let files = output.files();
         let (faults, open_relay) = check(&files).await;
 
+        // Trace each error back to the entry of a Postfix table that has caused it, if any.
         let mut entries = BTreeMap::new();
         for fault in &faults {
             entries.extend(output.entry_at(&fault.place).map(|entry| (entry, &fault.what)));
@@ -65,6 +70,8 @@ pub(crate) async fn translate(
         for (entry, what) in entries {
             corrections.refused.entry(entry).or_default().push(what.clone());
         }
+
+        // While the policy is an open relay, each round tries the next stricter measure.
         if let Some(example) = open_relay {
             again |= !matches!(corrections.relaying, Relaying::Stopped(_));
             corrections.relaying = match corrections.relaying {
@@ -99,6 +106,7 @@ pub(crate) async fn check(files: &Files) -> (Vec<PolicyError>, Option<String>) {
     let mut errors: Vec<_> =
         tables.filter_map(|(path, content)| Parsed::of(path, content).err()).flatten().collect();
 
+    // The policy as a whole is checked only if all its tables can be parsed.
     let mut faults = Vec::new();
     let mut open_relay = None;
     if errors.is_empty() {

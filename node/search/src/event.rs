@@ -162,7 +162,8 @@ impl Event {
         self.peer.as_deref().unwrap_or(self)
     }
 
-    /// Returns one event for each address of an attempt.
+    /// Splits a delivery attempt that lists several `addresses`, as the message history writes it,
+    /// into one event for each. Any other event is returned unchanged.
     #[must_use]
     pub fn split(mut self) -> Vec<Self> {
         let is_attempt = matches!(self.kind, Kind::Deferral | Kind::Delivery | Kind::Failure);

@@ -6,7 +6,7 @@ use ppsw_base::ascii;
 use crate::event::Kind;
 
 /// A line that is being written: the JSON form of an [`Event`](crate::Event). Each method adds one
-/// of its members, unless there is nothing to say. The line ends when this is dropped.
+/// of its members, unless the value is empty or 0. The line ends when this is dropped.
 #[derive(Debug)]
 pub struct Line<'a>(&'a mut Vec<u8>);
 
@@ -57,12 +57,14 @@ impl<'a> Line<'a> {
         self.list(name, numbers.into_iter(), json)
     }
 
+    /// Adds an array whose items `write` encodes, or nothing if there are no items.
     fn list<T>(
         &mut self,
         name: &str,
         items: impl Iterator<Item = T>,
         write: fn(&mut Vec<u8>, T),
     ) -> &mut Self {
+        // The byte that precedes the next item. It also tells whether the array has been opened.
         let mut before = b'[';
         for item in items {
             if before == b'[' {
@@ -91,6 +93,7 @@ impl Drop for Line<'_> {
     }
 }
 
+/// Writes a JSON string, with a fast path for text that needs no escaping.
 fn string(out: &mut Vec<u8>, text: &str) {
     if !ascii::is_quotable(text) {
         return json(out, text);

@@ -109,14 +109,14 @@ pub fn origin(event: &Event) -> String {
     text
 }
 
-/// Quotes the reply of a host.
+/// Returns ` by host HOST: REPLY`, without the parts that are empty.
 pub fn answer(host: &str, reply: &str) -> String {
     let by = if host.is_empty() { String::new() } else { format!(" by host {host}") };
     let colon = if reply.is_empty() { "" } else { ": " };
     format!("{by}{colon}{reply}")
 }
 
-/// Names the first of some recipients.
+/// Returns a phrase such as ` for A, B`, which only counts the recipients after the first few.
 pub fn addresses(all: &[String]) -> String {
     let shown = all.iter().take(ADDRESSES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match all.len() {

@@ -29,7 +29,7 @@ const PRECISION: Duration = Duration::from_secs(86_400);
 /// Interval between broadcasts. A bounce can arrive within a second.
 const BROADCAST_PERIOD: Duration = Duration::from_millis(250);
 
-/// Senders that are remembered. Others get all their bounces.
+/// The most senders that are remembered. Bounces to further senders never count as forged.
 const SENDERS_MAX: usize = 200_000;
 
 /// Senders with tags. Clones share them.
@@ -40,7 +40,7 @@ pub struct BatvSenders(Arc<Mutex<State>>);
 struct State {
     /// By address in lower case.
     senders: HashMap<String, Sender>,
-    /// Senders about whom other nodes do not know the latest.
+    /// The addresses whose entries have changed, and have yet to be broadcast.
     update: BTreeSet<String>,
     /// Until when this node is known to be up to date. At any other time, another node may know of
     /// untagged mail that this one has missed.

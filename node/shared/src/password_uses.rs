@@ -19,7 +19,7 @@ use super::{
 /// The web pages show only minutes, so further logins within this time are not recorded.
 const PRECISION: Duration = Duration::from_secs(60);
 
-/// Uses are forgotten after this time, and so are the passwords that were revoked.
+/// A use is forgotten after this time, which also clears out the entries of revoked passwords.
 const RETENTION: Duration = Duration::from_secs(400 * 86_400);
 
 /// Passwords whose use is remembered.
@@ -37,6 +37,7 @@ struct State {
 }
 
 impl PasswordUses {
+    /// Records a login with the password `id`, and queues it for the next broadcast.
     pub fn note(&self, id: &str, now: UnixMs) {
         if self.last(id).is_none_or(|last| last.plus(PRECISION) <= now) {
             self.add([pb::PasswordUse { id: id.to_owned(), at_ms: now.0 }]);

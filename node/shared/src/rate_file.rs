@@ -19,7 +19,7 @@ use tokio::{sync::oneshot, time::sleep};
 
 use super::worker::Worker;
 
-/// A crash loses the events of this time.
+/// The interval between saves, which bounds what a crash can lose.
 const SAVE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Pause after a failure, which is logged each time.
@@ -102,6 +102,8 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends the changed counters (`Rates::save(true)`) if there is room for them. Otherwise,
+    /// replaces the file with all counters (`Rates::save(false)`).
     fn save(&mut self) -> io::Result<()> {
         // A failure leaves `room` empty, so that the next save replaces the file: changes may be
         // missing from it, or a record may be cut.

@@ -63,6 +63,7 @@ pub struct Tickets(Arc<Mutex<HashMap<u128, Arc<Original>>>>);
 pub struct OtherNode;
 
 impl Tickets {
+    /// Registers a message that is about to go to a filter, under a new random number.
     pub fn issue(&self, original: Original) -> Ticket<'_> {
         let number = rand::random();
         self.0.locked().insert(number, Arc::new(original));
@@ -79,6 +80,7 @@ impl Tickets {
         Ok(number.and_then(|number| self.0.locked().get(&number).cloned()))
     }
 
+    /// Whether any message that is at a filter now satisfies `test`.
     pub fn any(&self, test: impl Fn(&Original) -> bool) -> bool {
         self.0.locked().values().any(|original| test(original))
     }
@@ -91,6 +93,7 @@ pub struct Ticket<'a> {
 }
 
 impl Ticket<'_> {
+    /// Returns the header field that carries the ticket: its number in hex, and the issuing node.
     pub fn field(&self, node: &str) -> String {
         format!("{TICKET_FIELD}: {:032x} {node}\r\n", self.number)
     }

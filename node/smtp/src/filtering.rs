@@ -1,8 +1,8 @@
 //! Runs the external filters that the rules may consult about a message.
 //!
 //! Filters read the message from the spool once it is complete, so that a slow client occupies none
-//! of their connections. All scanners start at once. Milters run one after another, because each
-//! must see the changes that were made before it.
+//! of their connections. The *scanners* (clamd, spamd and rspamd) all start at once. Milters run
+//! one after another, because each must see the changes that were made before it.
 
 use std::sync::Arc;
 

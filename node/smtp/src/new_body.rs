@@ -54,6 +54,7 @@ pub(super) struct ReplacementBodies {
 /// A body on its way to the spool.
 pub(super) struct NewBody {
     pub(super) writer: Box<dyn Incoming>,
+    /// Normalises the line ends of the pieces that the filter sends.
     reader: ContentReader,
     pub(super) size: u64,
     pub(super) eight_bit: bool,

@@ -32,7 +32,7 @@ pub(super) enum ProxyError {
     Io(#[from] io::Error),
 }
 
-/// First bytes of version 2 (§2.2). The first one has already been read.
+/// The first bytes of a version 2 header (§2.2).
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
 // The commands of version 2. With LOCAL, the balancer itself is the client.
@@ -59,6 +59,7 @@ pub(super) async fn read_header(
     }
 }
 
+/// Reads the text line of version 1, whose first byte the caller has consumed.
 async fn read_v1(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
     let mut line = vec![b'P'];
     while line.last() != Some(&b'\n') {
@@ -95,6 +96,8 @@ fn v1_address(family: &str, ip: &str, port: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
+/// Reads the binary header of version 2, whose first byte the caller has consumed. Its fixed part
+/// has 16 bytes, and ends with the length of the rest.
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
     let mut head = [0; 15];
     stream.read_exact(&mut head).await?;

@@ -17,7 +17,7 @@ const SENDERS_MAX: usize = 10_000;
 /// the reports of all nodes are added up first.
 const REPORTED_MAX: usize = 30;
 
-/// The hour is counted in parts, of which the oldest is forgotten at once.
+/// The hour is a sliding window of this many parts, each of which expires as a whole.
 const PARTS: usize = 12;
 const PART: Duration = Duration::from_secs(3600 / PARTS as u64);
 
@@ -33,6 +33,7 @@ struct Counts(HashMap<String, Hour>);
 struct Hour {
     /// Number of the current part since 1970.
     last: u64,
+    /// The counts, newest first: `parts[0]` belongs to the part `last`.
     parts: [u32; PARTS],
 }
 

@@ -3,6 +3,9 @@
 //! Two samples of recipients are run through both the running and the new version: one from the
 //! queue, and one from recent arrivals in the mail log. Those that would be refused or routed
 //! differently are counted.
+//!
+//! During the grace period of an earlier push, the samples are also compared with the version
+//! before that push, the *baseline*. This shows whether the new version undoes its effects.
 
 use std::{
     net::SocketAddr,
@@ -164,6 +167,7 @@ impl Assessment {
         }
     }
 
+    /// Samples the unfinished recipients in the queue. The sample is `partial` if it omits any.
     async fn queued(&mut self, partitions: &[Partition]) -> Sample {
         let mut sample = Sample::begin();
         for partition in partitions {
@@ -187,6 +191,7 @@ impl Assessment {
         sample
     }
 
+    /// Samples the arrivals in these lines of the mail log, from the newest back to `oldest`.
     async fn recent(&mut self, lines: &[u8], oldest: UnixMs) -> Sample {
         let mut sample = Sample::begin();
         let oldest = rfc3339(oldest);
@@ -220,6 +225,7 @@ impl Assessment {
         sample
     }
 
+    /// Compares how the versions treat one recipient, and adds the result to the counts.
     async fn check(&mut self, case: &Case<'_>, sample: &mut Sample) {
         let Sample { counts, addresses, .. } = sample;
         let person = person_of(case.recipient.address);
@@ -243,6 +249,8 @@ impl Assessment {
             None => {}
         }
 
+        // A recipient is repaired if the new version treats it as the baseline did, but the running
+        // version does not.
         let Some((running, new)) = &self.repair else { return };
         if case.difference(new).await.is_some() {
             self.impact.unrepaired += 1;

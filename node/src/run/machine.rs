@@ -19,8 +19,8 @@ const ADDRESS_POLL: Duration = Duration::from_millis(250);
 /// The permission bits that let the group or everybody else write.
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 
-/// Waits until the machine has all addresses of the node. This comes before the node joins its
-/// groups, which a start that fails again and again would disturb.
+/// Waits until the machine has all addresses of the node. Call this before the node joins its Raft
+/// groups, so that repeated failures to start do not disturb them.
 pub(super) async fn wait_for_addresses(config: &NodeConfig) -> Result<(), BindError> {
     let Err(missing) = check_addresses(config) else { return Ok(()) };
     tracing::warn!(address = %missing.address.ip(), "no interface has this address; waiting for it");
@@ -42,7 +42,8 @@ fn service_user(unit: &Sandbox) -> Option<User> {
     User::find(Some(unit.user()?), 0).ok()
 }
 
-/// Names what keeps the node from running under its unit, if that uses the settings file `path`.
+/// Returns a warning for each problem that would keep the node from running under its systemd
+/// unit. There are none unless that unit uses the settings file `path`.
 #[must_use]
 pub fn obstacles(config: &NodeConfig, path: &Path) -> Vec<String> {
     let Some(unit) = Sandbox::of_node(path) else { return Vec::new() };
@@ -89,7 +90,7 @@ pub(super) fn programs(config: &NodeConfig, configuration: &Configuration) -> Ve
 }
 
 /// Names the programs that cannot start, because the runner is not enabled, or because their user
-/// is unknown or not permitted.
+/// is unknown or not permitted. The runner (`ppswd-runner.socket`) starts programs for the node.
 pub(super) fn program_warnings(
     config: &NodeConfig,
     configuration: &Configuration,

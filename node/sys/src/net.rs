@@ -101,6 +101,8 @@ pub fn is_of_machine(address: IpAddr) -> bool {
     if address.is_loopback() {
         return true;
     }
+
+    // A successful bind is proof only if the kernel refuses an address that nobody has.
     let Ok(socket) = UdpSocket::bind((address, 0)) else { return false };
     let unused = if address.is_ipv4() { UNUSED_V4 } else { UNUSED_V6 };
     if UdpSocket::bind((unused, 0)).is_err() {

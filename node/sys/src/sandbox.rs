@@ -1,4 +1,7 @@
 //! Asks systemd what the node's unit forbids, with all its drop-ins.
+//!
+//! `systemctl show` prints the effective properties of the unit. This module applies the rules of
+//! systemd.exec(5) to them, to predict which configured paths the node will be unable to use.
 
 use std::{
     collections::HashMap,
@@ -95,6 +98,8 @@ impl Sandbox {
             Access::Write => format!("BindPaths={shown}"),
         };
 
+        // A path is private if the unit sees a directory of its own there instead of the host's.
+        // Only a bind mount makes the host's path visible again.
         let is_in_home = is_below(&path, HOME_DIRS);
         let is_bound = self.lists("BindPaths", &path)
             || (access == Access::Read && self.lists("BindReadOnlyPaths", &path));
@@ -102,6 +107,7 @@ impl Sandbox {
             || (is_below(&path, &["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
 
         if is_in_home && self.get("ProtectHome") == "yes" {
+            // `ProtectHome=yes` also hides bind mounts, so it has to be relaxed first.
             Some(format!("ProtectHome=tmpfs\n{bind}"))
         } else if is_bound {
             None
@@ -116,6 +122,7 @@ impl Sandbox {
 
     fn is_read_only(&self, path: &Path) -> bool {
         let is_system = match self.get("ProtectSystem") {
+            // The exceptions are the unit's state, log and runtime directories.
             "strict" => !is_below(path, &["/var/lib/ppswd", "/var/log/ppswd", "/run/ppswd"]),
             "full" => is_below(path, &["/usr", "/boot", "/efi", "/etc"]),
             "yes" => is_below(path, &["/usr", "/boot", "/efi"]),
@@ -127,6 +134,7 @@ impl Sandbox {
 
     /// Whether a property lists `path`, or a directory above it.
     fn lists(&self, property: &str, path: &Path) -> bool {
+        // An entry may begin with the modifiers `-` and `+`. A bind mount is `SOURCE:DESTINATION`.
         let entries = self.words(property).map(|entry| entry.trim_start_matches(['-', '+']));
         entries.filter_map(|entry| entry.split(':').next()).any(|dir| path.starts_with(dir))
     }

@@ -102,6 +102,8 @@ impl Posting {
             let text = "no server to submit it to: set local_smtp in ppswd.toml, or use --smtp";
             return Ended::new(EX_TEMPFAIL, text);
         };
+
+        // Read the header first, and refuse a message that this list has already distributed.
         let head = match head(&mut input).await {
             Ok(head) => head,
             Err(ended) => return ended,
@@ -193,6 +195,7 @@ struct Body<R> {
     input: R,
     /// Bytes to send first: the new header field, and the part that has been read already.
     ahead: Option<Vec<u8>>,
+    /// Whether the previous byte was a CR. A CRLF may be split between two chunks.
     after_cr: bool,
 }
 

@@ -149,6 +149,7 @@ async fn supervise(
     }
 }
 
+/// Checks that the caller is the node: a user other than root who owns the identity directory.
 /// Other members of the socket's group, such as readers of the mail log, may not start programs.
 fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(), RunError> {
     let owner = identity::dir(&config.data).metadata().map(|found| found.uid());
@@ -182,6 +183,7 @@ fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account,
 /// Mounts empty files and directories over the private ones, for this process and its children.
 /// File permissions keep other users out, but not the node's own.
 fn hide(data: &Path) -> io::Result<()> {
+    // Enter a new mount namespace, and keep our mounts from propagating back to the host.
     #[allow(deprecated, reason = "it is unsound only with the flag for file descriptors")]
     rustix::thread::unshare(UnshareFlags::NEWNS)?;
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
@@ -212,6 +214,7 @@ fn chown_streams(streams: &Streams, node: UCred, user: &User) -> io::Result<()> 
     for stream in streams {
         let found = fstat(stream)?;
         let is_pipe = FileType::from_raw_mode(found.st_mode) == FileType::Fifo;
+        // Change only the node's own pipes and anonymous files (those without a link).
         // The node must not be able to give away a file that it has merely opened.
         if found.st_uid == node.uid.as_raw() && (is_pipe || found.st_nlink == 0) {
             fchown(stream, Some(Uid::from_raw(user.uid)), None)?;

@@ -1,4 +1,8 @@
 //! Groups the ARC fields of a header into sets.
+//!
+//! Each host that seals a message adds one *set* of three fields. They share an *instance* number
+//! (`i=`), which counts from 1. The seal's `cv=` tag says how that host judged the chain before it:
+//! `none` for the first host, and `pass` or `fail` for later ones.
 
 use crate::{
     dkim::fault::SignatureError,
@@ -22,7 +26,7 @@ pub(super) struct Set<'a> {
 }
 
 impl Set<'_> {
-    /// Appends the fields as later seals sign them (RFC 8617 §5.1.1). Returns where the seal begins.
+    /// Appends the fields as later seals sign them (RFC 8617 §5.1.1). Returns the seal's offset.
     pub(super) fn write(&self, text: &mut Vec<u8>) -> usize {
         self.results.write(Form::Relaxed, text);
         self.signature.write(Form::Relaxed, text);
@@ -39,6 +43,7 @@ impl Set<'_> {
 
 /// Returns the sets, the oldest first, if their structure is valid (RFC 8617 §5.2, steps 1 to 3).
 pub(super) fn collect<'a>(fields: &[Field<'a>]) -> Result<Vec<Set<'a>>, SignatureError> {
+    // One field more than the limit is taken, so that an overlong chain fails the next check.
     let arc = fields.iter().filter(|field| field.is_arc()).take(FIELDS_PER_SET * SETS_MAX + 1);
     let numbered: Vec<_> = arc.map(|field| (instance(field), *field)).collect();
     if !numbered.len().is_multiple_of(FIELDS_PER_SET) {

@@ -72,6 +72,7 @@ pub fn check_record(record: &str, key_type: &str) -> Result<(), String> {
 }
 
 impl PublicKey {
+    /// Parses a key record (RFC 6376 §3.6.1), and checks that its key may be used with `algorithm`.
     fn parse(record: &[u8], algorithm: Algorithm) -> Result<Self, SignatureError> {
         // People write these records by hand, so a stray semicolon or word is tolerated.
         let tags = Tags::parse(record);
@@ -83,6 +84,7 @@ impl PublicKey {
             return Err(SignatureError::RevokedKey);
         }
 
+        // `s=` lists the allowed services and `h=` the allowed hashes. A missing tag allows all.
         let is_for_mail =
             tags.lists("s", "email") != Some(false) || tags.lists("s", "*") == Some(true);
         if !is_for_mail || tags.lists("h", "sha256") == Some(false) {
@@ -130,6 +132,8 @@ fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, SignatureError> {
 /// nearly all domains wrap that in a `SubjectPublicKeyInfo`.
 fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (mut key, _) = element(der, DER_SEQUENCE)?;
+    // A `SubjectPublicKeyInfo` begins with a nested sequence, which names the algorithm. The key
+    // follows in a bit string, whose first byte counts the unused bits.
     if let Some((algorithm, rest)) = element(key, DER_SEQUENCE) {
         algorithm.strip_prefix(RSA_ENCRYPTION)?;
         let (bits, _) = element(rest, DER_BIT_STRING)?;

@@ -1,4 +1,7 @@
 //! Reads the tags that `DKIM-Signature`, `ARC-Message-Signature` and `ARC-Seal` have in common.
+//!
+//! All three have the tags of a [`Signer`]. The first two also cover the header and the body, and
+//! have the further tags of a [`MessageSignature`]. RFC 6376 §3.5 defines the tags.
 
 use std::ops::Range;
 
@@ -52,6 +55,7 @@ impl Signer {
             return Err(SignatureError::InvalidTag("s"));
         }
 
+        // Only the syntax of the timestamp matters here.
         optional_number(tags, "t")?;
         let place = tags.place("b").ok_or(SignatureError::MissingTag("b"))?;
         Ok(Self { algorithm, domain, key_name, signature: binary(tags, "b")?, place })
@@ -67,7 +71,9 @@ pub(crate) struct MessageSignature<'a> {
     /// The names of the signed fields, from the `h=` tag.
     pub(crate) names: Vec<&'a [u8]>,
     body_hash: Vec<u8>,
+    /// How many bytes of the canonical body are signed (`l=`). `None` means all.
     body_length: Option<u64>,
+    /// The time of expiry in Unix seconds (`x=`).
     expires: Option<u64>,
 }
 
@@ -81,6 +87,7 @@ impl<'a> MessageSignature<'a> {
             return Err(SignatureError::TooManyFields);
         }
 
+        // The key must be available from the DNS (`q=`), and expiry must follow signing (`t=`).
         if tags.lists("q", "dns/txt") == Some(false) {
             return Err(SignatureError::InvalidTag("q"));
         }
@@ -120,6 +127,7 @@ impl<'a> MessageSignature<'a> {
         }
     }
 
+    /// Returns the bytes that were signed: the fields in `h=`, then this field with an empty `b=`.
     pub(crate) fn signed_text(&self, index: &Index<'_>) -> Vec<u8> {
         let mut text = index.signed_text(&self.names, self.header_form, self.field);
         self.field.write_unsigned(self.signer.place.clone(), self.header_form, &mut text);
@@ -131,6 +139,7 @@ fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], Signatu
     tags.get(name).ok_or(SignatureError::MissingTag(name))
 }
 
+/// Decodes a required tag from base64.
 fn binary(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, SignatureError> {
     let bytes = tags::decoded(required(tags, name)?);
     bytes.filter(|bytes| !bytes.is_empty()).ok_or(SignatureError::InvalidTag(name))

@@ -1,5 +1,9 @@
-//! Reads the results of other hosts (RFC 8601 §2.2). They repeat text that the sender has chosen, so
-//! nothing in a comment or a quoted string may count as a result.
+//! Reads the results of other hosts (RFC 8601 §2.2). They repeat text that the sender has chosen,
+//! so nothing in a comment or a quoted string may count as a result.
+//!
+//! A value looks like `mx.example; spf=fail; dmarc=pass header.from=example.org`. It is split into
+//! tokens, then at semicolons into results, and each result into `name=value` pairs. The first pair
+//! is the method with its verdict, and the others are properties.
 
 use crate::name;
 
@@ -14,8 +18,8 @@ enum Token {
     Semicolon,
 }
 
-/// Returns the author domains for which the value of an `Authentication-Results` field says that DMARC
-/// has passed, and says nothing else.
+/// Returns the author domains that have passed DMARC according to the value of an
+/// `Authentication-Results` field. A domain that also has another DMARC result is left out.
 pub(crate) fn confirmed_authors(value: &[u8]) -> Vec<String> {
     if value.len() > RESULTS_BYTES_MAX {
         return Vec::new();
@@ -87,6 +91,7 @@ fn tokens(value: &str) -> Option<Vec<Token>> {
     Some(tokens)
 }
 
+/// Appends a quoted string to `word`. The opening quote has already been read.
 fn read_quoted(chars: &mut impl Iterator<Item = char>, word: &mut String) -> Option<()> {
     loop {
         match chars.next()? {
@@ -97,6 +102,7 @@ fn read_quoted(chars: &mut impl Iterator<Item = char>, word: &mut String) -> Opt
     }
 }
 
+/// Skips a comment, which may contain others. The opening parenthesis has already been read.
 fn skip_comment(chars: &mut impl Iterator<Item = char>) -> Option<()> {
     let mut depth = 1_usize;
     while depth > 0 {

@@ -1,4 +1,7 @@
 //! The syntax of SPF records (RFC 7208 §12). One faulty term makes the whole record an error.
+//!
+//! A record is `v=spf1` followed by *terms*. A term is either a *directive*, such as `-all` or
+//! `ip4:192.0.2.0/24`, or a *modifier* of the form `name=value`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -15,6 +18,7 @@ pub(super) struct Record<'a> {
     pub(super) redirect: Option<DomainSpec<'a>>,
 }
 
+/// A test of the client's address (RFC 7208 §5). An omitted domain means the one being checked.
 pub(super) enum Mechanism<'a> {
     All,
     Include(DomainSpec<'a>),
@@ -68,6 +72,7 @@ impl<'a> Record<'a> {
                 continue;
             };
 
+            // Only `redirect` is kept. `exp` and unknown modifiers just need a valid syntax.
             let modifier = match name.to_ascii_lowercase().as_str() {
                 "redirect" => &mut record.redirect,
                 "exp" => &mut explanation,
@@ -98,6 +103,8 @@ fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
         ("?", rest) => (SpfResult::Neutral, rest),
         _ => (SpfResult::Pass, term),
     };
+
+    // `include` and `exists` require a domain, so their second `?` rejects an absent one.
     let (name, rest) = term.split_at(term.find([':', '/']).unwrap_or(term.len()));
     let mechanism = match name.to_ascii_lowercase().as_str() {
         "all" if rest.is_empty() => Mechanism::All,

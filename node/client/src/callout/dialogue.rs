@@ -1,4 +1,6 @@
 //! The SMTP dialogue of a callout: MAIL, RCPT, RSET, and never DATA.
+//!
+//! A *callout* verifies an address by beginning a delivery to it, and reading the reply to RCPT.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -15,8 +17,8 @@ use crate::{
     session::{Session, SessionError},
 };
 
-/// Answer of one host. The file of the cache contains it, so a change needs another version of that
-/// file.
+/// The answer of one host. It is serialised in the cache file, so changing this type requires a new
+/// version of that file's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum CalloutReply {
@@ -36,6 +38,7 @@ pub(super) enum CalloutReply {
 pub(super) struct Envelope<'a> {
     pub(super) reverse_path: &'a str,
     pub(super) address: &'a str,
+    /// Whether to ask about a made-up local part first, to detect a host that accepts any.
     pub(super) tries_random_address: bool,
     /// Time limit for each command.
     pub(super) command_timeout: Duration,
@@ -72,6 +75,7 @@ pub(super) async fn verify_address(
     session: &mut Session,
     envelope: &Envelope<'_>,
 ) -> Result<CalloutReply, CalloutError> {
+    // Addresses that are not ASCII need either the SMTPUTF8 extension or an ASCII form.
     let mut reverse_path = Cow::Borrowed(envelope.reverse_path);
     let mut address = Cow::Borrowed(envelope.address);
     let mut parameter = "";
@@ -83,6 +87,7 @@ pub(super) async fn verify_address(
             address = ascii_address(envelope.address).ok_or(CalloutError::Utf8)?;
         }
     }
+
     session.transaction_count += 1;
     let time = envelope.command_timeout;
     let line = format!("MAIL FROM:<{reverse_path}>{parameter}\r\n");
@@ -97,6 +102,8 @@ pub(super) async fn verify_address(
             _ => Ok(CalloutReply::Later(text)),
         };
     }
+
+    // If the host accepts a made-up address, its answer about the real one would prove nothing.
     if envelope.tries_random_address
         && let Some((_, domain)) = AddrSpec::new(&address).parts()
     {
@@ -105,6 +112,7 @@ pub(super) async fn verify_address(
             return Ok(CalloutReply::Anything);
         }
     }
+
     let line = format!("RCPT TO:<{address}>\r\n");
     let reply = command(session, "RCPT", &line, time).await?;
     Ok(if reply.is_positive() {

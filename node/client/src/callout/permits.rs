@@ -1,4 +1,8 @@
 //! Limits for callouts: how many there are at once, and how often a host is asked.
+//!
+//! Each callout holds permits of two semaphores: that of its host, and that of the whole node. A
+//! *call-back* is a callout that verifies a sender. Only call-backs also have a rate limit, which
+//! is counted for each host in fixed windows.
 
 use std::{
     collections::HashMap,
@@ -24,7 +28,7 @@ const CALLOUTS_PER_HOST_MAX: usize = 5;
 /// See [`CALLBACKS_PER_HOST_MAX`].
 const CALLBACK_WINDOW: Duration = Duration::from_secs(60);
 
-/// Hosts whose callouts are counted, in some megabytes of memory.
+/// The most hosts that are tracked at once. They take a few megabytes of memory.
 const CALLOUT_HOSTS_MAX: usize = 10_000;
 
 pub(super) struct Permits {
@@ -35,8 +39,9 @@ pub(super) struct Permits {
 
 struct Host {
     semaphore: Arc<Semaphore>,
-    /// When `sender_callouts` began to count.
+    /// The start of the current window.
     counting_since: Instant,
+    /// The number of call-backs in the current window.
     sender_callouts: u32,
 }
 
@@ -80,10 +85,12 @@ impl Permits {
         Ok(Permit { _host: host, _all: all })
     }
 
+    /// Returns the semaphore of a host. With `calls_back`, it also applies the host's rate limit.
     fn semaphore(&self, host: IpAddr, calls_back: bool) -> Result<Arc<Semaphore>, &'static str> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         if hosts.len() >= CALLOUT_HOSTS_MAX && !hosts.contains_key(&host) {
+            // Forget the hosts whose window has ended and whose semaphore no callout refers to.
             hosts.retain(|_, host| {
                 host.is_within_window(now) || Arc::strong_count(&host.semaphore) > 1
             });
@@ -91,6 +98,7 @@ impl Permits {
                 return Err("too many callouts to different hosts");
             }
         }
+
         let host = hosts.entry(host).or_insert_with(|| Host {
             semaphore: Arc::new(Semaphore::new(CALLOUTS_PER_HOST_MAX)),
             counting_since: now,

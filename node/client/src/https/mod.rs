@@ -1,6 +1,9 @@
-//! Fetches the aliases file of a domain from its web server: HTTPS with the server's certificate
-//! and name verified, HTTP basic authentication (RFC 7617), conditional requests (RFC 9110 §13),
-//! and a limit on everything.
+//! The node's HTTPS client. It verifies the server's certificate and name, supports basic
+//! authentication (RFC 7617) and conditional requests (RFC 9110 §13), and limits sizes and times.
+//!
+//! [`HttpsFetcher`] has two modes. By default, as for the aliases file of a domain, it follows
+//! redirections within one server. [`HttpsFetcher::for_policies`] selects the mode for MTA-STS
+//! policies. Each request gets its own connection from `dial`. `send` adds requests with a body.
 //!
 //! Uses hyper directly instead of a complete client, because redirections, retries and
 //! decompression need strict limits.
@@ -215,9 +218,13 @@ impl HttpsFetcher {
         Self { is_public_only: true, ..self }
     }
 
-    /// Follows no redirection, but tolerates small servers that do not end TLS: a file that was cut off
-    /// must be recognizable by itself. A fetch fails only if it fails at every address, because mail
-    /// would otherwise go without the protection of the policy.
+    /// Selects the mode for MTA-STS policies, which differs in three ways:
+    ///
+    /// * Redirections are not followed.
+    /// * A body of unknown length may end without TLS's `close_notify`, which small servers omit.
+    ///   The caller must therefore be able to recognise a truncated file by its content.
+    /// * A fetch fails only if it fails at every address, because mail would otherwise go without
+    ///   the protection of the policy.
     pub fn for_policies(self) -> Self {
         Self { is_for_policies: true, ..self }
     }
@@ -245,7 +252,7 @@ impl HttpsFetcher {
     }
 
     /// Returns the file from the first address that has it. A policy is small, so it does no harm
-    /// if a slow server is asked at several.
+    /// to request it from several addresses of a slow server.
     async fn fetch_policy(
         &self,
         source: &Source,
@@ -272,6 +279,7 @@ impl HttpsFetcher {
             .send_request(&mut connection, build_request(url, source, known)?, deadline)
             .await?;
         if is_redirection(response.status()) {
+            // Every redirection is an error. The target only decides which error is reported.
             redirect_target(url, response.headers())?;
             return Err(FetchError::RedirectedTooOften(0));
         }
@@ -288,6 +296,7 @@ impl HttpsFetcher {
         self.with_deadline(deadline, "answer", sent).await?.map_err(protocol_error)
     }
 
+    /// Returns a configuration that trusts only `ca_pem`, or the usual CAs if that is empty.
     fn tls_config_for(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
         if ca_pem.is_empty() {
             return Ok(Arc::clone(&self.tls));
@@ -300,6 +309,7 @@ impl HttpsFetcher {
         Ok(https_config(roots))
     }
 
+    /// Interprets the status of a response, and reads the file if it has one.
     async fn read(
         &self,
         response: Response<Incoming>,
@@ -322,6 +332,7 @@ impl HttpsFetcher {
         Ok(Fetched::File { content: self.read_body(response, deadline).await?, validators })
     }
 
+    /// Reads an uncompressed body, within the deadline and the size limit.
     async fn read_body(
         &self,
         response: Response<Incoming>,
@@ -338,6 +349,7 @@ impl HttpsFetcher {
         if body.size_hint().lower() > max {
             return Err(FetchError::TooLarge { max });
         }
+
         let has_length = body.size_hint().exact().is_some();
         let mut content = Vec::new();
         loop {
@@ -351,6 +363,7 @@ impl HttpsFetcher {
             };
             let frame = match frame {
                 Ok(frame) => frame,
+                // A missing `close_notify` is tolerated here: see `for_policies`.
                 Err(error)
                     if self.is_for_policies && is_connection_closed(&error) && !has_length =>
                 {
@@ -404,10 +417,11 @@ impl Fetch for HttpsFetcher {
 /// A connection to a server. Dropping it closes the connection.
 struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
+    /// The task that drives the connection. A `JoinSet` aborts it when dropped.
     _task: JoinSet<()>,
 }
 
-/// These are compiled in, so that all nodes trust the same CAs, whatever their machines have.
+/// Returns the public CAs. They are compiled in, so that all nodes trust the same ones.
 fn public_roots() -> RootCertStore {
     webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()
 }
@@ -533,6 +547,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     shown_plain(&cause.to_string())
 }
 
+/// Shortens a text and replaces its control characters, so that an error can quote it.
 fn shown_plain(text: &str) -> String {
     text.chars().take(DOMAIN_TEXT_SHOWN * 2).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::{FETCH_HEAD_BYTES_MAX, shown_plain};
 use crate::connect::Stream;
 
+/// An HTTP proxy, with its login and the hosts that are reached without it.
 pub struct Proxy {
     pub(super) url: Url,
     /// The line with `Proxy-Authorization`, or nothing.
@@ -37,6 +38,7 @@ impl Exception {
         Ok(Self::Domain(domain.to_ascii_lowercase()))
     }
 
+    /// Whether the URL's host is this domain, one of its subdomains, or an address in this network.
     fn covers(&self, url: &Url) -> bool {
         match (self, url.host()) {
             (Self::Domain(domain), Some(Host::Domain(host))) => {
@@ -91,6 +93,8 @@ impl Proxy {
         let login = self.authorization.as_str();
         let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
         stream.write_all(Zeroizing::new(request).as_bytes()).await?;
+
+        // Read the head of the response, which ends with an empty line.
         let mut response = BufReader::new(stream).take(FETCH_HEAD_BYTES_MAX as u64);
         let mut head = Vec::new();
         while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
@@ -98,6 +102,8 @@ impl Proxy {
                 return Err(io::Error::other("its response is incomplete or too long"));
             }
         }
+
+        // After any 2xx status, the rest of the stream is the tunnel.
         let head = String::from_utf8_lossy(&head);
         let line = head.lines().next().unwrap_or_default();
         let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));

@@ -1,4 +1,8 @@
 //! Requests that carry a document or a form.
+//!
+//! The three kinds differ in what they return. [`HttpsFetcher::post`] returns the body, and
+//! requires status 200. [`SendForm`] returns any status with its body, and [`Call`] adds the header
+//! fields. None of them follows redirections.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -62,7 +66,8 @@ impl HttpsFetcher {
         }
     }
 
-    /// Sends a request. The content of the response can be read while the connection exists.
+    /// Sends a request over a new connection. The caller must keep the returned connection until it
+    /// has read the body, because dropping it closes the socket.
     async fn connect_and_send(
         &self,
         method: Method,
@@ -86,6 +91,7 @@ impl HttpsFetcher {
     }
 }
 
+/// Makes HTTPS requests with any method and header fields.
 #[async_trait]
 pub trait Call: Send + Sync {
     /// Sends a request, and returns the whole response, whatever its status.

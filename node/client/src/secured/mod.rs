@@ -1,6 +1,13 @@
-//! Applies what domains publish about TLS with their servers: MTA-STS (RFC 8461) and DANE (RFC 7672).
-//! Each domain decides for its own mail only, also if others have the same hosts. A sender may demand
-//! more (RFC 8689).
+//! Applies the TLS policies that domains publish: MTA-STS (RFC 8461) and DANE (RFC 7672). Each
+//! domain decides only for its own mail, even if others have the same hosts. A sender may demand
+//! more with `REQUIRETLS` (RFC 8689).
+//!
+//! This happens after routing and before connecting, in three steps:
+//!
+//! 1. Look up the TLSA records of each host.
+//! 2. Look up the MTA-STS policy of each domain and, if needed, whether its MX records are signed.
+//! 3. Remove the hosts that must get no mail, and note in the `demands` of the others what the
+//!    handshake has to verify. An address with no host left is deferred or fails.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +37,7 @@ pub struct TlsPolicySources<'a> {
     pub sts: &'a StsPolicies,
 }
 
-/// Publications of one domain.
+/// The MTA-STS policy of one domain, and the DNSSEC status of its MX records.
 struct DomainTlsPolicy {
     policy: Result<Option<PublishedPolicy>, Unavailable>,
     /// See [`Dns::signed_mx`]. Only asked if it matters.
@@ -48,16 +55,16 @@ enum HostRejection {
     Unlisted,
     /// The sender requires TLS, and nothing proves that the host belongs to the domain.
     Unproven,
-    /// The same, but the DNS may prove it later.
+    /// Like `Unproven`, but the DNSSEC lookup has failed, and may give the proof later.
     Unknown(DnsError),
-    /// The same, but an MTA-STS policy may prove it later.
+    /// Like `Unproven`, but the MTA-STS policy is unavailable, and may give the proof later.
     Unavailable(Unavailable),
 }
 
 impl TlsPolicySources<'_> {
-    /// Restricts destinations to the hosts and certificates that their domains allow. `required`:
-    /// the message must not be sent without verified TLS (RFC 8689 §4.2.1). Returns the failures
-    /// that the domains should hear of.
+    /// Restricts destinations to the hosts and certificates that their domains allow. With
+    /// `requires_tls`, the message must not be sent without verified TLS (RFC 8689 §4.2.1). Returns
+    /// the failures that should be reported to the domains.
     pub async fn apply_tls_policies(
         self,
         routed: &mut [Vec<Target>],
@@ -65,6 +72,8 @@ impl TlsPolicySources<'_> {
     ) -> BTreeSet<PolicyFailure> {
         let records = self.records(routed).await;
         let known = self.domains(routed, &records, requires_tls).await;
+
+        // A policy file that cannot be used is a failure of the whole domain, so it names no host.
         let mut failures = BTreeSet::new();
         for (domain, known) in &known {
             if let Err(Unavailable::File(Some(failure))) = known.policy {
@@ -73,6 +82,7 @@ impl TlsPolicySources<'_> {
                 failures.insert(PolicyFailure { domain, host, failure });
             }
         }
+
         let mut check = TlsPolicyCheck { records, known, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(to) = &mut target.result
@@ -84,7 +94,8 @@ impl TlsPolicySources<'_> {
         check.failures
     }
 
-    /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer within `limit`.
+    /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer
+    /// within `limit`.
     pub async fn apply_tls_policies_within(
         self,
         routed: &mut [Vec<Target>],
@@ -98,6 +109,9 @@ impl TlsPolicySources<'_> {
             domains.entry(domain).or_default().push(target);
         }
         let domains = Vec::from_iter(domains.into_values());
+
+        // Each domain is checked separately, on copies of its targets, so that a slow domain times
+        // out alone.
         let copies: Vec<Vec<Target>> = domains
             .iter()
             .map(|targets| targets.iter().map(|it| (**it).clone()).collect())
@@ -107,6 +121,8 @@ impl TlsPolicySources<'_> {
             timeout_at(deadline, self.apply_tls_policies(&mut routed, required)).await.ok()?;
             routed.into_iter().next()
         });
+
+        // Copy the results back. A domain that has timed out has none.
         for (targets, secured) in domains.into_iter().zip(secured.await) {
             let mut secured = secured.into_iter().flatten();
             for target in targets {
@@ -147,6 +163,7 @@ impl TlsPolicySources<'_> {
         }
     }
 
+    /// Looks up the TLSA records of all hosts to which a policy can apply.
     async fn records(self, routed: &[Vec<Target>]) -> TlsaRecords {
         let mut hosts = BTreeSet::new();
         for (_, host) in hosts_with_policy_domains(routed) {
@@ -159,6 +176,8 @@ impl TlsPolicySources<'_> {
         found.await.into_iter().collect()
     }
 
+    /// Looks up the policy of each domain. Whether its MX records are signed matters only if TLS is
+    /// `required`, or if DANE checks the names in the certificate of one of its hosts.
     async fn domains(
         self,
         routed: &[Vec<Target>],
@@ -181,7 +200,7 @@ impl TlsPolicySources<'_> {
     }
 }
 
-/// Applies the publications to the destinations of one message.
+/// Applies the records and policies that were looked up to the destinations of one message.
 struct TlsPolicyCheck {
     records: TlsaRecords,
     known: BTreeMap<String, DomainTlsPolicy>,
@@ -191,6 +210,7 @@ struct TlsPolicyCheck {
 
 impl TlsPolicyCheck {
     /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
+    /// `recipient` is the domain of that address.
     fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
         let mut domains = Vec::with_capacity(to.hosts.len());
         for host in &to.hosts {
@@ -200,6 +220,8 @@ impl TlsPolicyCheck {
         if self.requires_tls && to.obeys_requiretls() {
             to.tls = Tls::Verify;
         }
+
+        // Take all hosts out, and put back those that have no policy or satisfy it.
         let mut reason = None;
         for (mut host, domain) in std::mem::take(&mut to.hosts).into_iter().zip(domains) {
             let Some((domain, known)) = domain.and_then(|it| self.known.get_key_value(&it)) else {
@@ -215,24 +237,28 @@ impl TlsPolicyCheck {
                 to.hosts.push(host);
                 continue;
             };
-            // A host is not missed if a better one remains.
+
+            // The rejection is not reported if a host with a better MX preference remains.
             let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
             if is_missed && let Some(failure) = rejection.failure() {
                 let domain = domain.clone();
                 let host = host.name;
                 self.failures.insert(PolicyFailure { domain, host, failure });
             }
-            // Mail fails only if no host may become fit.
+            // `Unproven` is the only permanent rejection. Any other overrides it, so that the mail
+            // is deferred if some host may become usable.
             if matches!(reason, None | Some(HostRejection::Unproven)) {
                 reason = Some(rejection);
             }
         }
+
         match reason {
             Some(rejection) if to.hosts.is_empty() => Err(rejection.into_result()),
             _ => Ok(()),
         }
     }
 
+    /// Sets what MTA-STS and DANE demand of a host, or returns why the host must not be used.
     fn add_demands(
         &self,
         host: &mut Host,
@@ -240,7 +266,7 @@ impl TlsPolicyCheck {
         known: &DomainTlsPolicy,
     ) -> Result<(), HostRejection> {
         host.demands.sts = match &known.policy {
-            // A policy that is only tested counts if the sender wants protection.
+            // A policy in testing mode is enforced too if the sender requires TLS.
             Ok(Some(policy)) if policy.is_enforced() || self.requires_tls => {
                 if !policy.allows(&host.name) {
                     return Err(HostRejection::Unlisted);
@@ -249,6 +275,7 @@ impl TlsPolicyCheck {
             }
             Ok(Some(_)) => Sts::Tested,
             _ if !self.requires_tls => Sts::None,
+            // The sender requires TLS and there is no policy, so DNSSEC must vouch for the MX host.
             policy => match (&known.signed_mx, policy) {
                 (Ok(Some(_)), _) => Sts::None,
                 (Ok(None), Ok(_)) => return Err(HostRejection::Unproven),
@@ -256,6 +283,7 @@ impl TlsPolicyCheck {
                 (Err(error), _) => return Err(HostRejection::Unknown(error.clone())),
             },
         };
+
         let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
             Some(Ok(dane)) => dane.clone(),
             Some(Err(error)) => {
@@ -266,7 +294,8 @@ impl TlsPolicyCheck {
             }
             None => Dane::default(),
         };
-        // Only then do domains differ here, so that others can share transactions and connections.
+        // Add the domains that the certificate may name, but only if names are checked. Otherwise
+        // the demands stay equal for all domains, so they can share transactions and connections.
         if needs_name_check(&dane) {
             dane.domains = match &known.signed_mx {
                 _ if !host.mx => vec![domain.to_owned()],
@@ -280,6 +309,7 @@ impl TlsPolicyCheck {
 }
 
 impl HostRejection {
+    /// Returns the result type for a TLS report, or `None` if only the sender's demand is unmet.
     const fn failure(&self) -> Option<TlsResultType> {
         match self {
             Self::Unread(_) => Some(TlsResultType::Dnssec),
@@ -314,7 +344,7 @@ fn needs_name_check(dane: &Dane) -> bool {
     dane.records.iter().any(is_trust_anchor_record)
 }
 
-/// Returns the hosts that come from the DNS, each with the domain whose publications apply.
+/// Returns the hosts that come from the DNS, each with the domain whose policies apply.
 fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
     let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
         RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
@@ -325,7 +355,7 @@ fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&s
     })
 }
 
-/// Returns the domain whose publications apply to a host, if it comes from the DNS. A domain without
+/// Returns the domain whose policies apply to a host, if it comes from the DNS. A domain without
 /// MX records is its own host: otherwise, hiding the records would hide the policy.
 fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Option<&'a str> {
     if to.protocol != Protocol::Smtp || !matches!(to.tls, Tls::May | Tls::Must) {

@@ -21,7 +21,7 @@ const GRANT_BYTES_MAX: u64 = 64 << 10;
 /// Largest file of CAs.
 const CA_BYTES_MAX: u64 = 4 << 20;
 
-/// Lifetime of a token if the server does not say (RFC 6749 §5.1).
+/// Lifetime of a token in seconds, if the server does not say (RFC 6749 §5.1).
 const USUAL_LIFETIME: u64 = 3_600;
 
 /// No token is used for longer than this, whatever the server says.
@@ -76,7 +76,7 @@ pub(super) struct TokenResponse {
     pub(super) refresh_token: Zeroizing<String>,
 }
 
-/// The fields of both kinds of responses. Providers disagree about their types.
+/// The fields of successful and of error responses. Providers disagree about their JSON types.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -89,6 +89,7 @@ struct Fields {
     error_description: Value,
 }
 
+/// Deserialises a string that is wiped when dropped. `null` becomes the empty string.
 fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Zeroizing<String>, D::Error> {
     Option::<String>::deserialize(text).map(|text| Zeroizing::new(text.unwrap_or_default()))
 }
@@ -105,6 +106,7 @@ impl Grant {
             files::read(file, GRANT_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
         let grant: Self = serde_json::from_slice(&Zeroizing::new(text))
             .map_err(|error| unusable_file(file, format!("{EXPECTED}: {error}")))?;
+
         let (name, needed) = match grant.grant_type() {
             GrantType::RefreshToken => ("refresh_token", &grant.refresh_token),
             GrantType::ClientCredentials => ("client_secret", &grant.client_secret),
@@ -123,8 +125,9 @@ impl Grant {
         })
     }
 
-    /// Returns the name under which the successors of the refresh token are stored, if the grant has
-    /// one. When the operator puts a new token into the file, the name changes, and that token is used.
+    /// Returns the name under which the cluster stores the successors of the refresh token, or
+    /// `None` if the grant uses no such token. The name is a hash that covers the token in the
+    /// file, so a new token from the operator overrides the stored ones.
     pub(super) fn id(&self) -> Option<String> {
         if self.grant_type() != GrantType::RefreshToken {
             return None;
@@ -169,7 +172,8 @@ impl Grant {
         Zeroizing::new(form.finish())
     }
 
-    /// Interprets the response to [`Self::request_form`].
+    /// Interprets the response to [`Self::request_form`]. `newest` is the same token as there, and
+    /// is only needed to redact it from errors.
     pub(super) fn parse_response(
         &self,
         newest: &str,
@@ -185,6 +189,8 @@ impl Grant {
             let lifetime = Duration::from_secs(seconds.unwrap_or(USUAL_LIFETIME).min(LIFETIME_MAX));
             return Ok(TokenResponse { access_token, lifetime, refresh_token });
         }
+
+        // The request has failed, so collect the provider's explanation.
         let mut parts = Vec::new();
         for field in [&fields.error, &fields.error_description] {
             match field {
@@ -197,7 +203,8 @@ impl Grant {
         if why.is_empty() {
             why.push_str("expected JSON with access_token or error");
         }
-        // The text goes into the log and into bounces.
+
+        // The text goes into the log and into bounces, so it must not repeat any secret.
         for secret in [self.client_secret.as_str(), self.refresh_token.as_str(), newest] {
             if secret.len() >= REDACTED_BYTES_MIN {
                 why = why.replace(secret, "(secret)");

@@ -1,6 +1,10 @@
 //! Access tokens for servers that accept no passwords (OAuth 2.0). A token is valid for about an
-//! hour; a file on each node says how to get the next one. If the provider replaces the refresh token
-//! of that file, the cluster stores the new one for all nodes.
+//! hour. A *grant file* on each node says how to get the next one. If the provider replaces the
+//! refresh token of that file, the cluster stores the new one for all nodes.
+//!
+//! Each node caches its own access tokens. To renew one with a refresh token, it claims the grant
+//! in the cluster, asks the provider, and releases the grant with the next refresh token. Refresh
+//! tokens have serial numbers, which tell whether this node or the cluster has the newer one.
 
 mod grant;
 #[cfg(test)]
@@ -62,7 +66,7 @@ pub struct Tokens {
     form_sender: Arc<dyn SendForm>,
     shared: Arc<dyn SharedGrants>,
     clock: Arc<dyn Clock>,
-    /// Each is locked during a request, so that many connections need only one token.
+    /// The cache. An entry is locked during its renewal, so that connections share one request.
     by_grant_file: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<CachedToken>>>>>,
     /// The last refresh token that this node has received for each grant. It is needed while the
     /// cluster cannot store it. The lock also keeps two files with one grant from using it at once.
@@ -107,13 +111,14 @@ impl Tokens {
             CachedToken::Token { token, until } if self.clock.instant() < *until => {
                 return Ok(Arc::clone(token));
             }
-            // Those who have waited for a request share its failure, instead of repeating it in turn.
+            // Callers that have waited for a request share its failure, instead of repeating it.
             CachedToken::Failure { error, at } if *at > asked => return Err(error.clone()),
             _ => {}
         }
+
         let grant = Grant::read(file)?;
         let tokens = self.clone();
-        // The caller may give up, but a new refresh token must be stored in any case.
+        // This is a task, because a new refresh token must be stored even if the caller gives up.
         let renewal = tokio::spawn(async move {
             let granted = tokens.renew(&grant).await;
             let now = tokens.clock.instant();
@@ -145,8 +150,13 @@ impl Tokens {
         Arc::clone(self.by_grant_file.locked().entry(file.to_owned()).or_default())
     }
 
+    /// Gets an access token from the provider, and shares any new refresh token with the cluster.
     async fn renew(&self, grant: &Grant) -> Result<TokenResponse, TokenError> {
+        // A grant without a refresh token needs no coordination.
         let Some(id) = grant.id() else { return self.request_token(grant, "").await };
+
+        // Claim the grant, and use the newest refresh token. This node is ahead of the cluster if
+        // it has received a token that could not be stored yet.
         let received =
             Arc::clone(self.latest_refresh_tokens.locked().entry(id.clone()).or_default());
         let mut received = received.lock().await;
@@ -155,6 +165,9 @@ impl Tokens {
         let is_ahead = received.serial > stored.serial;
         let newest = if is_ahead { &received.text } else { &stored.text };
         let granted = self.request_token(grant, newest).await;
+
+        // Choose the token to store: a new one from the provider, or else the one that the cluster
+        // still lacks. An empty one leaves the stored token as it is.
         let next = match &granted {
             Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
                 it.refresh_token.clone()
@@ -162,7 +175,8 @@ impl Tokens {
             _ if is_ahead => newest.clone(),
             _ => Zeroizing::default(),
         };
-        // Counting on from our own token keeps its late predecessor from replacing this one.
+        // An earlier token may still be on its way to the cluster in the background. Counting from
+        // the higher serial keeps that token from overwriting this one.
         let replaces = stored.serial.max(received.serial);
         if !next.is_empty() {
             *received = RefreshToken { text: next.clone(), serial: replaces + 1 };
@@ -182,7 +196,7 @@ impl Tokens {
         grant.parse_response(newest, &answer.map_err(TokenError::Unreachable)?)
     }
 
-    /// Ends the claim. If the cluster does not store the new token now, keeps trying in the background.
+    /// Ends the claim. If the cluster cannot store the new token now, retries in the background.
     async fn release(&self, id: String, next: Zeroizing<String>, replaces: u64) {
         let Err(error) = self.shared.release(&id, &next, replaces).await else { return };
         if next.is_empty() {

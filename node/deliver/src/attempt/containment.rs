@@ -1,5 +1,10 @@
 //! Runs attempts so that their bugs harm only their own message: defers a message after a panic,
 //! and holds it if it causes crashes.
+//!
+//! A *panic* is caught here. The message is deferred with exponential backoff, and held after
+//! [`PANICS_MAX`] panics in a row. A *crash* ends the process. The messages that were in flight
+//! become *suspects*, and an attempt to deliver one is a *trial*. A completed trial clears the
+//! suspicion. [`Suspects`] keeps that evidence, and decides which message must be held.
 
 use std::{
     pin::{Pin, pin},
@@ -65,7 +70,7 @@ impl Containment {
         Self { suspects, panic_counts: lru_cache(PANICKED_MAX) }
     }
 
-    /// Makes one attempt.
+    /// Makes one delivery attempt, and defers or holds the message if the attempt panics.
     pub(crate) async fn attempt(
         &self,
         context: &DeliveryContext,
@@ -75,6 +80,7 @@ impl Containment {
         running: &Running,
     ) -> AttemptEnd {
         let attempt = pin!(async {
+            // Tests inject bugs here. Release builds have none.
             let sender = message.envelope.sender.as_bytes();
             faults::provoke("delivery", sender);
             if let Some(bug) = faults::bug("computation", sender) {
@@ -82,9 +88,10 @@ impl Containment {
             }
             attempt(context, replica, message, running).await
         });
+
         match work.scope(Task::Delivery).catch(attempt).await {
             Ok(AttemptEnd::Done) => {
-                // An attempt that was given up early proves nothing.
+                // A trial clears the suspect, unless the attempt may have been given up early.
                 if work.is_trial()
                     && !running.cancellation().is_cancelled()
                     && replica.may_deliver()
@@ -112,7 +119,8 @@ impl Containment {
         }
     }
 
-    /// Runs a check of a held message.
+    /// Runs a check of a held message. Returns `None` if the check panics, or if the message is a
+    /// suspect that does not get its turn in time.
     pub(crate) async fn recheck<F: Future>(
         &self,
         context: &DeliveryContext,
@@ -129,12 +137,14 @@ impl Containment {
                 None => sleep(FENCE_POLL).await,
             }
         };
+
+        // The journal must name the message before the check runs, in case that crashes the node.
         self.suspects.write_journal().await;
         let checked = work.scope(Task::Recheck).catch(check).await;
         drop(work);
         match checked {
             Ok(_) => self.clear_crash_record(id),
-            // The pause between two rounds is its delay.
+            // No deferral is needed, because the next check only comes with the next round.
             Err(Panicked) => _ = self.count_panic(context, replica, id).await,
         }
         checked.ok()
@@ -166,6 +176,7 @@ impl Containment {
         self.hold(context, replica, id, FOR_CRASHES).await
     }
 
+    /// Holds a message and logs why. Returns whether it is now held or has left the queue.
     async fn hold(
         &self,
         context: &DeliveryContext,
@@ -175,13 +186,16 @@ impl Containment {
     ) -> bool {
         let Some(message) = replica.get(id) else { return true };
         let before = message.envelope.quarantine.clone().unwrap_or_default();
-        // Whoever releases it must know if filters have not checked it. They are not asked again.
+        // The reason of an earlier hold is kept. It may say that filters have not checked the
+        // message, which an operator must know, because a release does not run them again.
         let reason = match before.reason.as_str() {
             before if before.is_empty() || message.state != MessageState::Held => why.to_owned(),
             before if before.starts_with(why) => before.to_owned(),
             before => format!("{why}; it was already held: {before}"),
         };
         let quarantine = Quarantine { reason, score: before.score, ..Quarantine::default() };
+
+        // The reason is stored with the hold only if the cluster supports that.
         let held = match self.suspects.reasons() {
             Reasons::Stored => replica.judge(id, &quarantine, OPERATE_TIMEOUT).await,
             Reasons::Unsupported => replica.hold(id, OPERATE_TIMEOUT).await,
@@ -192,6 +206,7 @@ impl Containment {
             warn!(%id, "cannot hold a message although {why}: {error}");
             return false;
         }
+
         self.clear_crash_record(id);
         error!(%id, "message held: {why}; see PpswMessageHeldForCrashes in the runbook");
         counter!("ppsw_crash_holds_total").increment(1);
@@ -209,7 +224,7 @@ impl Containment {
     }
 }
 
-/// Defers the recipients that are due, without any of the code that has just failed.
+/// Defers the recipients that are due within `delay`, without any of the code that has just failed.
 async fn defer(
     context: &DeliveryContext,
     replica: &Arc<Replica>,

@@ -1,5 +1,13 @@
 //! Turns the results of addresses into an outcome, which is the entry that the queue records, and
 //! finds the recipients that it finishes. This module does no I/O.
+//!
+//! Routing leads each recipient to one or more addresses, which are identified by *keys*. A
+//! recipient is finished when all its addresses have been delivered or have failed.
+//!
+//! While several addresses are left, the queue keeps a *wait* for each, which says when to retry
+//! it. One further wait, [`FinalAddress::others`], covers the addresses without their own, and
+//! keeps the recipient due. The queue does not know the routes, so an outcome has to tell it which
+//! recipients are finished and which waits are *obsolete*.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -16,12 +24,15 @@ pub(super) struct Ledger {
     /// For each recipient, the keys of all addresses that it led to when it was last routed.
     keys_by_recipient: BTreeMap<u32, Vec<String>>,
     delivered_keys: HashSet<String>,
-    /// The keys that have had a result since they were last planned.
+    /// The keys that have been deferred or have failed since they were last planned.
     recorded_keys: HashSet<String>,
+    /// The number of plans that have been added.
     pub(super) rounds: usize,
     /// An outcome has changed the message since it was last read.
     pub(super) is_message_stale: bool,
+    /// An outcome has been recorded while the attempt was still going on.
     pub(super) has_partial_outcome: bool,
+    /// An outcome has finished the last recipient of the message.
     pub(super) is_complete: bool,
 }
 
@@ -67,6 +78,7 @@ impl Ledger {
             self.delivered_keys = std::mem::take(&mut plan.delivered_keys);
             return;
         }
+
         self.keys_by_recipient.append(&mut plan.keys_by_recipient);
         self.delivered_keys.extend(std::mem::take(&mut plan.delivered_keys));
         for address in plan.addresses() {
@@ -94,6 +106,7 @@ impl Ledger {
         for result in results.iter() {
             by_recipient.entry(result.recipient).or_default().insert(&result.address, result);
         }
+
         let none = Results::new();
         for (&number, keys) in &self.keys_by_recipient {
             let attempt = message.recipients.get(number as usize);
@@ -107,12 +120,14 @@ impl Ledger {
         }
     }
 
+    /// Whether an address is finished: by this outcome, by an earlier delivery, or in the queue.
     fn has_ended(&self, key: &str, attempt: &RecipientEntry, results: &Results<'_>) -> bool {
         results.get(key).is_some_and(|result| result.is_final())
             || self.delivered_keys.contains(key)
             || attempt.done.contains(key)
     }
 
+    /// Appends the waits that an unfinished recipient no longer needs. `keys` are its addresses.
     fn find_obsolete(
         &self,
         recipient: u32,
@@ -124,13 +139,17 @@ impl Ledger {
         let mut open: HashSet<&str> = keys.iter().map(String::as_str).collect();
         open.retain(|key| !self.has_ended(key, attempt, results));
         let others = FinalAddress::others(recipient);
+
+        // A wait is obsolete if the alias has lost this member, or another recipient has delivered
+        // to it. An address with a final result in this outcome need not be listed.
         for key in attempt.waits.keys().filter(|key| **key != others.address) {
-            // The alias has lost this member, or another recipient has delivered to it.
             let is_ending = results.get(key.as_str()).is_some_and(|result| result.is_final());
             if !open.contains(key.as_str()) && !is_ending {
                 obsolete.push(FinalAddress { recipient, address: key.clone() });
             }
         }
+
+        // The wait for the other addresses is obsolete once every open address has its own.
         let all_have_waits = open.into_iter().all(|key| {
             results.contains_key(key)
                 || attempt.waits.contains_key(key)
@@ -142,7 +161,7 @@ impl Ledger {
     }
 }
 
-/// Whether a result makes the queue keep the addresses of its recipient apart.
+/// Whether a result makes the queue keep a separate wait for each address of its recipient.
 fn splits(result: &AddressOutcome) -> bool {
     result.has_siblings && result.verdict != AddressStatus::Delivered
 }

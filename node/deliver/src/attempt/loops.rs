@@ -1,11 +1,13 @@
 //! Ends mail loops: through aliases, and to this cluster under another name.
 //!
-//! A redirected message leaves with a mark for each redirection. If it returns and would be redirected in the same way
-//! again, it is in a loop. This is the method of `Delivered-To` (RFC 9228), but that field would show blind copies to the
-//! other recipients of a transaction, and anybody could forge it. So a mark is a keyed hash.
+//! A redirected message leaves with a *mark* for each redirected recipient. If it returns and would
+//! be redirected in the same way again, it is in a loop. This is the method of `Delivered-To` (RFC
+//! 9228), but that field would show blind copies to the other recipients of a transaction, and
+//! anybody could forge it. So a mark is a keyed hash of a salt, the recipient and its new address.
+//! Each delivery adds one field `Ppswitch-Passed: SALT MARK…`, with the message's id as the salt.
 //!
-//! A mark proves no loop if the copy also went to other recipients, who may forward it to the alias, or if somebody has
-//! resent the message. It then takes two marks.
+//! One matching mark normally proves a loop. It takes two if the copy was *shared* with other
+//! recipients, who may forward it to the alias, or if somebody has resent the message.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,24 +27,26 @@ use super::plan::{Address, Delivery, Plan, UnsentAddress, UnsentReason};
 
 const FIELD: &str = "Ppswitch-Passed";
 
-/// The newest fields that are compared.
+/// How many of the newest fields with marks are examined.
 const FIELDS_MAX: usize = 20;
 
-/// The weight of marks that proves a loop.
+/// The total weight of marks that proves a loop. A mark of a shared or resent copy weighs 1.
 const PROOF: u32 = 2;
 
 const MARK_BYTES: usize = 6;
 
-/// The marks of a message with several recipients are padded to a multiple of this, so that nobody can count them.
+/// The marks of a message with several recipients are padded to a multiple of this, so that nobody
+/// can count them.
 const MARKS_STEP: usize = 8;
 
+/// Writes and recognises the marks of one cluster.
 #[derive(Clone)]
 pub struct LoopGuard {
     key: hmac::Key,
 }
 
 impl LoopGuard {
-    /// The id of the cluster is random, and appears in no mail.
+    /// Creates a guard whose key is the cluster's id, which is random and appears in no mail.
     pub fn new(cluster: &str) -> Self {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, cluster.as_bytes()) }
     }
@@ -52,6 +56,7 @@ impl LoopGuard {
         format!("({})", self.loop_mark(["greeting", "", ""]))
     }
 
+    /// Returns a truncated HMAC of the parts in base64. Their ASCII case does not matter.
     fn loop_mark(&self, parts: [&str; 3]) -> String {
         let mut text = parts.join("\0");
         text.make_ascii_lowercase();
@@ -71,6 +76,8 @@ impl LoopGuard {
         if !is_marked || steps.peek().is_none() {
             return fields;
         }
+
+        // The copy is shared if its addresses come from more than one original recipient.
         let salt = message.id.to_string();
         let mut seen = BTreeSet::new();
         let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
@@ -78,7 +85,8 @@ impl LoopGuard {
         let first = originals.next();
         let is_shared = originals.any(|other| Some(other) != first);
         let seed = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
-        // One step of each recipient is enough to recognise it.
+
+        // One redirection of each recipient is enough to recognise it. The padding is random.
         let mut marks: BTreeSet<String> = BTreeSet::new();
         for (recipient, to) in steps {
             if seen.insert(recipient) {
@@ -88,6 +96,8 @@ impl LoopGuard {
         while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
             marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
         }
+
+        // The field is folded after the first mark, and then after every `MARKS_STEP` marks.
         let mut field = format!("{FIELD}: {salt}");
         for (number, mark) in marks.iter().enumerate() {
             field.push_str(if number % MARKS_STEP == 1 { "\r\n " } else { " " });
@@ -113,6 +123,9 @@ impl LoopGuard {
         else {
             return;
         };
+
+        // Recompute the mark of each planned redirection with the salt of each field, both as an
+        // unshared and as a shared copy, and add up the weights of the matches by recipient.
         let is_resent = !field_texts(&header, "Resent-From").is_empty();
         let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
         for field in field_texts(&header, FIELD).iter().take(FIELDS_MAX) {
@@ -135,13 +148,17 @@ impl LoopGuard {
         }
         evidence.retain(|_, weight| *weight >= PROOF);
         let looping: BTreeSet<&str> = evidence.into_keys().collect();
-        // A recipient who keeps a copy gets this one too, so there is no failure to report.
+
+        // `reported` holds the recipients that need no further bounce. It starts with the planned
+        // addresses, because a recipient who keeps a copy gets this one too.
         let mut reported = BTreeSet::new();
         if !looping.is_empty() {
             for address in addresses_of(plan) {
                 reported.insert(address.rcpt.address.to_ascii_lowercase());
             }
         }
+
+        // Fail the looping addresses. `is_blind` suppresses all but one bounce for each recipient.
         let Plan { deliveries, unsent, .. } = plan;
         deliveries.retain_mut(|delivery| {
             let failed =
@@ -172,7 +189,8 @@ fn is_looping(message: &QueuedMessage, address: &Address, looping: &BTreeSet<&st
     steps.count() == address.recipients.len()
 }
 
-/// The difference is inside the hash, so that it does not disclose other recipients.
+/// Returns the salt that is hashed for a shared copy. The field still shows the plain salt, so it
+/// does not disclose that there are other recipients.
 fn salt_for_shared_copy(salt: &str) -> String {
     format!("{salt} shared")
 }
@@ -189,7 +207,8 @@ fn all_redirections<'m, 'a>(
     addresses_of(plan).flat_map(move |address| redirections(message, address))
 }
 
-/// Returns the recipients that were redirected to an address, each with that address. Lists have their own guard.
+/// Returns the recipients that were redirected to an address, each paired with that address. Blind
+/// copies do not count, and neither do posts of lists, which have their own guard.
 fn redirections<'m, 'a>(
     message: &'m QueuedMessage,
     address: &'a Address,
@@ -207,6 +226,7 @@ fn redirections<'m, 'a>(
 
 /// Returns the address with which the message arrived for a recipient.
 fn original_address(message: &QueuedMessage, mut number: u32) -> &str {
+    // Follow expansions back to the recipient that they began with.
     while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
         number = from.recipient;
     }

@@ -1,8 +1,12 @@
 //! One attempt to deliver one message: route, transmit, judge, record.
 //!
-//! An attempt works in rounds. `planning` routes the addresses that are due and makes a `plan`, with one `transaction` for
-//! each destination. `progress` runs them, `result` judges their answers, and `recording` writes these to the log as the
-//! transactions end. If further addresses become due meanwhile, `watch` begins another round beside the first.
+//! An attempt works in rounds. `planning` routes the addresses that are due and makes a `plan`,
+//! with one `transaction` for each destination. `progress` runs the transactions, `result` judges
+//! their answers, and `recording` writes the results to the log as the transactions end. If further
+//! addresses become due meanwhile, `watch` begins another round beside the first.
+//!
+//! The *final dot* is the end of the data in SMTP. A transaction can be cancelled safely until
+//! then. Afterwards the destination may have the message, so its answer must be awaited.
 
 pub(crate) mod containment;
 pub(crate) mod dsn_options;
@@ -67,7 +71,8 @@ pub(crate) struct Attempt<'a> {
     /// The message as it was at the start.
     first: &'a QueuedMessage,
     latest: Mutex<Latest>,
-    /// The facts that the rounds share. Its lock lets one of them at a time admit a round or record an outcome.
+    /// The facts that the rounds share. The lock lets only one round at a time claim its addresses
+    /// or record an outcome.
     ledger: tokio::sync::Mutex<Ledger>,
     /// Whether a transaction has reached its final dot. Until then, a short gap in the lease does not end the
     /// attempt: on a long link, slow deliveries would otherwise never finish.
@@ -76,13 +81,14 @@ pub(crate) struct Attempt<'a> {
     open_rounds: AtomicUsize,
     /// No further round may begin.
     is_closing: AtomicBool,
-    /// Tells that it is time for a further round.
+    /// Lets [`Self::watch`] ask [`Self::run_rounds`] for a further round.
     review: Notify,
 }
 
+/// The message as it was last read from the queue.
 struct Latest {
     message: Arc<QueuedMessage>,
-    /// Standing rules of which none applies to this state of the message.
+    /// The standing rules that were last found not to apply to `message`. They need no new check.
     checked_rules: Option<Arc<ActiveRules>>,
 }
 
@@ -109,12 +115,14 @@ pub(crate) async fn attempt(
     if let Some(ended) = wait_for_unlock(context, replica, message).await {
         return ended;
     }
+
     let routing = context.deps.router.current();
     if incoming::may_contain_new_report(message, &*routing) {
         // Boxed, so that the future of every attempt does not grow.
         Box::pin(incoming::import_dmarc_and_tls_reports(context, replica, message, &*routing))
             .await;
     }
+
     let attempt = Attempt {
         context,
         replica,
@@ -130,7 +138,8 @@ pub(crate) async fn attempt(
     };
     let first = pin!(attempt.run_round(attempt.open_round(), routing, running.cancellation()));
     tokio::select! {
-        // An attempt that only finds that it has to wait then needs no timer.
+        // The rounds are polled first, so an attempt that ends at once never starts the timer of
+        // `watch`.
         biased;
         ended = attempt.run_rounds(first) => ended,
         () = attempt.watch() => AttemptEnd::Done,
@@ -208,6 +217,9 @@ impl Attempt<'_> {
         let Some(slow) = slow else {
             return self.transmit_and_record(open, admitted, routing, &cancellation, None).await;
         };
+
+        // Some lookups are slow. Their addresses get a second round, so that the others need not
+        // wait. The `Meeting` lets the two rounds share their reports to the sender.
         let meeting = &Meeting::default();
         let cancellation = &cancellation;
         let slow_open = self.open_round();
@@ -241,6 +253,7 @@ impl Attempt<'_> {
                 self.transmit_and_record(open, admitted, routing, cancellation, Some(meeting)).await
             }
             Ok(None) => {
+                // Expansions were recorded instead, so the message must be routed again.
                 self.running.review_by(self.now());
                 AttemptEnd::Done
             }

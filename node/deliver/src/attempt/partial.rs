@@ -38,8 +38,9 @@ pub(crate) struct PartialOutcomes<'a> {
 }
 
 impl PartialOutcomes<'_> {
-    /// Finds the deliveries that are not recorded yet. Those that need a report wait for the end of
-    /// the attempt.
+    /// Finds the deliveries that are not recorded yet, each with the index of its address. Those
+    /// that need a report wait for the end of the attempt. `sent` has the answers in the order of
+    /// the addresses.
     fn unrecorded_deliveries(
         &self,
         attempted: &AttemptContext<'_>,
@@ -54,6 +55,7 @@ impl PartialOutcomes<'_> {
             let judged =
                 attempted.apply_retry_rules(address, sent.answer.clone(), sent.is_mx, None);
             let Some(judged) = judged else { continue };
+
             let success_report = if sent.sends_dsn {
                 None
             } else {
@@ -102,6 +104,7 @@ impl Fence for PartialOutcomes<'_> {
         self.lease.broken().await;
     }
 
+    /// Records and logs what has been delivered so far, before the next transaction begins.
     async fn settled(&self, sent: &[DeliveryAnswer]) {
         self.delivery.final_dot.note_answer();
         let attempted = self.context.attempt_context(self.message, self.routing);
@@ -110,6 +113,7 @@ impl Fence for PartialOutcomes<'_> {
         if results.is_empty() {
             return;
         }
+
         // This finishes no recipient: the last outcome of the attempt does, and lists these
         // addresses again.
         let outcome = outcome_of(self.message.id, &results);
@@ -122,6 +126,8 @@ impl Fence for PartialOutcomes<'_> {
             warn!(id = %self.message.id, "cannot record partial results yet: {why}");
             return;
         }
+
+        // Remember these addresses, so that the end of the attempt does not log them again.
         self.context.log(&attempted, &results);
         let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
         self.context.logged_deliveries.lock().extend(logged);

@@ -1,4 +1,7 @@
 //! The state that a running attempt shares with operators, wake-ups and drains.
+//!
+//! They can cancel the attempt's current rounds, or ask for a *review*. In a review, the attempt
+//! reads its message again and begins a further round for the addresses that have become due.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::round::Round;
 
+/// A handle to one running attempt.
 #[derive(Default)]
 pub(crate) struct Running(Mutex<State>);
 
@@ -21,6 +25,7 @@ struct State {
     /// When addresses were last made due.
     woken_at: Option<UnixMs>,
     rounds: Vec<Arc<Round>>,
+    /// See [`Running::note_parked`].
     is_parked: bool,
 }
 
@@ -42,7 +47,8 @@ impl Running {
         state.review_by(now);
     }
 
-    /// Returns the cancellation for a further round, unless a command forbids one.
+    /// Clears the pending review, and returns the cancellation token for a further round. Returns
+    /// `None` while an operator's command is being applied.
     pub(crate) fn begin_further_round(&self) -> Option<CancellationToken> {
         let mut state = self.0.locked();
         if state.has_command {
@@ -76,7 +82,9 @@ impl Running {
         state.review_by(now);
     }
 
-    /// Notes a recorded deferral. If its address was woken during the transaction, the queue has kept it due.
+    /// Schedules a review for an address that was deferred until `next_due`. If there has been a
+    /// wake-up since its transaction `began`, the queue may have kept the address due, so the
+    /// review is due at once.
     pub(crate) fn note_deferral(&self, began: UnixMs, next_due: UnixMs) {
         let mut state = self.0.locked();
         let woken = state.woken_at.filter(|woken| *woken >= began);
@@ -95,7 +103,8 @@ impl Running {
         self.0.locked().rounds.retain(|other| !Arc::ptr_eq(other, round));
     }
 
-    /// Notes that the log keeps other leaders away from the addresses whose answers are still to come.
+    /// Notes that the attempt is *parked*: the addresses whose answers are still to come are
+    /// deferred in the log, so a new leader will not send to them again.
     pub(crate) fn note_parked(&self) {
         self.0.locked().is_parked = true;
     }

@@ -27,11 +27,14 @@ const SHORT_WAIT: Duration = Duration::from_secs(10);
 /// again is slow.
 const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
 
-/// A waiting message is routed again after this time, because the DNS may have changed. An old message has also waited for
-/// so long before its sender is warned or it expires, so that a short queue does not cost it its last attempt.
+/// A waiting message is routed again after this time, because the DNS may have changed.
+///
+/// An old message must also wait this long for a slot before it expires or its sender is warned.
+/// Otherwise a short queue could cost the message its last attempt.
 pub(crate) const REVIEW: Duration = Duration::from_secs(10 * 60);
 
-/// The transactions that run in all rounds of an attempt, and until when the attempt stays if there are none.
+/// The number of running transactions in all rounds of an attempt, and the time until which the
+/// attempt keeps waiting for slots when that number is zero.
 pub(crate) struct Activity(Mutex<(usize, Instant)>);
 
 /// Decides how long the transactions of a round wait for their turns before it ends without them.
@@ -71,6 +74,9 @@ impl<'a> WaitBudget<'a> {
         self.route_generation != self.context.route_generation()
     }
 
+    /// Whether a transaction should go on waiting for its slot. It does while others of the attempt
+    /// are running or have just ended, or for [`SHORT_WAIT`] if `is_short` says that few are ahead
+    /// of it. A change of the routes ends every wait.
     pub(crate) fn may_keep_waiting(&self, is_short: bool) -> bool {
         let now = self.context.deps.clock.instant();
         let (running, until) = *self.activity.0.locked();
@@ -92,19 +98,22 @@ impl Drop for RunningGuard<'_> {
     }
 }
 
-/// Adds results for waiting addresses, if they need a warning or expire. Returns when the message must be looked at again.
+/// Adds results for the waiting addresses that need a delay warning or have expired. Returns the
+/// time after which the message must be looked at again.
 pub(crate) fn add_warnings_and_expiries(
     attempted: &AttemptContext<'_>,
     waiting: &[(&Delivery, &Address)],
     wait: &WaitReason,
     results: &mut Vec<AddressResult>,
 ) -> Duration {
+    // `warning` and `expiry` are the times left until these events. Zero means that one is due.
     let warning = if attempted.message.warned {
         REVIEW
     } else {
         time_left(attempted, wait, attempted.routing.options().delay_warning)
     };
     let mut review = if warning.is_zero() { REVIEW } else { warning.min(REVIEW) };
+
     for &(delivery, address) in waiting {
         let to = &address.rcpt.address;
         let lifetime = attempted.routing.retry(to, &DeliveryError::default()).expires_after();
@@ -115,6 +124,9 @@ pub(crate) fn add_warnings_and_expiries(
         if !expiry.is_zero() && !warning.is_zero() {
             continue;
         }
+
+        // The address fails if it has expired and the retry rules agree. Otherwise it gets a
+        // deferral that leaves it due, but only if that causes a warning to be sent.
         let still_due = AddressStatus::Deferred { next_due: attempted.now };
         let mut result = AddressResult {
             status: Status::NOT_ACCEPTING,

@@ -1,5 +1,8 @@
-//! Watches a running attempt: stops it when it may not go on, begins further rounds, and lets its partition move away
-//! while an answer is still to come.
+//! Watches a running attempt: stops it when it may not go on, and begins further rounds.
+//!
+//! The handover of a partition waits for its attempts, but a destination may take minutes to answer
+//! the final dot. The attempt is then *parked*: it records a short deferral for the unanswered
+//! addresses and keeps renewing it. The partition can move, and its new leader leaves them alone.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,11 +24,11 @@ use crate::operations::standing_rules::standing_order;
 const ROUND_PAUSE: Duration = Duration::from_millis(800);
 const ROUND_PAUSE_PER_ADDRESS: Duration = Duration::from_micros(200);
 
-/// How long an attempt may hold up the handover of its partition, during which no other mail leaves it.
+/// How long an attempt may delay a handover. The partition delivers no other mail meanwhile.
 const PARK_AFTER: Duration = Duration::from_secs(10);
 
-/// How long the next leader leaves a parked address alone. The attempt renews that after each [`PARK_AFTER`], so it
-/// ends soon if this node is stopped.
+/// How long the next leader leaves a parked address alone. The attempt renews the deferral every
+/// [`PARK_AFTER`], so it runs out soon if this node is stopped.
 const PARKING: Duration = Duration::from_secs(30);
 
 const PARKING_TEXT: &str = "the message was sent, and the answer is still to come";
@@ -45,6 +48,7 @@ impl Attempt<'_> {
             && !self.has_standing_order()
     }
 
+    /// Whether a standing rule applies to the message. If so, the current rounds are cancelled.
     fn has_standing_order(&self) -> bool {
         let rules = (self.context.deps.active_rules)();
         let mut latest = self.latest.locked();
@@ -52,7 +56,7 @@ impl Attempt<'_> {
             return false;
         }
         if standing_order(&rules, &latest.message, self.now()).is_some() {
-            // Otherwise each remaining transaction of a list would search it again.
+            // Otherwise each remaining transaction of a long list would repeat this search.
             self.running.cancel(self.now());
             return true;
         }
@@ -77,6 +81,8 @@ impl Attempt<'_> {
                 last_round = instant;
                 self.review.notify_one();
             }
+
+            // Park once a handover has waited long enough, and then renew the parking regularly.
             if !self.replica.is_quiesced() && !self.running.is_parked() {
                 park_at = None;
             } else if instant >= *park_at.get_or_insert(instant + PARK_AFTER) {
@@ -98,7 +104,8 @@ impl Attempt<'_> {
         if self.is_closing.load(Ordering::Relaxed) || !self.context.may_deliver(self.replica) {
             return None;
         }
-        // This comes first, so that a hold either cancels the round or is in the message.
+        // Take the token before reading the message. An operator's concurrent hold then either
+        // cancels this token or is visible in the message.
         let cancellation = self.running.begin_further_round()?;
         let message = self.reread()?;
         if message.not_before > self.now() {
@@ -108,8 +115,8 @@ impl Attempt<'_> {
         if message.state == MessageState::Queued { Some(cancellation) } else { None }
     }
 
-    /// Defers the addresses that may have the message already, so that the next leader does not send it again. Their
-    /// results are forwarded to it.
+    /// Defers the addresses that may have the message already, so that the next leader does not
+    /// send it again. When their answers arrive, the results are forwarded to that leader.
     async fn park(&self) {
         let mut ledger = self.ledger.lock().await;
         let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING) };

@@ -1,5 +1,8 @@
-//! One copy of a queued message, for a transport or for the members of a list. It is described by its
-//! differences, and is written while the stored message is read.
+//! One copy of a queued message, for a transport or for the members of a list.
+//!
+//! A [`MessageCopy`] holds only the differences: new header fields, which precede or replace the
+//! stored ones, and perhaps an edit of the body. A [`CopyReader`] applies them while it streams the
+//! stored message.
 
 use std::sync::Arc;
 
@@ -34,6 +37,7 @@ pub struct MessageCopy {
 #[derive(Clone, Debug)]
 struct ChangedBody {
     edit: Arc<BodyEdit>,
+    /// The size of the body after the edit.
     size: u64,
 }
 
@@ -58,8 +62,11 @@ impl MessageCopy {
         self.fields = [header.as_bytes(), b"\r\n"].concat().into();
     }
 
-    /// Adds a text to the body of a copy from [`Self::with_header`]. After an obstacle, the copy is as
-    /// it was. Otherwise, returns why one of the alternatives lacks the text, if one does.
+    /// Adds a text to the body of a copy from [`Self::with_header`].
+    ///
+    /// The outer error means that the stored message cannot be read, and the inner one that the
+    /// text cannot be added. Both leave the copy unchanged. On success, `Some` tells why one of the
+    /// MIME alternatives lacks the text.
     pub async fn add_to_body(
         &mut self,
         replica: &Arc<Replica>,
@@ -69,6 +76,7 @@ impl MessageCopy {
         let (header, _) = header_and_body(&self.fields);
         let stored_body = Self { replaced_bytes: self.replaced_bytes, ..Self::default() };
 
+        // The first pass over the body finds its MIME structure.
         let mut scan = MimeScan::new(header);
         stored_body.reader(replica, message).for_each(|chunk| scan.add(chunk)).await?;
         let mut survey = match Survey::new(&scan.finish(), addition) {
@@ -76,6 +84,7 @@ impl MessageCopy {
             Err(obstacle) => return Ok(Err(obstacle)),
         };
 
+        // The second pass examines the content, and yields the new header and the edit.
         stored_body.reader(replica, message).for_each(|chunk| survey.add(chunk)).await?;
         let boundary = format!("=_{:032x}", rand::random::<u128>());
         let changed = match survey.finish(header, &boundary) {
@@ -83,7 +92,8 @@ impl MessageCopy {
             Err(obstacle) => return Ok(Err(obstacle)),
         };
 
-        // The next hop is told the size beforehand, and a new encoding can triple it.
+        // The third pass measures the edited body. The next hop is told the size beforehand, and a
+        // new encoding can triple it.
         let edit = Arc::new(changed.body);
         let mut editor = BodyEditor::new(Arc::clone(&edit));
         let mut size = 0;

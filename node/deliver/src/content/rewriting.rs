@@ -23,7 +23,7 @@ pub(crate) struct RewrittenHeader {
     /// The offset of the body in the stored message.
     pub(crate) body_start: usize,
     is_changed: bool,
-    /// Set if the authors are others than before.
+    /// The new authors, if the rewriting has changed them.
     pub(crate) authors: Option<Authors>,
 }
 
@@ -54,7 +54,8 @@ impl Editor {
         })
     }
 
-    /// Like [`Self::for_delivery`], but the editor also completes short domains.
+    /// Like [`Self::for_delivery`], but the editor also completes in the header the abbreviated
+    /// domains that routing has completed (`widened`) in the envelope.
     pub(crate) fn with_short_domains(
         routing: &dyn Routing,
         delivery: &Delivery,

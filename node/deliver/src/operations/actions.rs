@@ -1,5 +1,8 @@
 //! Actions of an operator or a standing rule on the recipients of a message. The caller has the
 //! exclusive right to the message.
+//!
+//! Recipients are given as indexes into those of the message. A recipient is *open* until it has
+//! been delivered or has failed for good.
 
 use std::sync::Arc;
 
@@ -90,6 +93,7 @@ pub(crate) async fn give_up(
 
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
+    // A list that holds the message writes its own notice, which replaces the usual bounce.
     let notices = context.deps.list_processor.notice(replica, message, &wanted.verb).await;
     match notices.map_err(OperationError::NewMessage)? {
         Some(notices) => outcome.creates.extend(notices),
@@ -126,6 +130,7 @@ pub(crate) async fn record(
     Ok(())
 }
 
+/// Writes an action to the mail log, and counts it in the metrics.
 pub(crate) fn log_operator(
     context: &DeliveryContext,
     message: &QueuedMessage,

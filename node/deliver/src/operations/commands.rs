@@ -48,7 +48,9 @@ impl Deliverer {
         recipients: &[u32],
         wanted: &QueueAction,
     ) -> Result<(), OperationError> {
-        // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
+        // The lock keeps new attempts from beginning, so the mail log names the operator before it
+        // shows an attempt. The claim is the exclusive right to the message, which a running
+        // attempt has until it ends.
         let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
         let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
         let _claim = match wanted.verb {
@@ -163,6 +165,7 @@ impl Deliverer {
         let suspects = &self.dispatcher.containment.suspects;
         let begun = clock.instant();
         let drops = *verb == Verb::Drop;
+        // Stays true as long as every poll has found the attempt executing.
         let mut hangs = true;
         loop {
             if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
@@ -193,7 +196,8 @@ fn refuse_while_parked(
 ) -> Result<(), OperationError> {
     let parked = Vec::from_iter(message.parked(recipients, now));
     let is_refused = match verb {
-        // The other addresses are retried.
+        // A retry is refused only if no other address could be tried: all recipients are parked,
+        // and each has a single address left.
         Verb::Retry => {
             parked.len() == recipients.len() && parked.iter().all(|it| it.waits.is_empty())
         }

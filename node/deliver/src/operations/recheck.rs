@@ -32,6 +32,7 @@ const BY: &str = "ppswd";
 /// Filters get this address if the envelope has none.
 const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
+/// The background task that repeats the checks, and releases the messages that pass them.
 pub struct Rechecker {
     pub host_name: String,
     pub spool: Spool,
@@ -43,7 +44,7 @@ pub struct Rechecker {
 
 /// The result of a new check by the filters.
 enum RecheckResult {
-    /// All accept the message.
+    /// All filters accept the message. The text joins their explanations, for the mail log.
     Clean(String),
     /// People have to decide.
     Suspicious(Quarantine),
@@ -110,12 +111,14 @@ impl Rechecker {
         true
     }
 
+    /// Asks the pending filters in order, and stops at the first that objects or is unavailable.
     async fn scan_message(&self, partition: &Partition, message: &QueuedMessage) -> RecheckResult {
         let configuration = Arc::clone(&self.configuration.borrow());
         let needs = configuration.inspects_content(&message.envelope.origin.personality);
         let filters = needs.unwrap_or_default().filters;
         let facts = Arc::new(self.facts_for_filters(message));
         let mut results = Vec::new();
+
         for name in pending_filters(message) {
             let Some(filter) = filters.iter().find(|filter| filter.name == *name) else {
                 let reason = format!("{name}: not checked, and the policy has no such filter now");
@@ -130,6 +133,7 @@ impl Rechecker {
             {
                 return RecheckResult::Later;
             }
+
             let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
             if filter_result.verdict != Verdict::Accept || filter_result.found_spam || held {
                 let reason = filter_result.why;
@@ -145,7 +149,7 @@ impl Rechecker {
         RecheckResult::Clean(results.join("; "))
     }
 
-    /// Returns `None` if the message cannot be read now.
+    /// Streams the message to one filter. Returns `None` if the message cannot be read now.
     async fn ask_filters(
         &self,
         filter: &Arc<Filter>,
@@ -169,6 +173,7 @@ impl Rechecker {
         Some(scan.filter_result().await)
     }
 
+    /// Reconstructs the facts of the original SMTP session from the envelope.
     fn facts_for_filters(&self, message: &QueuedMessage) -> Facts {
         let envelope = &message.envelope;
         let Origin { client, client_name, helo, server, authenticated, tls, .. } = &envelope.origin;

@@ -30,7 +30,8 @@ impl BodySource for WithoutSpamMark {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         let bytes = self.reader.next().await?;
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        // The fields that we have added come first, in a chunk of their own.
+        // The fields that we have added come first, in a chunk of their own. A chunk with an empty
+        // line in it is part of the original message instead.
         if is_first
             && let Some(added) = &bytes
             && !added.windows(3).any(|it| it == b"\n\r\n")
@@ -87,6 +88,7 @@ pub(crate) async fn release_copy(
     let copy =
         derive(replica, id, envelope, &mut content).await.map_err(OperationError::NewMessage)?;
 
+    // In the original, the released recipients count as delivered.
     let results = open.iter().map(|(number, attempt)| {
         let text = format!("released as {id}");
         AddressOutcome::of_recipient(

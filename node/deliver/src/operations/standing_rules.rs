@@ -1,5 +1,8 @@
-//! Standing rules of operators for messages that come to delivery. A rule replaces the attempt by
-//! something else, or suspends a destination. Mail of locked users waits in the same way.
+//! Applies standing rules: orders of operators that stay in force for all matching mail.
+//!
+//! A rule about messages holds, redirects, bounces or drops a message in place of its delivery
+//! attempt. A rule that suspends a destination defers the addresses that are routed there. Mail of
+//! locked users is deferred in the same way.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -29,7 +32,7 @@ pub(crate) fn standing_order(
     message: &QueuedMessage,
     now: UnixMs,
 ) -> Option<Order> {
-    // Only a newer version can have created a rule with another verb.
+    // Ignore rules that retry or release. Only a newer version can have created them.
     rules.about(message, now).filter(|order| match order.wanted.verb {
         Verb::Retry
         | Verb::Release
@@ -46,14 +49,14 @@ pub(crate) fn standing_order(
     })
 }
 
-/// Whether the rules would go on redirecting a message for ever.
+/// Whether the rules would go on redirecting a message for ever. Simulates them on a copy.
 fn redirects_in_a_loop(rules: &ActiveRules, message: &QueuedMessage, now: UnixMs) -> bool {
     let mut message = message.clone();
     let mut applied = HashSet::new();
     while let Some(Order { rule, wanted, recipients }) = standing_order(rules, &message, now) {
         let Verb::Redirect { to } = wanted.verb else { return false };
         for number in recipients {
-            // A rule always leads to the same address, so all that has followed it would follow again.
+            // A rule always leads to the same address, so meeting it twice proves a cycle.
             if !applied.insert((rule, number)) {
                 return true;
             }
@@ -75,6 +78,7 @@ pub(crate) async fn apply_standing_rule(
     let rules = (context.deps.active_rules)();
     let now = context.deps.clock.now();
     let Order { rule, mut wanted, recipients } = standing_order(&rules, message, now)?;
+
     if matches!(wanted.verb, Verb::Redirect { .. }) && redirects_in_a_loop(&rules, message, now) {
         warn!(id = %message.id, rule, "message held, because {IN_A_LOOP}; cancel one of them, and release it");
         wanted.verb = Verb::Hold;
@@ -84,6 +88,7 @@ pub(crate) async fn apply_standing_rule(
         // A bounce has no sender who could be told.
         wanted.verb = Verb::Drop;
     }
+
     let result = match &wanted.verb {
         Verb::Redirect { to } => {
             // The message stays due, so the next attempt takes the next members of a long list.
@@ -119,6 +124,7 @@ pub(crate) async fn wait_for_unlock(
     let (text, until) = context.user_lock(user)?;
     let latest = context.deps.clock.now().plus(SUSPENDED_RETRY);
     let next_due = until.map_or(latest, |until| until.min(latest));
+
     let mut results = Vec::new();
     for (recipient, attempt) in (0_u32..).zip(&message.recipients) {
         if !attempt.is_open() {
@@ -134,12 +140,14 @@ pub(crate) async fn wait_for_unlock(
             Reason::Locked,
         ));
     }
+
     let outcome = AttemptOutcome { message: message.id, results, ..AttemptOutcome::default() };
     if let Err(why) = record(replica, &*context.deps.forward, outcome).await {
         warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
         return Some(AttemptEnd::Postponed);
     }
-    // The lock may have ended meanwhile, and the search for its mail has then missed this message.
+    // Note the user, so that this mail is woken after the lock ends. The lock may even have ended
+    // meanwhile, in which case the search for the user's mail has missed this message.
     context.locked_users().insert(canonical_user(user));
     Some(AttemptEnd::Done)
 }

@@ -1,6 +1,12 @@
-//! Knows the state of every message that the spool has lent to this node's deliverer. Pure.
+//! Tracks the state of every message that the spool has lent to this node's deliverer, without I/O.
 //!
-//! A message is ready, running, or waiting for one named event. docs/internals/scheduler.md has the diagram.
+//! A message is ready, running, or waiting for one [`Event`]. docs/internals/scheduler.md has the
+//! diagram. Its [`Turn`] says whether this is its first attempt or a retry, and each turn has its
+//! own queue of ready messages.
+//!
+//! A message that waits for a slot gets a *review* from time to time: it becomes ready, so that it
+//! is routed again. Only short waits have timers. The ends of the others are found by a *sweep*,
+//! which cycles through all messages, one batch at a time.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -31,7 +37,8 @@ const TIMEOUTS_MAX: usize = 1_000;
 /// Messages that one search looks at for their routine review, which is not urgent. A million take 100 searches.
 const SWEPT_MAX: usize = 10_000;
 
-/// A wait that ends sooner is no routine review, and gets a timer. Timers for all would need too much memory.
+/// Only waits shorter than this get a timer, because timers for all would need too much memory.
+/// The value is just below [`REVIEW`], which leaves routine reviews to the sweep.
 const TIMED_WAIT_MAX: Duration = REVIEW.saturating_sub(Duration::from_secs(5));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +67,8 @@ pub(crate) enum Event {
 struct Entry {
     state: State,
     turn: Turn,
-    /// The value of `Scheduler::reviews` when it got this state.
+    /// The value of `Scheduler::reviews` when the message got this state. If they differ, the next
+    /// sweep ends its wait.
     reviews: u32,
 }
 
@@ -84,9 +92,10 @@ impl PackedKey {
 pub(crate) struct Scheduler {
     /// Unlike a hash table, a tree gives its memory back when a backlog has gone.
     messages: BTreeMap<PackedKey, Entry>,
-    /// The ready messages of each turn, in order. A key counts only while its message is ready.
+    /// The ready messages in order, indexed by [`Turn`]. Keys of messages that are no longer ready
+    /// stay in the queue, and are skipped when they are taken.
     ready: [VecDeque<MessageKey>; 2],
-    /// The same for the messages that wait for a trial.
+    /// The messages that wait for [`Event::Trial`]. This list may contain stale keys, too.
     crash_suspects: Vec<MessageKey>,
     /// The number of running messages in each partition, and of those among all that are retries.
     running_by_partition: BTreeMap<PartitionId, usize>,
@@ -97,7 +106,8 @@ pub(crate) struct Scheduler {
     timers: BTreeSet<(Instant, MessageKey)>,
     /// How often all waiting messages have had to be routed again.
     reviews: u32,
-    /// The sweep over all messages goes on behind this one, so that frequent reviews do not starve the newest.
+    /// The last key that the sweep has visited. It resumes after this one, so that frequent reviews
+    /// do not starve the newest messages.
     swept: Option<PackedKey>,
     next_timer_search: Option<Instant>,
 }
@@ -161,7 +171,8 @@ impl Scheduler {
         None
     }
 
-    /// Returns the messages that wait for a trial, with the same duty as [`Self::next_ready`].
+    /// Returns the messages that wait for a trial. The caller must start each, make it wait, or
+    /// remove it.
     pub(crate) fn take_suspects(&mut self) -> Vec<(MessageKey, Turn)> {
         let mut found = Vec::new();
         for key in std::mem::take(&mut self.crash_suspects) {
@@ -171,7 +182,7 @@ impl Scheduler {
             if state != State::Waiting(Event::Trial) {
                 continue;
             }
-            // A key may be listed twice, but must be returned once.
+            // A key may be listed twice. Changing the state now makes the loop skip the duplicate.
             self.messages.insert(PackedKey::new(key), Entry { state: State::Ready, ..entry });
             if self.has_command(key) {
                 self.wait(key, turn, Event::Operator);
@@ -301,6 +312,7 @@ impl Scheduler {
         }
     }
 
+    /// Removes the timer and the counts that belong to a message's old state.
     fn leave_state(&mut self, key: MessageKey, old: Entry) {
         if let Some(deadline) = old.state.deadline() {
             self.timers.remove(&(deadline, key));

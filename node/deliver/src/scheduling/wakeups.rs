@@ -30,7 +30,8 @@ const WOKEN_AT_ONCE: usize = 100;
 /// The pause before wake-ups that have failed are repeated.
 const WAKE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Never returns.
+/// Runs the three loops of this module. Early retries have their own loop, fed by a channel, so
+/// that their writes to the log do not delay the messages that have a slot. Never returns.
 pub(crate) async fn run(dispatcher: &Arc<Dispatcher>) {
     let (woken, to_wake) = mpsc::unbounded_channel();
     tokio::join!(
@@ -40,6 +41,7 @@ pub(crate) async fn run(dispatcher: &Arc<Dispatcher>) {
     );
 }
 
+/// Makes the addresses from the channel due, in batches. Failures are resubmitted after a pause.
 async fn retry_early(dispatcher: &Dispatcher, mut to_wake: mpsc::UnboundedReceiver<Waiters>) {
     while let Some(mut waiters) = to_wake.recv().await {
         while let Ok(mut more) = to_wake.try_recv() {
@@ -64,6 +66,7 @@ pub(super) async fn wake_all(dispatcher: &Dispatcher, mut waiters: Waiters) -> W
     std::mem::take(&mut *failed.locked())
 }
 
+/// Makes addresses of one message due, or adds them to `failed` if that should be tried again.
 async fn wake(
     dispatcher: &Dispatcher,
     message @ (_, id): MessageKey,
@@ -71,7 +74,8 @@ async fn wake(
     failed: &Mutex<Waiters>,
 ) {
     let context = &dispatcher.context;
-    // The next leader searches its queue itself, and a release makes a held message due.
+    // A message that has moved or is held needs no wake-up: the next leader searches its queue
+    // itself, and a release makes a held message due.
     let Some(replica) = queuing_replica(context, message) else { return };
     if replica.may_deliver() {
         match replica.wake(id, &addresses, context.deps.clock.now(), OPERATE_TIMEOUT).await {
@@ -82,6 +86,7 @@ async fn wake(
     failed.locked().extend([(message, addresses)]);
 }
 
+/// Starts the messages that have been granted a slot, and sends early retries to `to_wake`.
 async fn start_granted_messages(
     dispatcher: &Arc<Dispatcher>,
     to_wake: mpsc::UnboundedSender<Waiters>,
@@ -91,6 +96,8 @@ async fn start_granted_messages(
     let deps = &context.deps;
     loop {
         let Wakeups { granted, mut early_retries } = context.destinations.next_wakeups().await;
+
+        // Route all waiting mail again if the partitions, routes or suspensions have changed.
         let mut led = deps.queues.partitions();
         led.retain(|replica| context.may_deliver(replica));
         let partitions: Vec<_> = led.iter().map(|replica| replica.id()).collect();
@@ -101,6 +108,7 @@ async fn start_granted_messages(
             dispatcher.claims.review_all();
             known = Some(current);
         }
+
         early_retries.take_from(&mut context.transmitter.down_hosts().take_mail_to_retry());
         if !early_retries.is_empty() {
             // The receiver lives as long as this loop.
@@ -110,6 +118,7 @@ async fn start_granted_messages(
     }
 }
 
+/// Spawns the probes of hosts that are down, and the checks of detours, as they become due.
 async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
     let mut probes = JoinSet::new();
     loop {
@@ -127,7 +136,8 @@ async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
     }
 }
 
-/// Whether a message waits in a partition that this node leads. A gap in the lease must not make its host forget it.
+/// Whether a message waits in a partition that this node leads. The lease is not checked, because
+/// a short gap in it must not remove the message from those that wait for a host.
 fn is_queued(dispatcher: &Dispatcher, message: MessageKey) -> bool {
     queuing_replica(&dispatcher.context, message).is_some()
 }

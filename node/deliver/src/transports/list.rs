@@ -39,6 +39,8 @@ pub(crate) async fn deliver_to_list(
     let Some(address) = delivery.addresses.first() else { return Vec::new() };
     let clock = &context.deps.clock;
     let begin = clock.instant();
+
+    // As before a final dot, wait for the attempt mark, and check that this node may still deliver.
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
@@ -46,6 +48,8 @@ pub(crate) async fn deliver_to_list(
     if !begun || !fence.is_open() || !fence.holds() {
         return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
     }
+
+    // Run the list program. Unless it has made new messages, there is nothing to queue.
     let ListResult { answer, new_messages } =
         context.deps.list_processor.process(replica, message, &address.rcpt.address).await;
     let duration = clock.instant().saturating_duration_since(begin);
@@ -55,6 +59,9 @@ pub(crate) async fn deliver_to_list(
         _ if !fence.holds() => return vec![DeliveryAnswer::new(RecipientResult::Fenced)],
         answer => return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }],
     };
+
+    // Queue the new messages together with the result. This includes any success report, so
+    // `sends_dsn` keeps the end of the attempt from making another one.
     let result = AddressResult {
         router: delivery.destination.router.clone(),
         transport: delivery.destination.transport.clone(),
@@ -96,6 +103,7 @@ async fn queue_list_messages(
         Err(RecordError::Propose(_)) => return RecipientResult::Fenced,
         Err(why @ RecordError::Refused(_)) => return cannot_queue(id, why.to_string()),
     }
+
     context.log(attempted, &results);
     context.log_created(id, &outcome.creates);
     let [AddressResult { address, text, .. }] = results;

@@ -46,6 +46,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why a program was not run, or has no result.
 enum PipeError {
+    /// This node may no longer deliver the message.
     Fenced,
     /// The message cannot be read.
     Unread(String),
@@ -87,6 +88,7 @@ pub(crate) async fn deliver_to_program(
     vec![sent; delivery.addresses.len()]
 }
 
+/// Writes the message to a file, and runs the program on it, here or on the node that `via` names.
 async fn run(
     context: &DeliveryContext,
     mut body: CopyReader,
@@ -102,6 +104,7 @@ async fn run(
         Some(_) => None,
         None => Some(programs.prepare(&order).await.map_err(PipeError::NoRunner)?),
     };
+
     let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
     let input = tokio::select! {
         input = write_input_file(&programs.input_dir, program, &mut body, strips) => input,
@@ -113,6 +116,7 @@ async fn run(
         Err(PipeError::Unread(_)) if !fence.holds() => return Err(PipeError::Fenced),
         Err(error) => return Err(error),
     };
+
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
     match (prepared, elsewhere) {
         (Some(prepared), _) => {
@@ -165,7 +169,8 @@ async fn run_elsewhere(
         let mut input = tokio::fs::File::from_std(input);
         let order = Some(order.to_proto());
         let mut next = pb::ProgramPiece { order, ..pb::ProgramPiece::default() };
-        // If nobody listens any more, the other node has answered.
+        // The first piece names the program, the next ones carry the message, and the last one has
+        // `start` set. Sending fails if the other node has already answered.
         while sender.send(std::mem::take(&mut next)).await.is_ok() {
             let mut piece = vec![0; CHUNK_BYTES];
             let length = input.read(&mut piece).await.map_err(|error| {
@@ -181,6 +186,7 @@ async fn run_elsewhere(
         }
         Ok(())
     };
+
     let (fed, ended) = tokio::join!(feed, context.deps.forward.run_program(node, pieces));
     fed?;
     ended.map(ProgramResult::from_proto).map_err(PipeError::Later)
@@ -219,7 +225,7 @@ fn cannot_write(error: std::io::Error) -> PipeError {
     PipeError::Later(format!("cannot write the message to a file: {error}"))
 }
 
-/// Converts CRLF to LF, and removes NUL bytes if `strips` is set.
+/// Converts CRLF to LF, and removes NUL bytes if `strips_nul` is set.
 struct LineEndConverter {
     strips_nul: bool,
     /// The last byte was a CR, which may be half of a line end.
@@ -255,6 +261,7 @@ impl ProgramResult {
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
         let output_suffix = first.map_or_else(String::new, |line| format!(": {line}"));
         let status = first.and_then(Status::find);
+
         let text = match self.end {
             ProgramExit::Exited(0) => {
                 return (RecipientResult::Delivered(Diagnostic::default()), String::new());
@@ -275,6 +282,7 @@ impl ProgramResult {
             ),
         };
         let why = Diagnostic { text: printable(&text), status, reply: None };
+
         let is_temporary = match self.end {
             ProgramExit::Exited(code) => program.temp_errors.contains(&code),
             // A program that was killed, perhaps during a shutdown, has not decided about the message.

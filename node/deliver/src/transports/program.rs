@@ -153,6 +153,8 @@ impl Programs {
     ) -> Result<pb::ProgramEnd, String> {
         let file = files::anonymous(&self.input_dir).map_err(cannot_write)?;
         let mut file = tokio::fs::File::from_std(file);
+
+        // Collect the request and the message, until a piece gives the signal to start.
         let mut order = None;
         loop {
             let next = timeout(CHUNK_TIMEOUT, chunks.next()).await;
@@ -167,6 +169,7 @@ impl Programs {
         }
         file.flush().await.map_err(cannot_write)?;
         file.rewind().await.map_err(cannot_write)?;
+
         let order = ProgramRequest::from_proto(order.ok_or("no program was named")?);
         let input = file.into_std().await;
         let run = Self::run(self.prepare(&order).await?, input, &order).await?;
@@ -178,6 +181,7 @@ fn cannot_write(error: io::Error) -> String {
     format!("cannot write the message to a file: {error}")
 }
 
+/// Runs a program whose standard output and standard error share one pipe.
 async fn start_and_wait(
     program: Prepared,
     input: File,
@@ -185,7 +189,8 @@ async fn start_and_wait(
 ) -> io::Result<ProgramResult> {
     let (output, writer) = output_pipe()?;
     let errors = writer.try_clone()?;
-    // The program can end this process too, for example by using up the memory.
+    // The message counts as executing while its program runs, because the program can crash this
+    // process too, for example by using up the memory.
     let _executing = Scope::delegate();
     let process = program.start([input.into(), writer, errors]).await?;
     wait(process, output, request).await
@@ -198,9 +203,11 @@ async fn wait(
     output: Receiver,
     request: &ProgramRequest,
 ) -> io::Result<ProgramResult> {
+    // The buffer is shared, so that the output survives if the reading task is aborted.
     let captured: Arc<Mutex<Vec<u8>>> = Arc::default();
     let reading = read(output, Arc::clone(&captured), request.max_output);
     let mut reading = tokio::spawn(reading);
+
     let end = match timeout(request.timeout, process.wait()).await {
         Ok(status) => {
             let status = status?;
@@ -214,6 +221,7 @@ async fn wait(
             ProgramExit::TimedOut
         }
     };
+
     // A process that it has started may keep the pipe open: do not wait for that.
     if timeout(PIPE_OUTPUT_TIMEOUT, &mut reading).await.is_err() {
         reading.abort();

@@ -44,6 +44,7 @@ pub(super) struct Outage {
     pub(super) is_suspected: bool,
     /// The servers have confirmed the root zone before. Those of a closed network never do.
     has_had_root: bool,
+    /// The last check has found neither the root zone nor our own domain.
     is_confirmed: bool,
 }
 
@@ -99,7 +100,8 @@ impl Resolver {
         results
     }
 
-    /// Checks the servers of a node without peers, if there is a reason to. This changes no answer.
+    /// Checks the servers of a node without peers, if an outage is suspected or known. This updates
+    /// [`Self::is_broken`], but does not affect the answers to lookups.
     pub async fn check_alone(&self, domain: &str) {
         let is_suspected = std::mem::take(&mut self.outage.locked().is_suspected);
         if is_suspected || self.is_broken() {

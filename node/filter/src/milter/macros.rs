@@ -35,8 +35,9 @@ impl Macros<'_> {
         Self { step, ..self }
     }
 
-    /// Returns the macros of this step that have values. The `configured` ones of the policy are
-    /// added at the first step, and their fixed values apply at every step.
+    /// Returns the names and values of the macros to send at this step, omitting those without a
+    /// value. `usual` are the names that were negotiated for the step. The `configured` macros of
+    /// the policy are added at the first step, and their fixed values apply at every step.
     pub(super) fn list<'n>(
         self,
         usual: impl Iterator<Item = &'n str>,
@@ -109,6 +110,7 @@ impl Macros<'_> {
             let host = AddrSpec::new(address).domain().to_owned();
             return Some(Route { address: address.to_owned(), host, mailer: "smtp" });
         };
+        // The summary has the form `550 5.1.1 text`.
         let mut words = summary.splitn(3, ' ').skip(1);
         let status = words.next()?;
         let text = words.next().unwrap_or_default();

@@ -1,6 +1,8 @@
 //! Milters, as Sendmail and Postfix use them: the MTA's side of version 6 of the protocol.
 //!
-//! This file has the chain of milters of one SMTP session.
+//! This file has the *chain* of one SMTP session: the milters that are asked, in order, about each
+//! command as it arrives. Each has its own [`Conversation`]. A milter outside the chain can still
+//! check a message, for which the session so far is replayed to it.
 
 mod conversation;
 mod link;
@@ -50,6 +52,7 @@ impl Milters {
     }
 
     /// Chooses the milters that are asked about commands. Call it only between messages.
+    /// Those that stay in the chain keep their conversations, and the others are told to quit.
     pub async fn choose(&mut self, chain: &[Arc<Filter>]) {
         let mut former = std::mem::take(&mut self.chain);
         for filter in chain {
@@ -72,7 +75,9 @@ impl Milters {
             let Some(decided) = milter.ask(event, facts).await else { continue };
             match decided.verdict {
                 Verdict::Accept => {}
+                // The client must not notice a discard, so it is not a refusal.
                 Verdict::Discard => break,
+                // The rules have already refused this recipient, and their reply stands.
                 _ if matches!(event, Event::RefusedRcpt(_)) => break,
                 _ => {
                     if matches!(event, Event::Mail | Event::Data) {
@@ -96,6 +101,7 @@ impl Milters {
             return MilterResult { result: discard.clone(), refused: Vec::new() };
         }
 
+        // This temporary conversation is used only if the milter is not in the chain.
         let mut outside_chain = self.begin(filter);
         let in_chain = self.chain.iter_mut().find(|milter| milter.filter == *filter);
         let milter = in_chain.unwrap_or(&mut outside_chain);

@@ -1,4 +1,7 @@
 //! The steps of the milter protocol, and the negotiation of those that a milter wants.
+//!
+//! At the start of a connection, we offer a version and two bit masks: the actions (`SMFIF_*` in
+//! libmilter) and the protocol options (`SMFIP_*`). The milter answers with those that it chooses.
 
 /// The version of the protocol that we speak.
 const VERSION: u32 = 6;
@@ -86,11 +89,13 @@ impl Step {
 pub(super) struct Negotiated {
     version: u32,
     options: u32,
-    /// The lists of macros that the milter has asked for. An empty one means the default.
+    /// The lists of macros that the milter has asked for, indexed by the number from
+    /// [`Step::macros`]. An empty one means the default.
     macros: [String; 7],
 }
 
 impl Negotiated {
+    /// Returns the data of the packet with which we open the negotiation.
     pub(super) fn offer() -> Vec<u8> {
         [VERSION, ACTIONS, OPTIONS].iter().flat_map(|number| number.to_be_bytes()).collect()
     }
@@ -105,6 +110,7 @@ impl Negotiated {
         }
 
         let mut negotiated = Self { version, options, ..Self::default() };
+        // Each list is the number of a step, followed by a NUL-terminated string of names.
         while let Some((step, behind)) = number(rest) {
             let mut parts = behind.splitn(2, |byte| *byte == 0);
             let names = parts.next().filter(|names| names.len() <= MACRO_LIST_BYTES_MAX)?;
@@ -154,7 +160,7 @@ impl Negotiated {
     }
 }
 
-/// Splits off a number.
+/// Splits off a 32-bit number in network byte order.
 pub(super) fn number(data: &[u8]) -> Option<(u32, &[u8])> {
     data.split_first_chunk().map(|(number, rest)| (u32::from_be_bytes(*number), rest))
 }

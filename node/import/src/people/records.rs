@@ -1,4 +1,4 @@
-//! People in formats that have several lines for each of them.
+//! Reads the formats that have several lines for each person: Sympa's dumps and vCards.
 
 use super::collector::Collector;
 use crate::report::{RowStatus, quoted};
@@ -11,6 +11,7 @@ const VCARD_START: &str = "BEGIN:VCARD";
 /// One person.
 #[derive(Default)]
 struct Record<'a> {
+    /// The number of the record's first line.
     row: usize,
     name: &'a str,
     addresses: Vec<&'a str>,
@@ -43,6 +44,7 @@ fn is_attribute(line: &str) -> bool {
 
 pub(super) fn read_sympa(text: &str, people: &mut Collector) {
     let mut record: Option<Record<'_>> = None;
+    // An empty line ends a record, so one is appended for the last record.
     for (row, line) in (1..).zip(text.lines().map(str::trim).chain([""])) {
         if line.is_empty() {
             if let Some(record) = record.take() {

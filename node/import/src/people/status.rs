@@ -83,9 +83,11 @@ pub(super) fn explanation(who: &str, state: &str) -> String {
 
 /// The columns that say whether a person gets mail. Each list is in ascending order.
 pub(super) struct StatusColumns {
+    /// Columns such as "Status", whose cells name a state.
     states: Vec<usize>,
-    /// Such as "Unsubscribed", with yes or no.
+    /// Columns such as "Unsubscribed", in which "yes" forbids mail.
     inactive: Vec<usize>,
+    /// Columns such as "Active", in which "no" forbids mail.
     active: Vec<usize>,
 }
 

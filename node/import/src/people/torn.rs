@@ -51,7 +51,7 @@ pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
     all
 }
 
-/// Recognizes `bob@example.ac,uk`.
+/// Recognizes `bob@example.ac,uk`, where `word` is the address and `next` is the word after it.
 pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
     let address = word.trim_end_matches('.');
     let next = next.trim_end_matches('.');
@@ -59,6 +59,9 @@ pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
         return None;
     }
 
+    // There are two clues: `next` is a known ending of domains, and its case fits a domain rather
+    // than a name. Both together are certain. The case alone counts only if `next` is very short
+    // or follows a dot.
     let domain = AddrSpec::new(address).domain();
     let is_lower = !next.contains(char::is_uppercase);
     let has_same_case =

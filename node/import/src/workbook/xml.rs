@@ -47,6 +47,7 @@ impl Attributes<'_> {
 
 pub(crate) struct Reader<'a> {
     tokens: quick_xml::Reader<&'a [u8]>,
+    /// The last token, from which the returned [`Event`] borrows.
     current: Token<'a>,
     depth: usize,
 }
@@ -56,7 +57,7 @@ impl<'a> Reader<'a> {
         let mut tokens = quick_xml::Reader::from_str(document);
         let config = tokens.config_mut();
         config.expand_empty_elements = true;
-        // Many reports are written from templates, without an XML library.
+        // Be lenient: many DMARC reports are written from templates, without an XML library.
         config.allow_dangling_amp = true;
         config.check_end_names = false;
         Self { tokens, current: Token::Eof, depth: 0 }

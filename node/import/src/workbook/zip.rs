@@ -40,6 +40,7 @@ impl<'a> Archive<'a> {
             0 => ImportError::Damaged("its list of parts is too long"),
             _ => ImportError::Damaged("it is incomplete"),
         })?;
+        // The directory has been read, so lift its limit. From here on, `budget` applies.
         left.set(usize::MAX);
 
         let names = files.file_names_raw().map(String::from_utf8_lossy);
@@ -88,6 +89,8 @@ impl<'a> Archive<'a> {
 /// A file that ends when a number of bytes have been read, from whichever positions.
 struct Metered<'a> {
     file: Cursor<&'a [u8]>,
+    /// The bytes that may still be read. It is shared, so that the limit can be inspected and
+    /// lifted after the library has taken ownership of the reader.
     left: Rc<Cell<usize>>,
 }
 

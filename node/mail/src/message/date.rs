@@ -17,8 +17,10 @@ pub struct Stamps {
     last: Option<Second>,
 }
 
+/// The cached texts for one second.
 #[derive(Debug)]
 struct Second {
+    /// In seconds since 1970.
     number: u64,
     /// `2026-11-23T20:00:00.`
     rfc3339: String,
@@ -30,6 +32,7 @@ impl Stamps {
     /// Same result as [`rfc3339`].
     pub fn rfc3339(&mut self, time: UnixMs) -> String {
         let second = self.second(time);
+        // The seconds differ only if `time` is out of range and was replaced by the epoch.
         let ms = if second.number == time.0 / 1000 { time.0 % 1000 } else { 0 };
         let mut text = String::with_capacity(second.rfc3339.len() + 4);
         text.push_str(&second.rfc3339);

@@ -55,7 +55,8 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
         }
 
         for byte in line {
-            // The first byte of a character in UTF-8 tells how many belong together.
+            // Fold a line that would become too long, but not within a character. In UTF-8, the
+            // leading ones of a character's first byte give its length.
             let width = (byte.leading_ones() as usize).clamp(1, 4);
             if field.len() - line_start + width > LINE_BYTES_MAX {
                 field.extend_from_slice(b"\r\n ");
@@ -73,6 +74,7 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn claimed_server(value: &[u8]) -> &[u8] {
     let mut comment_depth = 0_u32;
+    // The offset of the first word, once it has begun.
     let mut start = None;
     let mut escaped = false;
     for (at, byte) in value.iter().enumerate() {

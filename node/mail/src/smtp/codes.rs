@@ -99,6 +99,7 @@ impl Codes {
             }
             _ => return None,
         };
+        // Refuse two codes whose classes disagree.
         codes.class().map(|_| codes)
     }
 

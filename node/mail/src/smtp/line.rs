@@ -81,6 +81,7 @@ impl LineReader {
         self.has_seen_crlf
     }
 
+    /// Finds the end of the first line, resuming where the last search has stopped.
     fn find_end(&mut self, input: &BytesMut, strict: bool) -> Option<End> {
         let mut at = self.scanned.min(input.len());
         loop {
@@ -99,6 +100,9 @@ impl LineReader {
                 let text = if crlf { found - 1 } else { found };
                 return Some(End { text, after: found + 1, bare: !crlf });
             }
+
+            // This is a CR. The next byte tells whether it is bare or begins a CRLF. If that byte
+            // has not arrived, the next search starts at the CR again.
             match input.get(found + 1) {
                 Some(b'\n') => at = found + 1,
                 Some(_) => return Some(End { text: found, after: found + 1, bare: true }),

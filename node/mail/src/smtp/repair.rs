@@ -11,6 +11,9 @@ use crate::{
 /// be parsed. Returns `None` unless the path names exactly one address.
 pub(super) fn repaired(text: &str) -> Option<String> {
     let (tokens, parameters) = tokens(text)?;
+
+    // Join the tokens of the address. Blanks within it are dropped next to `@` or a dot. Anywhere
+    // else they separate two words, which cannot be one address.
     let mut address = String::new();
     let mut is_separated = false;
     for token in innermost(&tokens)? {
@@ -28,6 +31,7 @@ pub(super) fn repaired(text: &str) -> Option<String> {
         }
     }
 
+    // If the path is still invalid, its local part may need quotes.
     let path = format!("<{address}>");
     if parse_bare_path(&path).is_err()
         && let Some((local, domain)) = AddrSpec::new(&address).parts()
@@ -45,7 +49,9 @@ enum Token<'a> {
     Text(&'a str),
     /// White space or a comment.
     Blank,
+    /// An opening angle bracket.
     Open,
+    /// A closing angle bracket.
     Close,
     /// A comma or a semicolon.
     Separator(char),
@@ -93,7 +99,8 @@ fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
     Some((tokens, rest))
 }
 
-/// Returns the length of the comment or the quoted string at the start of a text.
+/// Returns the length of the comment or the quoted string at the start of a text, including its
+/// closing character `end`. Comments can be nested.
 fn enclosed(text: &str, end: char) -> Option<usize> {
     let mut depth = 0;
     let mut characters = text.char_indices().skip(1);
@@ -119,6 +126,8 @@ fn innermost<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
     if name.iter().any(|token| matches!(token, Token::Close | Token::Separator(_))) {
         return None;
     }
+
+    // A group has the form `name: address;` (RFC 5322 §3.4).
     let is_group = address.contains(&Token::Separator(';'));
     if is_group && let Some(colon) = address.iter().position(|token| *token == Token::Text(":")) {
         address = &address[colon + 1..];

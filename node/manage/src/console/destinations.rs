@@ -39,6 +39,8 @@ pub(crate) async fn page(
     show(&Console::admit(site, user)?, &query, &[]).await
 }
 
+/// Renders the page. The mail for one domain is grouped by the reason why it waits. If the search
+/// field `q` is empty, all queued mail is grouped by destination.
 async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Response, PageError> {
     let operator = &console.operator;
     let name = form.get("q").trim();
@@ -117,7 +119,8 @@ async fn suspend(console: &Console, form: &Form) -> Result<(), Problem> {
     let duration = Duration::from_secs(60 * minutes);
     let until_ms = console.site.cluster.now_ms() + minutes * MINUTE_MS;
     for rule in console.operator.suspensions() {
-        // A double click would otherwise leave a second rule after the first is resumed.
+        // Do nothing if this suspension has just been made. A double click would otherwise create
+        // a second rule, which would stay after the first is resumed.
         if rule.destination.eq_ignore_ascii_case(destination.text())
             && rule.reason == reason
             && rule.until_ms.abs_diff(until_ms) < MINUTE_MS

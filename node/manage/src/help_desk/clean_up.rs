@@ -1,4 +1,7 @@
-//! Undoes what a thief has set in an account, and in the domains and lists that it manages.
+//! Lets the help desk clean up a compromised account: undoes what an attacker has set in it, and in
+//! the domains and lists that it manages.
+//!
+//! Throughout, `member` is the person at the help desk, and `named` is the affected user.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +74,7 @@ pub(super) async fn remove(
 ) -> Result<(), PageError> {
     let names: Vec<&str> = parts.iter().map(|part| part.name()).collect();
     let action = format!("remove {} of {}", names.join(", "), named.name);
-    // A thief must lose the tokens even if the record cannot be changed, and the other way round.
+    // Both steps run even if one fails, so that the attacker loses as much access as possible.
     let mut result = clear_record(member, named, parts).await;
     if parts.contains(&Part::Secrets) {
         result = revoke_tokens(member, named).await.and(result);
@@ -88,7 +91,7 @@ async fn clear_record(
     let Some(account) = &named.account else { return Ok(()) };
     let site = member.site;
     let ended = named.record().forwarding.filter(|_| parts.contains(&Part::Forwarding));
-    // A thief must lose the mail even if no notice can be sent.
+    // Change the record first, so that the forwarding ends even if no notice can be sent.
     records::change(site, account, &member.title(), |record| {
         for part in parts {
             part.clear(record);
@@ -129,7 +132,8 @@ pub(super) async fn undoable(
     Ok(changes)
 }
 
-/// Undoes one of the user's changes to the domain or list with this page.
+/// Undoes the user's change with this `number` in the history of a domain or list. `page` is the
+/// path of the web page of that domain or list.
 pub(super) async fn undo(
     member: &Member<'_>,
     named: &NamedUser,

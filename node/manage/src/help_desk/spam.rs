@@ -72,8 +72,9 @@ fn can_sign_in(site: &Site, configuration: &Configuration, account: &Account) ->
     configuration.access_to_pages(account, site.has_sign_on()) == PageAccess::Known
 }
 
-/// Lists the spam without a known reader whose recipient contains a text.
+/// Lists the spam that no user is known to have access to, and whose recipient contains `text`.
 async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listing {
+    // First narrow the search down to the addresses under which such spam may be filed.
     let (held, has_all) = all_held_addresses(site).await;
     // Spam without an owner is filed under the empty address.
     let mut addresses = BTreeSet::from([String::new()]);
@@ -88,6 +89,7 @@ async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listi
     }
     let is_cut = addresses.len() == ADDRESSES_MAX;
 
+    // Then check each message, because an address may have had several owners.
     let mut listing = Listing::at(site, addresses, |message| {
         message.recipient.to_lowercase().contains(text)
             && !present_owner(configuration, message)

@@ -74,6 +74,7 @@ fn may_name_any(line: &str, local_parts: &BTreeSet<&str>) -> bool {
             return true;
         }
     }
+    // `Name <address>` and quoted forms do not begin with the local part, so they must be parsed.
     line.ends_with('>') || line.starts_with('"')
 }
 

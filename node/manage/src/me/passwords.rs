@@ -129,7 +129,7 @@ async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     Ok(Redirect::to("/manage/me/passwords?renewed").into_response())
 }
 
-/// No limit applies here, because a user must always be able to revoke a password.
+/// Revokes a password. This is not rate-limited, because a user must always be able to do it.
 async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     let password = find(me, id)?;
     me.change(&format!("revoked the application password {:?}", password.name), |record| {

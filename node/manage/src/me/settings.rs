@@ -16,10 +16,11 @@ use crate::{
     site::Site,
 };
 
-/// A change after which the page is opened.
+/// A change that has just been saved, which the page confirms after the redirect.
 #[derive(Clone, Copy)]
 pub(super) enum SavedChange {
     Forwarding,
+    /// A confirmation link has been sent to a new forwarding address.
     Asked,
     Spam,
 }

@@ -35,7 +35,7 @@ pub(crate) struct Domain<'a> {
 pub(crate) struct AliasForm<'a> {
     /// The alias that is being changed, which is empty for a new one.
     pub(crate) was: &'a str,
-    /// Identifies its line at the time when the form was opened.
+    /// A hash of the alias's line when the form was opened, which reveals concurrent changes.
     pub(crate) opened: &'a str,
     pub(crate) alias: &'a str,
     pub(crate) targets: &'a str,

@@ -16,8 +16,9 @@ pub(crate) struct Field<'a> {
 /// The attributes by which screen readers connect a control with its hint and its problems.
 pub(crate) struct Control {
     pub(crate) described_by: String,
+    /// The value of `aria-invalid`, or `None` to omit that attribute.
     pub(crate) invalid: Option<&'static str>,
-    /// It has the first problem of the form.
+    /// The control gets the focus, because it has the first problem of the form.
     pub(crate) has_focus: bool,
 }
 
@@ -82,6 +83,7 @@ impl Field<'_> {
         self.area(rows, value, true)
     }
 
+    /// Renders a text area. `is_literal` turns off spell checking and automatic capitalization.
     fn area(&self, rows: usize, value: &str, is_literal: bool) -> Markup {
         self.around(|control| {
             html! {
@@ -96,7 +98,8 @@ impl Field<'_> {
         })
     }
 
-    /// Renders a drop-down list. Each option has a meaning for the caller, a value and a label.
+    /// Renders a drop-down list. Each option is a tuple of the caller's own data, which is ignored
+    /// here, the value in the form, and the label.
     pub(crate) fn choice<T>(&self, options: &[(T, &str, &str)], chosen: &str) -> Markup {
         self.around(|control| {
             html! {

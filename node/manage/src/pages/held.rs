@@ -36,7 +36,7 @@ pub(crate) struct HeldPage<'a> {
 /// A message as a moderator sees it.
 pub(crate) struct Post<'a> {
     pub(crate) held: &'a Held,
-    /// A node that has the content answered.
+    /// The content could be fetched from a node that stores it.
     pub(crate) is_readable: bool,
     pub(crate) authors: Vec<String>,
     pub(crate) subject: String,
@@ -153,6 +153,8 @@ fn details(post: &Post<'_>) -> Markup {
 
 /// Renders the buttons for a decision, and the reason for a rejection. The reason is a text area,
 /// because pressing Enter in a one-line input would approve the message.
+///
+/// `whom` is appended to the labels of the buttons. It is empty in the form of a single message.
 fn choices(reason: &str, whom: &str) -> Markup {
     html! {
         div.field {

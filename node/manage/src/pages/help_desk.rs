@@ -134,7 +134,8 @@ fn link(id: &str) -> Markup {
     html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } }
 }
 
-/// Renders the recipients and the timeline of one message.
+/// Renders the recipients and the timeline of one message. `is_done` means that the message has
+/// just been retried or released, and `is_complete` that all logs could be searched.
 pub(crate) fn message(
     visitor: &Visitor,
     configuration: &Configuration,

@@ -44,12 +44,15 @@ impl Frame<'_> {
     }
 }
 
+/// The content of the page "My mail".
 pub(crate) struct MailPage<'a> {
     pub(crate) rows: &'a [Row],
     /// The end of the period for the next page.
     pub(crate) older_ms: Option<u64>,
+    /// All logs could be searched.
     pub(crate) is_complete: bool,
     pub(crate) search: &'a str,
+    /// The sentence that confirms the user's last action.
     pub(crate) done: Option<&'a str>,
     pub(crate) held: &'a Listing,
     /// The subjects of the held messages that are shown.
@@ -139,7 +142,7 @@ fn is_enhanced_status(word: &str) -> bool {
 
 pub(crate) struct Membership<'a> {
     pub(crate) list: List<'a>,
-    /// The user's address in it.
+    /// The address with which the user is subscribed.
     pub(crate) address: String,
     pub(crate) description: String,
 }

@@ -19,7 +19,7 @@ pub(crate) struct Row {
     pub(crate) id: String,
     /// The envelope sender.
     pub(crate) sender: String,
-    /// The user has sent it.
+    /// The user who views the table has sent this message.
     pub(crate) is_sent: bool,
     pub(crate) outcomes: Vec<RecipientOutcome>,
 }
@@ -59,6 +59,7 @@ impl DeliveryStatus {
     /// Describes how far a message has come on its way to one address.
     pub(crate) fn at_end(history: &MessageHistory, end: &End) -> Self {
         let events = &history.events;
+        // The log events behind `end` tell a real delivery from a discard or a handover to a list.
         let final_events = events.iter().filter(|it| it.time == end.time && it.text == end.reply);
         match end.state {
             State::New => Self::Queued,
@@ -144,7 +145,8 @@ impl Row {
     /// Lists the recipients. `shown` returns the part of a detail that the reader may see.
     pub(super) fn outcomes(&self, shown: fn(&str) -> &str) -> Markup {
         let more = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
-        // Failures must not be among those that are left out.
+        // If the list is cut short, move successful deliveries to its end, so that failures stay
+        // visible. The first recipient keeps its place.
         let mut outcomes: Vec<&RecipientOutcome> = self.outcomes.iter().collect();
         if let Some(others) = outcomes.get_mut(1..).filter(|_| more > 0) {
             others.sort_by_key(|outcome| outcome.status == DeliveryStatus::Delivered);

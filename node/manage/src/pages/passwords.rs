@@ -14,6 +14,7 @@ pub(crate) struct PasswordsPage<'a> {
     pub(crate) secret: Option<&'a str>,
     pub(crate) has_revoked: bool,
     pub(crate) has_renewed: bool,
+    /// The submitted form, if it has to be shown again with its `problems`.
     pub(crate) typed: Option<&'a Form>,
     pub(crate) problems: &'a [Problem],
 }

@@ -15,7 +15,9 @@ use crate::{
 /// A token in the list.
 pub(crate) struct Row {
     pub(crate) token: Token,
+    /// The token's creator still has access to the domain or list.
     pub(crate) has_rights: bool,
+    /// The visitor may renew the token, which only its creator can do.
     pub(crate) can_renew: bool,
 }
 

@@ -86,6 +86,7 @@ impl Place {
         self.object.path(self.role.table())
     }
 
+    /// Whether a line of this table refers to the person.
     fn names(&self, named: &NamedUser, line: &str) -> bool {
         if !named.may_be_in(line) {
             return false;
@@ -109,6 +110,7 @@ impl Place {
         let document: &mut Document = draft.table(self.role.table()).ok_or(PageError::NotFound)?;
 
         let new = new.filter(|_| !void.contains(&self.path()));
+        // The new address takes the place of the first match only, unless the table has it already.
         let mut missing = new.map(Account::address).filter(|it| document.get(it).is_none());
         document.rewrite(|line| {
             if !self.names(named, line) {
@@ -126,7 +128,8 @@ impl Place {
     }
 }
 
-/// Returns a line with another address for the person, or without them.
+/// Replaces the person's addresses in a line by `new`, or removes them if `new` is `None`.
+/// Returns `None` if that leaves the line without an address.
 fn replaced(text: &str, named: &NamedUser, new: Option<&str>) -> Option<String> {
     if Suspended::read(text).is_some() {
         let (remark, _address) = text.trim().rsplit_once(' ')?;

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{error::PageError, quarantine::Quarantine, rights::ManagedObject, site::Site};
 
-/// The length of each list, so that the report fits into one reply.
+/// The maximum length of each list, so that the report fits into one reply.
 const ITEMS_MAX: usize = 2_000;
 
 /// The reasons why a report is incomplete.
@@ -21,7 +21,7 @@ const ITEMS_MAX: usize = 2_000;
 struct Missing(Vec<String>);
 
 impl Missing {
-    /// Returns as much of a list as the report can have.
+    /// Returns at most [`ITEMS_MAX`] items, and notes an error or any items that were cut off.
     fn checked<T>(&mut self, what: &str, items: Result<Vec<T>, PageError>) -> Vec<T> {
         let mut items = match items {
             Ok(items) => items,
@@ -50,6 +50,7 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
     let changes = missing.checked("changes", changes);
     let held = quarantine(site, &named, &mut missing).await;
     let entries = missing.checked("table entries", Ok(mentions::in_tables(&named)));
+    // Grants that were meant for an earlier owner of the name are left out of the report.
     let void = named.void_grants();
 
     let locks = named.locks(site).into_iter().map(|lock| {

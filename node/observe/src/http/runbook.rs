@@ -93,6 +93,7 @@ fn is_missing(error: &io::Error) -> bool {
     )
 }
 
+/// Returns a file of the book, from the cache if it has been read before.
 async fn read(name: &str) -> io::Result<Bytes> {
     let path = book_path(name).ok_or(ErrorKind::NotFound)?;
     let mut files = FILES.lock().await;
@@ -104,6 +105,7 @@ async fn read(name: &str) -> io::Result<Bytes> {
     Ok(files.entry(path).or_insert_with(|| content.into()).clone())
 }
 
+/// Locates a file of the book, assuming that the program is one directory below the prefix.
 fn book_path(name: &str) -> Option<PathBuf> {
     if !is_plain_path(name) {
         return None;

@@ -207,6 +207,7 @@ pub(super) struct Operator {
     /// many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) addresses: Vec<String>,
+    /// The new address, if the verb is `redirected`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) to: Option<String>,
 }

@@ -1,5 +1,8 @@
 //! Keeps a log and its rotated files within a size (`log_max_bytes`).
 //!
+//! Each log gets a [`Share`] of that size. Its current file may grow to an eighth of the share, and
+//! is then rotated. The oldest rotated files are deleted to leave room for the new current file.
+//!
 //! Files are numbered as logrotate does it, `NAME.1` being the newest. So their order does not depend on
 //! the clock, and the files that logrotate has left count too.
 
@@ -36,8 +39,8 @@ impl Share {
         [3, 6, 1].map(|tenths| Self(total / 10 * tenths))
     }
 
-    /// Returns the length of the whole lines at the start of `lines` that a file of this size still
-    /// takes. An empty file takes even an overlong line, unless that exceeds the whole share.
+    /// Returns how many bytes of `lines`, in whole lines, fit into a file that already has `size`
+    /// bytes. An empty file takes even an overlong line, unless that exceeds the whole share.
     pub(super) fn fitting(self, size: u64, lines: &[u8]) -> usize {
         let room = usize::try_from(self.file_bytes().saturating_sub(size)).unwrap_or(usize::MAX);
         if lines.len() <= room {
@@ -69,8 +72,9 @@ impl Share {
                 continue;
             }
 
-            // A file from before the limit was set or lowered may be too large by itself, and has the
-            // newest events. Half of the room lets its end outlast the next rotations.
+            // The newest rotated file may be too large by itself if the limit is new or was
+            // lowered. Keep its last lines, in half of the room so that they survive the next
+            // rotations.
             let path = file.path(log);
             if index == 0 && file.extension.is_empty() && keep_end(log, &path, room / 2).is_ok() {
                 continue;
@@ -80,6 +84,7 @@ impl Share {
         Ok(())
     }
 
+    /// Returns the size at which the current file is rotated.
     const fn file_bytes(self) -> u64 {
         self.0 / FILES
     }
@@ -93,7 +98,8 @@ pub(super) fn first_line(lines: &[u8]) -> usize {
 /// Renames a log to `NAME.1`, after each rotated file has got the next number.
 pub(super) fn rotate(log: &Path) -> io::Result<()> {
     let files = rotated(log)?;
-    // If an earlier attempt has failed half way, the files behind the gap have moved already.
+    // Only the files below the first unused number have to move. If an earlier attempt has failed
+    // half way, those above it have moved already.
     let mut gap = 1;
     while files.iter().any(|file| file.number == gap) {
         gap += 1;

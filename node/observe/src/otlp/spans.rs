@@ -59,6 +59,7 @@ struct TraceIds {
 }
 
 impl TraceIds {
+    /// Takes the trace id (16 bytes) and the root span id (8 bytes) from a hash of the message id.
     fn for_message(message: MessageId) -> Self {
         let hash = Bytes::copy_from_slice(&Sha256::digest(message.to_string()));
         Self { trace: hash.slice(..16), root: hash.slice(16..24) }
@@ -93,6 +94,8 @@ impl Spans {
     }
 }
 
+/// Returns the root span of a message, and a child span for the commit if that took any time.
+/// The root span of a bounce or warning links to the trace of the original message.
 fn arrival_spans(arrival: &Arrival<'_>) -> Vec<Span> {
     let Arrival { id, at, origin, elapsed, commit, .. } = *arrival;
     let ids = TraceIds::for_message(id);

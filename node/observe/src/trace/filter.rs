@@ -60,6 +60,7 @@ impl Filter {
             "" => None,
             text => Some(network("--client", text).map_err(FilterError::InvalidClient)?),
         };
+        // A request that names neither direction selects both.
         let both = request.incoming == request.outgoing;
         let outgoing = both || request.outgoing;
         if client.is_some() && request.outgoing && !request.incoming {

@@ -1,4 +1,8 @@
 //! Keeps recent lines of a session during a trace, and how far each watcher has got.
+//!
+//! A filter may match only late in a session, for example at `RCPT`. Lines are therefore buffered,
+//! so that the watcher also gets the dialogue that led up to the match. The buffer begins with the
+//! *preamble*, the lines before the first `MAIL`, and continues with the current transaction.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -20,10 +24,11 @@ pub(super) struct RecentLines {
     /// Period of watching that the lines belong to (see `Tracer::watching`).
     pub(super) watching: u64,
     lines: VecDeque<Line>,
-    /// Lines before the first transaction; `None` until it begins.
+    /// The length of the preamble in `lines`, or `None` until the first transaction begins.
     preamble: Option<usize>,
     /// Number of lines of the session so far.
     count: u64,
+    /// The sender of the current transaction.
     pub(super) sender: Option<String>,
     cursors: Vec<Cursor>,
 }
@@ -62,11 +67,13 @@ impl RecentLines {
     /// Starts a transaction. Drops the lines of the previous one; filters for sender or recipient
     /// must match anew.
     pub(super) fn begin(&mut self, sender: &str, watches: &[Arc<Watch>]) {
+        // The preamble stays for the whole session, so it may fill only half of the buffer.
         while self.preamble.is_none() && self.lines.len() > TRACE_KEPT_LINES / 2 {
             self.drop_line(0);
         }
         let preamble = *self.preamble.get_or_insert(self.lines.len());
         self.lines.truncate(preamble);
+
         self.sender = Some(sender.to_owned());
         for cursor in &mut self.cursors {
             let watch = watches.iter().find(|watch| watch.id == cursor.watch);
@@ -85,7 +92,7 @@ impl RecentLines {
         self.count += 1;
     }
 
-    /// Drops a line, and counts it at the next one.
+    /// Drops a line, and adds it to the `dropped` count of the line that follows it.
     fn drop_line(&mut self, at: usize) {
         let removed = self.lines.remove(at).map_or(0, |removed| removed.dropped + 1);
         if let Some(next) = self.lines.get_mut(at) {

@@ -63,6 +63,7 @@ impl UserPage {
 /// Whether somebody can sign in as an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageAccess {
+    /// The owner is known to be able to sign in.
     Known,
     /// Only the directory knows whether it is a person. Behind a gateway, it may be a group.
     Possible,
@@ -119,7 +120,8 @@ impl Account {
         tables.get(&self.table(), &self.key()).is_some()
     }
 
-    /// Returns the name of the table with the record of this account. It must never change.
+    /// Returns the name of the table with this account's record, which is chosen by the first byte
+    /// of the id's hash. This mapping must never change, or stored records would not be found.
     #[must_use]
     pub fn table(&self) -> String {
         format!("accounts/{}/records", HEXLOWER.encode(&Sha256::digest(&self.id)[..1]))
@@ -138,7 +140,7 @@ impl Account {
     }
 }
 
-/// Returns the hash under which a random secret is stored. It is long enough to need no salt.
+/// Returns the hash under which a random secret is stored. Such secrets are too long to need salt.
 #[must_use]
 pub fn secret_hash(secret: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(secret))

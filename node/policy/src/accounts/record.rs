@@ -1,4 +1,7 @@
-//! The line of a user in its table: words of the form `NAME=VALUE,VALUE`.
+//! A user's settings, and their stored form as one line of a table.
+//!
+//! The line consists of words of the form `NAME=VALUE,VALUE`, such as `junk=5 digest=yes`. The
+//! values of a word are escaped, and identified by their position.
 
 use super::{
     password::ApplicationPassword,
@@ -11,7 +14,8 @@ use super::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     pub forwarding: Option<Forwarding>,
-    /// The id of the colleague to whom mail is forwarded, unless they were the first at that address.
+    /// The account id of the colleague to whom mail is forwarded. It is omitted if that colleague
+    /// is the first owner of the forwarding address.
     pub deputy: Option<String>,
     pub unconfirmed_forwarding: Option<UnconfirmedForwarding>,
     pub spam: SpamChoices,
@@ -39,6 +43,7 @@ pub struct UnconfirmedForwarding {
     pub forwarding: Forwarding,
     /// The hash of the key in the link.
     pub confirmation_key_hash: String,
+    /// When the link expires.
     pub until_ms: u64,
 }
 
@@ -55,6 +60,7 @@ impl Record {
         record
     }
 
+    /// Parses one word into the record. Returns `None` if the word is unknown or malformed.
     fn add(&mut self, word: &str) -> Option<()> {
         let (name, values) = word.split_once('=')?;
         let mut values = values.split(',').map(unescaped);
@@ -118,6 +124,7 @@ impl Record {
                 &[address, keeps_copy, hash.clone(), until_ms.to_string()],
             );
         }
+
         for (name, score) in self.spam.thresholds() {
             push_word(&mut words, name, score.map(|score| score.to_string()).as_slice());
         }
@@ -125,6 +132,7 @@ impl Record {
         push_word(&mut words, "refuse", &self.spam.refused);
         push_word(&mut words, "digest", self.wants_digest.map(format_boolean).as_slice());
         push_word(&mut words, "tag-sender", self.tags_sender.map(format_boolean).as_slice());
+
         for password in &self.application_passwords {
             let fixed = [
                 password.hash.clone(),
@@ -140,12 +148,14 @@ impl Record {
             };
             push_word(&mut words, name, &[limits.as_slice(), &fixed, &password.senders].concat());
         }
+
         words.extend(self.unknown_words.iter().cloned());
         words.join(" ")
     }
 }
 
-/// Versions that would ignore the limits do not know this word, so they refuse the password.
+/// The word for a password with an expiry or a list of networks. Older versions would ignore those
+/// limits, but they do not know this word, and so refuse the password.
 const LIMITED_PASSWORD: &str = "limited-password";
 
 const YES: &str = "yes";

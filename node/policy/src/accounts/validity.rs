@@ -23,6 +23,7 @@ pub struct Expiry {
     pub at_ms: u64,
     /// The time for which a renewal lasts.
     lifetime_ms: u64,
+    /// The owner has been reminded of this expiry.
     is_announced: bool,
 }
 
@@ -74,7 +75,8 @@ impl CredentialValidity {
         self.expiry = lifetime.map(|lifetime| Expiry::after(lifetime, now_ms));
     }
 
-    /// Returns the change that is due, if there is one.
+    /// Returns the change that is due, if any: either the lifetime has to be cut to `longest`, the
+    /// site's maximum, or the owner has to be reminded of the expiry.
     #[must_use]
     pub fn due_update(&self, longest: Option<Duration>, now_ms: u64) -> Option<ValidityUpdate> {
         // A secret that predates the maximum must not stop working before its owner can react.
@@ -86,6 +88,8 @@ impl CredentialValidity {
                 return Some(ValidityUpdate { validity, expiry_to_announce: None });
             }
         }
+
+        // The owner is reminded once, and not before half of the lifetime has passed.
         let expiry = self.expiry.filter(|expiry| !expiry.is_announced)?;
         let is_near = expiry.at_ms.saturating_sub(now_ms) <= NOTICE_MS.min(expiry.lifetime_ms / 2);
         if !is_near {

@@ -32,6 +32,7 @@ pub(crate) struct User<'a> {
     /// In canonical form.
     address: String,
     personality: &'a str,
+    /// The addresses in `From` that the policy has rewritten.
     rewritten: &'a [Rewriting],
 }
 
@@ -98,6 +99,8 @@ impl<'a> User<'a> {
         names.any(|name| self.definitions.knows_domain(name))
     }
 
+    /// Like [`Self::owns`], but without regard to rewriting. The address is tried with and without
+    /// its `+` extension.
     async fn owns_as_given(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
         let author = canonical_address(author);
         let (local, domain) = AddrSpec::new(&author).parts()?;
@@ -108,6 +111,7 @@ impl<'a> User<'a> {
             Some(base) => &[author.as_str(), base.as_str()],
             None => &[author.as_str()],
         };
+
         if forms.iter().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
             return Some(Ownership::Own);
         }
@@ -126,6 +130,7 @@ impl<'a> User<'a> {
                 return Some(Ownership::Alias);
             }
         }
+
         // Only the routers know the suffixes of this site.
         let owner = routes.owner_of(&author)?;
         if owner.address().eq_ignore_ascii_case(&self.address) {
@@ -151,7 +156,7 @@ impl<'a> User<'a> {
     }
 }
 
-/// Returns the domain by which DMARC aligns a name.
+/// Returns the organizational domain, which DMARC compares for relaxed alignment.
 fn organisation(domain: &str) -> &str {
     psl::domain_str(domain).unwrap_or(domain)
 }

@@ -1,4 +1,12 @@
 //! Finds the conditions and access tables by which an ACL keeps mail from particular recipients.
+//!
+//! Each one is a [`Barrier`]. It is *closed* to a recipient if it works against that recipient:
+//! `deny local-parts="anna"` is closed to `anna`, and `accept local-parts="anna"` to everybody
+//! else. The policy check uses barriers to warn if a variant such as `anna+x` gets around a rule.
+//!
+//! The walk over the rules tracks which result of a condition closes the barrier. The rule's verb
+//! sets that polarity. A negation flips it, as does a caller that refuses what a subroutine
+//! accepts.
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -29,13 +37,14 @@ use crate::{
 pub(crate) struct Barrier<'a> {
     pub(crate) rule: &'a Rule,
     pub(crate) selector: Selector<'a>,
-    /// The result of the selector that is to the recipient's disadvantage.
+    /// True if the barrier is closed to the recipients that the selector matches, and false if it
+    /// is closed to all others.
     closes_if: bool,
     /// The rule refuses such a recipient, instead of leaving it to the rules below.
     pub(crate) refuses: bool,
 }
 
-/// The place where a barrier has its recipients.
+/// The list, lookup or access table by which a barrier selects recipients.
 #[derive(Clone, Copy)]
 pub(crate) enum Selector<'a> {
     LocalParts(&'a List),
@@ -50,6 +59,8 @@ pub(crate) fn of_acl<'a>(acls: Acls<'a>, name: &str) -> Vec<Barrier<'a>> {
     for rule in stages.get(&Stage::Rcpt).into_iter().flatten() {
         walk.visit_rule(rule, true);
     }
+
+    // Visit each subroutine at most once for each polarity.
     let mut seen = HashSet::new();
     while let Some(call) = walk.calls.pop() {
         if let Body::Rules(rules) = &acls.list[call.acl].body
@@ -67,6 +78,7 @@ pub(crate) fn of_acl<'a>(acls: Acls<'a>, name: &str) -> Vec<Barrier<'a>> {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Call {
     acl: usize,
+    /// Whether a refusal by the subroutine works against the recipient.
     /// This is false if the caller refuses what the subroutine accepts, as in `deny acl="…"`.
     refusal_closes: bool,
 }
@@ -74,22 +86,27 @@ struct Call {
 #[derive(Default)]
 struct Walk<'a> {
     barriers: Vec<Barrier<'a>>,
+    /// The subroutines that remain to be visited.
     calls: Vec<Call>,
 }
 
 impl<'a> Walk<'a> {
+    /// Collects the barriers and calls of a rule. See [`Call`] for `refusal_closes`.
     fn visit_rule(&mut self, rule: &'a Rule, refusal_closes: bool) {
         let source = rule.check.as_ref().map(|check| &check.source);
         let accepts = match source {
             Some(Source::Action(action)) => Action::parse(&**action) == Ok(Action::Permit),
             _ => rule.verb == Verb::Accept,
         };
+        // In the usual case, `refusal_closes` is true. Then `accept` and `require` work against a
+        // recipient if their conditions are false, and the other verbs if they are true.
         let closes_if = match rule.verb {
             Verb::Warn => return,
             Verb::Require => !refusal_closes,
             _ => accepts != refusal_closes,
         };
         let refuses = accepts != refusal_closes;
+
         for step in &rule.steps {
             if let Step::Test(test) = step {
                 self.visit_test(rule, test, closes_if, refuses);
@@ -146,6 +163,7 @@ impl<'a> Barrier<'a> {
         if !lists.all(|(list, wanted)| list.holds(Subject::Domain(domain), &world) == wanted) {
             return false;
         }
+
         let is_selected = match self.selector {
             Selector::LocalParts(list) => list.holds(definitions.recipient_subject(local), &world),
             Selector::Lookup(text) => {

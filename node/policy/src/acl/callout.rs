@@ -1,4 +1,5 @@
-//! Options of callouts.
+//! The options of callouts. A callout verifies an address by connecting to its mail server, and
+//! sending `MAIL` and `RCPT` without a message.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use ppsw_mail::message::date::parse_exim_time;
 
 use crate::language::{compiler::Compiler, source::text};
 
-/// Options of a callout. Times are examples.
+/// The options that are suggested after an unknown one. The times in them are only examples.
 const CALLOUT_WORDS: [&str; 8] = [
     "use-sender",
     "use-postmaster",

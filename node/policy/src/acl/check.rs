@@ -11,7 +11,7 @@ use ppsw_mail::{
 use super::decision::{Edit, Verdict};
 use crate::language::filter::Filter;
 
-/// A check that conditions are named after.
+/// A method of sender authentication. Each has a condition of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// The client may send mail of the sender's domain (RFC 7208).
@@ -34,8 +34,9 @@ pub struct Finding {
 impl Finding {
     /// Returns the result of DMARC if `From` itself is at fault, which takes no DNS to find out.
     ///
-    /// `claimed` returns the words of the strictest result of the domains in the field. They apply
-    /// too, so that rules which know only `reject` still refuse a forgery.
+    /// `claimed` returns the keywords of the strictest DMARC result among the domains that the
+    /// field names, with the most specific keyword last. A failure there is added to `permerror`,
+    /// so that rules which test only for `reject` still refuse a forgery.
     #[must_use]
     pub fn of_faulty_authors(
         authors: &Authors,
@@ -55,6 +56,7 @@ impl Finding {
                 ("The From field is too long, or names too many authors", Some(&"reject"))
             }
         };
+
         let words: &[&str] = match claimed {
             Some(&"reject") => &["permerror", "fail", "reject"],
             Some(&"quarantine") => &["permerror", "fail", "quarantine"],
@@ -125,7 +127,7 @@ pub(crate) const CHECKS: [(&str, Check); 3] =
     [("spf", Check::Spf), ("dkim", Check::Dkim), ("dmarc", Check::Dmarc)];
 
 impl Check {
-    /// All words for its results.
+    /// Returns the keywords of all results that this check can have.
     #[must_use]
     pub fn words(self) -> &'static [&'static str] {
         match self {

@@ -1,5 +1,9 @@
 //! Conditions of rules: their types, their declarations, and the keywords that compile to them.
 //!
+//! [`compile`] looks a keyword up in [`KEYWORDS`], and calls the function that turns its value into
+//! a [`Test`]: a [`Condition`] that may be negated. The [`Declaration`] of a condition lists the
+//! facts of the session that it reads, so that a policy can be analysed without running it.
+//!
 //! A new condition needs a variant, a declaration and a keyword here, and its evaluation and
 //! explanation in `evaluate/conditions.rs`. Everything else reads the declaration.
 
@@ -39,7 +43,7 @@ use crate::{
 /// A condition of a rule.
 #[derive(Debug)]
 pub(crate) enum Condition {
-    /// The list contains this member of the session.
+    /// The list contains this fact of the session, such as the sender.
     InList(ListSubject, List),
     Service(Vec<Service>),
     /// There is one `From` field, and the authenticated user may use every address in it.
@@ -63,9 +67,9 @@ pub(crate) enum Condition {
     LoadOver(u32),
     /// The client has one of these reputations.
     Reputation(Vec<&'static str>),
-    /// The client is new, and has not tried the delivery for this time.
+    /// The client is new, and its first attempt at this delivery was less than this time ago.
     Greylist(Duration),
-    /// The text has occurred more often than the rate allows.
+    /// The rate limit is exceeded for the key that the template expands to.
     RateOver(Rate, Template),
     /// The client has announced a message of more bytes than this.
     SizeOver(u64),
@@ -106,12 +110,12 @@ pub(crate) enum Condition {
     All(Vec<Test>),
 }
 
-/// The highest score that is not too much.
+/// The spam score above which `score-over` is true.
 #[derive(Debug)]
 pub(crate) enum ScoreLimit {
     /// In hundredths of a point.
     Fixed(i32),
-    /// The recipients have their own.
+    /// A template that yields the limit, so that recipients can have their own.
     Text(Template),
 }
 
@@ -172,8 +176,8 @@ pub(crate) struct Declaration<'a> {
 pub(crate) enum ResultSource {
     /// It follows from the facts and the tables at once. Nobody is asked, and nothing is counted.
     Plain,
-    /// It asks or counts something. A stranger who chooses one of its facts can get any result, and
-    /// otherwise it is false for strangers.
+    /// It queries a service or a counter. An analysis has to assume that an unknown client can get
+    /// either result if it controls one of the facts, and that the result is false otherwise.
     Asks,
     /// Like `Asks`, but it is false without a login, whatever the other facts are.
     NeedsLogin,
@@ -386,6 +390,7 @@ pub(crate) fn compile(
             return None;
         }
     };
+
     if let Some(stage) = stage
         && let Some(fact) = missing_fact(&test.condition, stage)
     {
@@ -404,6 +409,7 @@ fn missing_fact(condition: &Condition, stage: Stage) -> Option<Fact> {
     reads.iter().find(|fact| *fact.stages().start() >= Stage::Mail && !fact.is_known_in(stage))
 }
 
+/// Compiles a block of conditions. `not { … }` is the negation of `all { … }`.
 fn compile_group(
     setting: &Setting<'_>,
     stage: Option<Stage>,
@@ -439,7 +445,9 @@ fn compile_in_list(
     compiler.is_list_of_logins = member == ListSubject::User;
     let list = compiler.list_of(member.kind(), setting);
     compiler.is_list_of_logins = false;
-    // A named list of local parts may also serve as one of logins, which can have domains.
+
+    // Warn about patterns for whole addresses. Only the condition can tell that they are a mistake,
+    // because a named list of local parts may also serve as one of logins, which can have domains.
     if member == ListSubject::LocalPart {
         for item in &list.items {
             let is_address = item.text.contains("*@") || item.text.contains("@*");
@@ -455,6 +463,7 @@ fn compile_in_list(
     Some(Test::new(false, Condition::InList(member, list)))
 }
 
+/// Compiles a condition whose value is a boolean. A false value negates it.
 fn compile_boolean(
     condition: Condition,
     setting: &Setting<'_>,
@@ -683,6 +692,7 @@ fn compile_check_results(
     Some(Test::new(negated, Condition::Checked(check, wanted)))
 }
 
+/// Parses result keywords that are separated by spaces. Each must be one of `all`.
 fn compile_results(
     setting: &Setting<'_>,
     words: &str,

@@ -27,6 +27,7 @@ pub(crate) const STRANGERS: [IpAddr; 4] = [
 /// Returns an address that no single site shares with one of [`STRANGERS`]. A site may own the network
 /// of a stranger, so rules are open to everybody only if they admit both.
 pub(crate) fn address_outside_network_of(stranger: IpAddr) -> IpAddr {
+    // Flip the 9th bit of an IPv4 address or the 17th of an IPv6 address, counted from the left.
     match stranger {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ (1 << 23)).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ (1 << 111)).into(),
@@ -55,13 +56,15 @@ pub struct Connection {
     pub client_name: Option<String>,
     /// The DNS has failed, so the client may have a name although none is known.
     pub is_name_unavailable: bool,
-    /// Variables or settings come from rules that might not have run if the name were known.
+    /// Variables or settings come from rules that might not have run if the client's name were
+    /// known. `evaluate/client_name.rs` explains how rules run without that name.
     pub has_speculative_state: bool,
     /// A rule has done without the name only because the client may still log in.
     pub must_still_authenticate: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
+    /// The name with which the client has logged in.
     pub authenticated: Option<String>,
     /// The usual login of that user, if it is another one. Rates count under this name.
     pub primary_login: Option<Box<str>>,
@@ -73,7 +76,7 @@ pub struct Connection {
     pub tls: Option<String>,
     /// The certificate that the client sent, valid or not.
     pub certificate: Option<ClientCertificate>,
-    /// Set in an offline evaluation.
+    /// The assumptions about unknown facts. Only an offline evaluation has them.
     pub guesses: Option<Arc<Guesses>>,
     /// The variables that `warn` rules might have set otherwise if the name were known.
     pub variables_without_name: Vec<Box<str>>,

@@ -22,7 +22,7 @@ pub(crate) enum Content {
     Header { name: Box<str>, text: Option<Regex>, single: bool },
     /// The name of an attached file or the type of a part matches.
     Attachments(Vec<NamePattern>),
-    /// The parts cannot be told for certain.
+    /// The MIME structure cannot be parsed with certainty.
     BrokenMime,
 }
 
@@ -33,6 +33,7 @@ impl Content {
     }
 }
 
+/// Compiles `header`, `single-header`, `attachments` or `broken-mime`.
 pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     match setting.name {
         "header" | "single-header" => compile_header(setting, compiler),
@@ -71,6 +72,7 @@ fn compile_header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
             return None;
         }
     };
+
     let (negated, name) = split_negation(text(name, "a field's name", &mut compiler.errors)?);
     if name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'!'..=b'~') && byte != b':') {
         compiler.errors.at(setting.span, format!("{name:?} is not a valid header name"));
@@ -114,7 +116,7 @@ pub(super) fn compile_regex(
     compiled.ok()
 }
 
-/// Returns the first file or type that matches, for people.
+/// Returns the first file name or content type that matches one of the patterns.
 pub(crate) fn matching_attachment(parts: &Parts, globs: &[NamePattern]) -> Option<String> {
     for part in parts.list.iter().chain(&parts.containers) {
         for text in part.names.iter().chain([&part.content_type]) {

@@ -76,14 +76,14 @@ pub(crate) struct Request<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verification {
     Yes,
-    /// `by_host`: a host on the route refused the address.
+    /// A permanent failure. `by_host` means that a host on the route has refused the address.
     No {
         why: String,
         by_host: bool,
     },
     /// A temporary failure, with its reason.
     Later(String),
-    /// The same if the DNS is the cause, and the rule does not insist on a callout.
+    /// A temporary failure of the DNS, where the rule does not insist on a callout.
     Unresolved(String),
 }
 
@@ -99,7 +99,7 @@ pub(crate) trait Verifier: Send + Sync {
     async fn is_own_client(&self, connection: &Connection, sender: &str) -> bool;
     /// Returns the account that gets the mail for an address or a bare name.
     fn owner_of(&self, name: &str) -> Option<Account>;
-    /// Returns the choices of that account.
+    /// Returns the personal settings of the account that gets the mail for an address.
     fn record_at(&self, address: &str) -> Option<Record>;
     /// Whether an entry for a user in a table of rights is meant for the present owner of the name.
     fn may_use(&self, user: &str, grant: &str) -> bool;

@@ -1,4 +1,8 @@
 //! Finds stages that refuse everything by mistake, because none of their rules can accept.
+//!
+//! A list of rules ends with an implicit refusal. It is a *dead end* unless it has a *way out*: a
+//! rule that may accept, or an unconditional verdict, which shows that the refusal is intended. A
+//! rule that needs a subroutine to accept is no way out if that subroutine is a dead end itself.
 
 use std::collections::HashMap;
 
@@ -44,7 +48,7 @@ pub(crate) fn warnings(acls: Acls<'_>, names: &[String]) -> Vec<TableError> {
 
 /// The reason why a list of rules can never accept.
 enum DeadEnd<'a> {
-    /// Whatever no rule refuses is refused after the last one.
+    /// No rule accepts, so whatever passes the last rule meets the implicit refusal.
     LastRule,
     /// This rule needs the subroutine with this name to accept, which it cannot.
     Call(&'a Rule, &'a str),
@@ -58,7 +62,7 @@ struct DeadEndSearch<'a> {
 }
 
 impl<'a> DeadEndSearch<'a> {
-    /// Returns `None` if the rules may accept, or if one says what happens to everything else.
+    /// Returns why the rules are a dead end, or `None` if they have a way out.
     fn dead_end(&mut self, rules: &'a [Rule], depth: usize) -> Option<DeadEnd<'a>> {
         let mut reason = DeadEnd::LastRule;
         for rule in rules {
@@ -76,7 +80,8 @@ impl<'a> DeadEndSearch<'a> {
     fn is_way_out(&self, rule: &Rule) -> bool {
         match rule.verb {
             Verb::Accept => true,
-            // A sink may serve only some recipients. Elsewhere, `discard` singles out bad mail.
+            // At `rcpt`, `discard` may be how a mail sink accepts its recipients. In other stages,
+            // it only singles out bad mail.
             Verb::Discard if self.stage == Stage::Rcpt => true,
             Verb::Check => rule.check.as_ref().is_some_and(|check| {
                 self.may_accept(check) || rule.all_tests().is_empty() && always_decides(check)
@@ -85,6 +90,7 @@ impl<'a> DeadEndSearch<'a> {
         }
     }
 
+    /// Like [`Check::may_accept`], but also looks at the entries of access tables.
     fn may_accept(&self, check: &Check) -> bool {
         let Source::Table(key, search) = &check.source else { return check.may_accept() };
         let tables = &self.acls.definitions.tables;

@@ -44,7 +44,7 @@ impl Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
-    /// The rule that has decided. To save its cost, sessions get none for an acceptance.
+    /// The rule that has decided. To save time, SMTP sessions do not record it for an acceptance.
     pub rule: Option<Place>,
     /// Codes for a refusal.
     pub codes: Codes,
@@ -70,7 +70,8 @@ pub struct Decision {
     pub lock_user: Option<String>,
     /// Changes of the message, in order (`data` only).
     pub edits: Vec<Edit>,
-    /// The new recipients into whose local parts a value has put a route (`data` only).
+    /// The added recipients into whose local parts a placeholder or a capture has put a route, as
+    /// in `user%host` (`data` only).
     pub unchecked_routes: Vec<String>,
     /// The kind of bad mail that filters have found (`data` only).
     pub bad_mail: Option<ClientEvent>,
@@ -187,6 +188,7 @@ impl Decision {
             Class::Never => (code, reply::REFUSED, "Administrative prohibition"),
             Class::Later => (later, reply::REFUSED_LATER, "Refused for now, try again later"),
         };
+
         let text = if text.is_empty() { default } else { text.as_str() };
         let code = self.codes.reply.unwrap_or(code);
         let enhanced = self.codes.enhanced.unwrap_or(enhanced);

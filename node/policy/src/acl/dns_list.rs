@@ -1,4 +1,8 @@
 //! The condition `dnslists`: compiles its lists, and decides which answers count.
+//!
+//! A DNS list (RFC 5782) answers with IPv4 addresses that encode why a subject is listed. A rule
+//! names each list as `ZONE[FILTER][/SUBJECT][*WEIGHT]`, where the filter selects among those
+//! answers. The condition holds if the weights of the matching lists reach its threshold.
 
 mod refusals;
 
@@ -53,6 +57,7 @@ impl DnsList {
                 return true;
             }
         }
+
         for answer in answers {
             if let IpAddr::V4(answer) = *answer
                 && refusals::is_refusal(answer)
@@ -85,6 +90,7 @@ impl AnswerFilter {
     /// Parses Postfix's notation for answers, such as `127.0.[0..255].[2;4..7]`.
     pub(crate) fn of_pattern(text: &str) -> Option<Self> {
         let mut parts = Vec::new();
+        // Ranges are rewritten first, so that the remaining dots separate the four bytes.
         for part in text.replace("..", "-").split('.') {
             parts.push(parse_ranges(part)?);
         }
@@ -135,10 +141,12 @@ pub(crate) fn compile(
             compiler.errors.at(entry.span(), "expected a number from 1");
         }
     }
+
     let mut found = Vec::new();
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
         for word in words.split_whitespace() {
+            // Take the word apart from its end: the weight, the subject, and then the filter.
             let (word, weight) = split_weight(word);
             let (head, subject) = match word.split_once('/') {
                 Some((head, subject)) => (head, Some(subject)),
@@ -149,6 +157,7 @@ pub(crate) fn compile(
                 Some(text) => Subject::Text(compiler.template(entry.span(), text, Scope::Rule)?),
                 None => Subject::Client,
             };
+
             let end = head.find(['=', '!', '&']).unwrap_or(head.len());
             let (zone, filter) = head.split_at(end);
             if zone.contains('*') {
@@ -162,6 +171,7 @@ pub(crate) fn compile(
             found.push(DnsList { zone: zone.into(), subject, filter, weight });
         }
     }
+
     if found.is_empty() || found.len() > DNS_LISTS_MAX {
         let max = DNS_LISTS_MAX;
         compiler.errors.at(setting.span, format!("expected 1 to {max} DNS lists"));
@@ -181,6 +191,7 @@ fn split_weight(word: &str) -> (&str, i32) {
 
 type MakeFilter = fn(Vec<Ipv4Addr>) -> AnswerFilter;
 
+/// Compiles the filter after a zone, such as `=127.0.0.2`. An empty text selects all listings.
 fn compile_filter(
     text: &str,
     span: miette::SourceSpan,
@@ -197,6 +208,7 @@ fn compile_filter(
     {
         return filter;
     }
+
     let known = KINDS.iter().find_map(|(sign, kind)| Some((text.strip_prefix(sign)?, kind)));
     let Some((addresses, kind)) = known else {
         compiler.errors.at(span, format!("{text:?}: expected =, != or &, and IPv4 addresses"));

@@ -136,7 +136,8 @@ impl FieldPattern {
     }
 }
 
-/// Finds a reference that the expression lacks. It would silently stand for nothing.
+/// Finds a `$1` or `${name}` in `replacement` for which the pattern has no capture group. Such a
+/// reference would silently expand to nothing.
 fn unknown_group(pattern: &Regex, replacement: &str) -> Option<String> {
     for piece in replacement.split("$$") {
         for reference in piece.split('$').skip(1) {

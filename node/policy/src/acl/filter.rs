@@ -124,6 +124,7 @@ fn compile_setting(
                 if name.is_empty() || word.contains(char::is_control) {
                     errors.at(setting.span, format!("expected NAME or NAME=VALUE, found {word:?}"));
                 }
+                // The milter protocol puts braces around names longer than one character.
                 let name = if name.len() == 1 { name.to_owned() } else { format!("{{{name}}}") };
                 filter.macros.push((name, value.map(str::to_owned)));
             }

@@ -2,6 +2,10 @@
 //!
 //! Each fact has a harmless default. To find out whether a result depends on it, the caller repeats
 //! the evaluation, and [`Guesses::advance`] leads it through the other possibilities.
+//!
+//! Each guess answers a yes-or-no question, and later questions depend on earlier answers. The
+//! evaluations thus form a binary tree, which is searched depth first. A question is identified by
+//! its fact and its *subject*, a number that the caller picks, such as the address of a condition.
 
 use std::sync::Mutex;
 
@@ -37,7 +41,7 @@ pub enum Unknown {
     Secret,
 }
 
-/// A set of unknowns.
+/// A set of unknowns, with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unknowns(u32);
 
@@ -57,6 +61,7 @@ impl Unknowns {
         if wanted { Self(self.0 | 1 << fact as u32) } else { self }
     }
 
+    /// Returns the union of two sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -74,10 +79,11 @@ pub struct Guesses(Mutex<Search>);
 
 #[derive(Debug, Default)]
 struct Search {
+    /// The facts that may be guessed. All others keep their defaults.
     unknown: Unknowns,
     /// The questions of this evaluation in their order, each with a number for its subject.
     questions: Vec<(Unknown, usize)>,
-    /// Which of them do not get the default.
+    /// For each question, whether it gets the opposite of its default. Missing entries are false.
     non_default: Vec<bool>,
 }
 
@@ -93,6 +99,8 @@ impl Guesses {
         let mut search = self.0.locked();
         let asked = std::mem::take(&mut search.questions).len();
         search.non_default.resize(asked, false);
+
+        // Backtrack: flip the last answer that is still the default, and forget those after it.
         let Some(last) = search.non_default.iter().rposition(|changed| !changed) else {
             return false;
         };
@@ -151,6 +159,8 @@ impl Guesses {
         subject: usize,
         all: &'a [T],
     ) -> Option<&'a T> {
+        // The choice is a chain of yes-or-no questions, each with its own subject. Every yes moves
+        // on to the next possibility.
         let first_subject = subject.wrapping_mul(GUESSES_MAX);
         let mut chosen = 0;
         for number in 1..all.len() {

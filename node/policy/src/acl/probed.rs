@@ -1,4 +1,8 @@
 //! Tries the rules that add or replace recipients, to find the domains that a stranger can choose.
+//!
+//! A redirection or copy makes an open relay if the client controls the domain of the new address.
+//! To detect that, the address is filled in from a [`Probe`], a made-up envelope in which the
+//! characters that the client chooses are marked. A [`Choice`] reports that they reach the domain.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -52,6 +56,8 @@ impl Probed for ProbedRule<'_> {
         if !self.redirects() && self.address_tables().is_none() || self.excludes(Some(probe)) {
             return trial;
         }
+
+        // An entry of an access table may put captures into a `REDIRECT` or `BCC` action.
         if let Some((role, search)) = self.address_tables() {
             let key = if role == EnvelopeRole::Sender { &probe.sender } else { &probe.recipient };
             let hit = self.acls.definitions.tables.search(search, key.shown());
@@ -60,6 +66,8 @@ impl Probed for ProbedRule<'_> {
             let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
             trial.tables.extend(patterns.map(ToString::to_string));
         }
+
+        // A `redirect` modifier may use the envelope directly, or through variables and settings.
         for step in &self.rule.steps {
             let Step::Redirect(template) = step else { continue };
             let facts = self.facts_for(probe, &mut trial.tables);
@@ -103,6 +111,7 @@ impl<'a> ProbedRule<'a> {
         tables.is_patterns(table) && tables.values(table).any(|(_, value, _)| may_add(value))
     }
 
+    /// Whether a condition of the rule fails for this client, or for the envelope of `probe`.
     fn excludes(&self, probe: Option<&Probe>) -> bool {
         let envelope = probe.map(|probe| Transaction {
             sender: probe.sender.shown().to_owned(),
@@ -112,7 +121,8 @@ impl<'a> ProbedRule<'a> {
         evaluate::excludes(self.acls, self.rule, self.connection, envelope.as_ref(), self.context)
     }
 
-    /// Returns a session in which each variable and setting is chosen if any rule makes it so.
+    /// Applies the assignments of all rules to a probe, ignoring their conditions. Values that the
+    /// client controls take precedence. The tables that the assignments read are added to `tables`.
     fn facts_for(&self, probe: &'a Probe, tables: &mut Vec<String>) -> ProbeFacts<'a> {
         let variables = BTreeMap::new();
         let mut facts = ProbeFacts { acls: self.acls, probe, variables, settings: Vec::new() };
@@ -178,7 +188,8 @@ fn may_add(action: &str) -> bool {
     keyword.contains('$') || ["REDIRECT", "BCC"].contains(&&*keyword) && action.contains('$')
 }
 
-/// Returns a key with its chosen parts as values, which may be a domain, an address or an action.
+/// Returns three variants of a key, in which the client supplies a domain, an address or a whole
+/// action.
 fn spellings(key: &Example) -> Vec<Filled> {
     let mut spellings = Vec::new();
     for filler in [DOMAIN.to_owned(), format!("x@{DOMAIN}"), format!("REDIRECT x@{DOMAIN}")] {
@@ -244,7 +255,8 @@ impl Facts for ProbeFacts<'_> {
     }
 
     fn setting(&self, name: &str) -> Option<&str> {
-        // Settings do not know their values from their written parts, but no policy writes this name.
+        // Settings do not record which characters the client has chosen. No policy contains
+        // `DOMAIN`, however, so a value that ends with it comes from the probe.
         self.settings.iter().filter_map(|it| it.get(name)).find(|value| value.ends_with(DOMAIN))
     }
 

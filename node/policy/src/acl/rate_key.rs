@@ -39,6 +39,7 @@ pub(super) fn counter_name(per: &Template, facts: &impl KeyFacts) -> Option<Stri
     for piece in per.pieces() {
         key.append(&RateKey::of_piece(piece, facts)?);
     }
+
     // The two usual keys have the names that release 0.5.0 gave them, so that its nodes share these
     // counters, and an upgrade does not reset them.
     if key == RateKey::of_placeholder(Placeholder::Client, facts) {
@@ -49,6 +50,8 @@ pub(super) fn counter_name(per: &Template, facts: &impl KeyFacts) -> Option<Stri
     if is_unmistakable && key == RateKey::of_placeholder(Placeholder::User, facts) {
         return Some(login.to_owned());
     }
+
+    // The leading NUL keeps all other names apart from those addresses and logins.
     Some(format!("\0rule {}", key.encoded))
 }
 
@@ -95,8 +98,9 @@ impl RateKey {
         key
     }
 
-    /// Tables may lead from a login and from an address to the same customer, who then has one
-    /// counter. A lookup by a fact that a stranger chooses never leads to that counter.
+    /// Returns the key for a table lookup: its result, and the names of the inputs that a stranger
+    /// chooses. Lookups by login and by IP address that find the same customer thus share a
+    /// counter, which a lookup by sender, for example, can never reach.
     fn of_lookup(lookup: &Piece, facts: &impl KeyFacts) -> Option<Self> {
         let lookup = Template::of_piece(lookup.clone());
         let value = lookup.fill(facts)?;

@@ -1,5 +1,10 @@
 //! Rules, which consist of a verb, conditions and modifiers. This module compiles them, `evaluate`
 //! runs them.
+//!
+//! As in Exim, the rules of an access control list (ACL) run in order until one gives a verdict.
+//! In `deny senders="*@spam.example" log="spam"`, the verb is `deny`, `senders` is a condition, and
+//! `log` is a modifier. The compiling functions report errors to the [`Compiler`] and continue.
+//! Their `stage` is `None` in an auxiliary ACL, which any stage may call.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -113,7 +118,7 @@ pub(crate) struct Test {
     pub(crate) text: Box<str>,
     pub(crate) negated: bool,
     pub(crate) condition: Condition,
-    /// The condition is [`ResultSource::Plain`]. Every evaluation asks for this.
+    /// Whether the condition is [`ResultSource::Plain`]. Cached, because every evaluation needs it.
     pub(crate) is_plain: bool,
 }
 
@@ -300,6 +305,7 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
     found
 }
 
+/// Compiles a block of rules, and reports the first one that is unreachable.
 fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Vec<Rule> {
     let mut found: Vec<Rule> = Vec::new();
     let mut decided = false;
@@ -339,11 +345,15 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
     for entry in node.entries().iter().filter(|entry| entry.name().is_none()) {
         compiler.errors.at(entry.span(), "expected name=value: a condition or a modifier");
     }
+
     let place = place(node, &compiler.errors);
     let message = None;
     let codes = Codes::default();
     let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new(), check: None };
     let mut code = None;
+
+    // The settings of `check`, the message and the code belong to the rule as a whole. All other
+    // settings become steps, in their written order.
     let settings = Setting::inner(node, &mut compiler.errors).into_iter();
     let (of_check, settings): (Vec<_>, Vec<_>) =
         settings.partition(|setting| source::WORDS.contains(&setting.name));
@@ -372,6 +382,8 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
             rule.steps.extend(test.map(Step::Test));
         }
     }
+
+    // Report the parts of the rule that can have no effect.
     if let Some(test) = idle_condition(&rule) {
         let what = format!(
             "{} restricts nothing, because a modifier depends only on the conditions before it; \
@@ -460,6 +472,7 @@ fn compile_modifier(
         let what = "\"settings\" needs a recipient, which is available only in the rcpt stage";
         compiler.errors.at(setting.span, what);
     }
+
     match setting.name {
         "settings" => {
             let text = setting.text("settings like \"reject=15 junk=5\"", &mut compiler.errors)?;
@@ -540,6 +553,7 @@ fn compile_modifier(
             compiler.warn(setting.span, address, text_syntax::address_fault(&template));
             Some(Step::Redirect(template.typed()))
         }
+        // The only remaining modifier is `control`.
         _ => compile_control(setting, stage, compiler).map(Step::Control),
     }
 }

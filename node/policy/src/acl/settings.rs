@@ -28,6 +28,7 @@ impl Settings {
         let mut tokens = tokens(text.into()).into_iter().peekable();
         let mut settings = BTreeMap::new();
         while let Some(token) = tokens.next() {
+            // A `None` token stands for `=`.
             let has_value = tokens.next_if(Option::is_none).is_some();
             let value = if has_value { tokens.next_if(Option::is_some).flatten() } else { None };
             let Some(name) = token.map(Span::shown).filter(|name| !name.is_empty()) else {
@@ -35,7 +36,7 @@ impl Settings {
             };
             let (name, value) = match value {
                 Some(value) => (name, value.shown()),
-                // A value that stands alone fills the slot of one whole setting.
+                // A placeholder that stands alone may supply one whole `name=value` pair.
                 None if token.is_some_and(Span::has_only_values) => {
                     name.split_once('=').unwrap_or((name, ""))
                 }

@@ -100,6 +100,7 @@ impl Period {
         }
     }
 
+    /// Returns the number of whole periods since 1970, which identifies the current interval.
     fn number(self, now: UnixMs) -> u32 {
         u32::try_from(now.0 / self.ms()).unwrap_or(u32::MAX)
     }
@@ -137,6 +138,7 @@ impl History {
         let length = period.ms();
         let elapsed = now.0 % length;
 
+        // Add the share of the previous interval that the window still covers, rounded to nearest.
         let mut sum = window.now;
         sum.add(Counts(window.before.0.map(|number| {
             let part = (u64::from(number) * (length - elapsed) + length / 2) / length;

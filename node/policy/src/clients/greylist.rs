@@ -1,5 +1,9 @@
 //! Greylisting: a client that is not known yet has to send a message again after some minutes, which
 //! programs that send spam often do not.
+//!
+//! A *delivery* is the triplet of client, sender and recipient. It is deferred until the waiting
+//! time since its first attempt is over, and has *passed* once it is retried after that. Nodes
+//! exchange their entries, so the retry may arrive at any of them.
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
@@ -41,7 +45,9 @@ pub struct GreylistEntry {
 #[derive(Debug, Default)]
 pub(super) struct Greylist {
     pub(super) tries: HashMap<TryId, GreylistEntry>,
+    /// The changes that have not been sent to the other nodes yet.
     pending: Vec<(TryId, GreylistEntry)>,
+    /// The last time that a full table was searched for expired entries.
     swept: UnixMs,
 }
 
@@ -76,7 +82,7 @@ impl GreylistEntry {
 }
 
 impl Greylist {
-    /// Returns how long a delivery has to wait, if it does. It has to wait for `time` in all.
+    /// Records an attempt. Returns what remains of the waiting `time`, or `None` if it may pass.
     pub(super) fn wait(&mut self, id: TryId, time: Duration, now: UnixMs) -> Option<Duration> {
         let known = self.tries.get(&id).copied().filter(|known| !known.has_expired(now));
         let Some(mut known) = known else {
@@ -116,7 +122,7 @@ impl Greylist {
         }
     }
 
-    /// Takes what another node has seen.
+    /// Merges an entry from another node, keeping the earliest attempt and the latest pass.
     pub(super) fn learn(&mut self, id: TryId, reported: GreylistEntry, now: UnixMs) {
         // The clock of the other node may be ahead.
         let first = reported.first.min(now);

@@ -44,6 +44,7 @@ const ENOUGH: [(Period, u32); 3] = [(Period::Hour, 20), (Period::Day, 10), (Peri
 #[derive(Debug, Default)]
 pub(super) struct Reputations {
     pub(super) records: HashMap<ReputationKey, History>,
+    /// The events that have not been sent to the other nodes yet. `records` includes them.
     update: HashMap<ReputationKey, Counts>,
 }
 

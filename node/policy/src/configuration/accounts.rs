@@ -80,6 +80,7 @@ impl Configuration {
         let Some(mut record) = account.record(self.tables()) else { return Vec::new() };
         self.remove_ended_passwords(&account, &mut record);
 
+        // A hash that begins with `!` disables the application passwords too, unlike one with `*`.
         let is_disabled = self.password_entries(&account).iter().any(|hash| hash.starts_with('!'));
         let has_entry = self.has_password(&account);
         let mut passwords = record.application_passwords;

@@ -72,8 +72,8 @@ impl Configuration {
         found
     }
 
-    /// Finds the entries whose actions cannot be carried out. `looked_at` selects files by path; with
-    /// the policy, it selects all tables.
+    /// Finds the entries whose actions cannot be carried out. `looked_at` selects files by path. If
+    /// it selects the policy file, all tables are checked.
     pub(super) fn action_faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
         let mut found = Vec::new();
         let mut done = Vec::new();
@@ -101,6 +101,8 @@ impl Configuration {
     /// Checks an action in a table with this purpose. If `has_groups` is set, a pattern fills in
     /// parts of the action, so only its keyword is known now.
     fn action_fault(&self, value: &str, purpose: Purpose, has_groups: bool) -> Option<String> {
+        // Only effects and parse errors need a closer look. For any other action, `other.err()?`
+        // returns early with no fault.
         let effect = match purpose {
             Purpose::Body => match HeaderAction::parse_for_body(value) {
                 Ok(HeaderAction::Effect(effect)) => Ok(effect),
@@ -128,6 +130,7 @@ impl Configuration {
                 other => Err(other.err()?),
             },
         };
+
         match effect {
             Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
                 let address = address.shown();

@@ -86,6 +86,7 @@ impl Configuration {
         let ordinary = route::route(self.routes(), &Permissive, &context, recipient).await;
         let context = MessageContext { is_spam: true, ..context };
         let mut spam = route::route(self.routes(), &Permissive, &context, recipient).await;
+
         // A router may divert spam from an outside address, which then does not get it.
         let ends = ordinary.iter().map(|target| &target.address);
         let outside: BTreeSet<_> = ends.filter(|end| self.owner_of(end).is_none()).collect();
@@ -107,6 +108,7 @@ impl Configuration {
     fn destinations_among(&self, account: &Account, targets: &[Target]) -> Destinations {
         let mut found = Destinations::default();
         for target in targets.iter().filter(|target| target.copy.is_none()) {
+            // `parents` is the chain of redirected addresses, beginning with the original one.
             let foreign =
                 target.parents.iter().skip(1).find(|parent| !self.is_owned_by(parent, account));
             let shown = foreign.unwrap_or(&target.address).clone();

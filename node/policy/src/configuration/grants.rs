@@ -1,7 +1,8 @@
 //! The tables that give rights to people by their names.
 //!
-//! A grant is the name of such a table, or `TABLE#ID` for an API token. Pushed tables go on naming
-//! a leaver, so their grants are void for a later owner of the name.
+//! A grant is the name of such a table, or `TABLE#ID` for an API token. A table may still name a
+//! *leaver*, a person who has left the site. If that name is later given to somebody else, the
+//! leaver's grants are void for the new owner.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -52,6 +53,7 @@ pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
     if !routes.history(&address).periods.is_empty() && routes.person_named(name).is_none() {
         return address;
     }
+
     let mailbox = routes.mailbox(name).or_else(|| {
         let of_login = routes.mailbox(AddrSpec::new(name).local());
         of_login.filter(|mailbox| !mailbox.is_listed())
@@ -74,6 +76,7 @@ pub(super) fn grants_in<'a>(tables: &'a Tables, table: &'a str) -> Vec<(&'a str,
             people.collect()
         }
         Some((_, "tokens")) => {
+            // The description of a token ends with ` (NAME, …)`, which names its holder.
             let tokens = tables.entries(table).filter_map(|(id, about, _)| {
                 let (_, credit) = about.rsplit_once(" (")?;
                 Some((credit.rsplit_once(", ")?.0, format!("{table}#{id}")))
@@ -108,6 +111,7 @@ impl Configuration {
         if !own.iter().any(|name| assumed.contains(name)) && !user.contains('@') {
             return assumed.to_vec();
         }
+
         let mut all = [assumed, &own, &self.aliases_of(&account)].concat();
         all.retain(|address| match routes.person_named(address) {
             Some(person) if own.contains(address) => person.id == account.id,

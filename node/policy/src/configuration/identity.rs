@@ -1,4 +1,8 @@
 //! The names and addresses of accounts, for logins, locks and searches.
+//!
+//! A person can have several logins and aliases, and a name can pass to somebody else after its
+//! owner has left. People are therefore compared by the id of their account. The *history* of an
+//! address lists the *periods* in which each id has owned it.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +87,8 @@ impl Configuration {
         self.has_left(user) && self.password_hash(user).is_none()
     }
 
-    /// Returns a text that changes when a login passes to another person. It is empty for the first.
+    /// Returns a text that changes when a login passes to another person: the id of the current
+    /// owner, or an empty text for the first owner.
     #[must_use]
     pub fn holder_mark(&self, user: &str) -> String {
         if !self.tables().has(NAMES) {

@@ -1,5 +1,9 @@
 //! The configuration: the ACLs, routes and tables of one version, loaded from `policy.kdl` and the
 //! files next to it.
+//!
+//! [`Configuration::load`] parses the tables and compiles the policy against them. A session then
+//! calls [`Configuration::check`] at each SMTP stage, and delivery uses [`Configuration::routes`].
+//! Most submodules add the methods for one topic to [`Configuration`].
 
 mod accounts;
 mod actions;
@@ -96,6 +100,7 @@ const POLICY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub struct Configuration {
     definitions: Definitions,
     pub(crate) acls: Arc<[Acl]>,
+    /// Whether the policy defines the ACL `local`, instead of using the built-in one.
     defines_local: bool,
     routing: Arc<Routing>,
     rewrites: Arc<Rewrites>,
@@ -308,6 +313,8 @@ impl Configuration {
         let context = eval_context.context(&verifier, listing.as_ref());
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
+
+        // Built-in checks of the recipients may override the verdict of the rules.
         let listing = listing.as_ref();
         let objection =
             self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
@@ -666,7 +673,8 @@ impl Configuration {
     }
 }
 
-/// Begins a listing if the recipient has a route in its local part.
+/// Returns a new [`Listing`] if the recipient's local part contains a route (`%`, `!` or `@`). It
+/// records whether the policy explicitly lists that local part.
 fn listing_for(stage: Stage, transaction: &Transaction) -> Option<Listing> {
     let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
     if has_route(recipient) { Some(Listing::default()) } else { None }

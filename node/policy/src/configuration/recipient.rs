@@ -1,5 +1,8 @@
 //! The checks of recipients that apply with every policy, after its own rules. They also cover the
 //! recipients that rules add.
+//!
+//! The main concern is a *route* in a local part, as in `user%other.example@our.example`. The rules
+//! see our own domain, but the next host might forward the message to `other.example`.
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
@@ -64,11 +67,13 @@ impl Configuration {
             }
             _ => return None,
         }
+
         if !decision.unchecked_routes.is_empty() {
             // Boxed, so that this rare case does not enlarge the future of every check.
             return Box::pin(self.hold_for_routes(decision, connection, transaction, eval_context))
                 .await;
         }
+
         let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
         if let Err(misfit) = self.routes().rewrite(recipient) {
             let verdict = Verdict::Deny(format!("The address cannot be rewritten: {misfit}"));
@@ -171,7 +176,7 @@ impl Configuration {
     }
 
     /// Whether the client is trusted to choose where mail goes: it is a relay host or a user, or the
-    /// rules would let it write to a foreign domain without a reservation.
+    /// rules would accept a foreign recipient from it without changing any variable.
     async fn may_relay(
         &self,
         connection: &Connection,

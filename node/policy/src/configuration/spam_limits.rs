@@ -50,6 +50,8 @@ impl Configuration {
     pub async fn spam_limits(&self, address: &str) -> SpamLimits {
         let mut limits = SpamLimits::default();
         let Some((acl, mut connection)) = self.connection_from_internet() else { return limits };
+
+        // Begin with what the filters do by themselves.
         let filters = self.inspects_content(acl).unwrap_or_default().filters;
         let protocols: Vec<Protocol> = filters.iter().map(|filter| filter.protocol).collect();
         let has_rspamd = protocols.contains(&Protocol::Rspamd);
@@ -65,6 +67,8 @@ impl Configuration {
             limits.reject = SiteLimit::OfFilter;
         }
 
+        // Simulate `RCPT` to get the recipient's settings, and take the lowest threshold that the
+        // rules have for each action.
         let world = permissive_context(connection.client.ip());
         let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
         for rule in evaluate::reachable_rules(self.acls(), acl, Stage::Data) {

@@ -38,6 +38,8 @@ impl Change<'_> {
             tables.extend(old.names().chain(new.names()).filter(|it| !old.shares(new, it)));
         }
 
+        // Collect the added, changed and removed keys. Bulk changes of aliases are set aside in
+        // `many_aliases`, and filtered afterwards.
         let mut addresses = BTreeSet::new();
         let mut many_aliases = Vec::new();
         for table in tables {
@@ -75,6 +77,7 @@ impl Change<'_> {
         addresses
     }
 
+    /// Returns the new keys of a table. After a bulk import, only those with a stored record count.
     fn added_keys(&self, table: &str) -> Vec<&str> {
         let old = self.before.tables();
         let new = self.after.tables();
@@ -120,9 +123,9 @@ impl Change<'_> {
 
 /// The local parts that make an alias worth examining.
 struct Past {
-    /// They have a login, a right, a record or a history.
+    /// The names that have a login, a right, a record or a history.
     names: HashSet<String>,
-    /// They have left, or may be leaving. Their queued mail must not follow a catch-all.
+    /// The people who have left, or may be leaving. Their queued mail must not follow a catch-all.
     leavers: HashSet<String>,
 }
 
@@ -145,6 +148,7 @@ impl Past {
         Self { names, leavers }
     }
 
+    /// Whether an alias is one of the known names, or has a leaver among its targets.
     fn has(&self, alias: &str, targets: &str) -> bool {
         self.names.contains(&local_part(alias))
             || items(targets).into_iter().any(|item| match item {

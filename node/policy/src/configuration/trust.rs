@@ -2,6 +2,9 @@
 //!
 //! No option lists the hosts that a policy relays for: its rules say so, in any way they like. So
 //! the rules are asked, in a simulation that contacts no other host and counts nothing.
+//!
+//! The basic test is a comparison. If the rules accept a recipient from this client, but refuse it
+//! from made-up unknown clients (*strangers*), then they trust the client for who it is.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -62,6 +65,8 @@ impl Configuration {
         if connection.authenticated.is_some() || self.is_reserve_host(client) {
             return true;
         }
+
+        // Simulate a new transaction, first to a foreign domain and then to our postmaster.
         let postmaster = &format!("postmaster@{}", self.options().qualify_domain);
         let sender = sender.unwrap_or(postmaster);
         let fresh = &mut connection.clone();
@@ -159,6 +164,8 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
+        // A stranger counts as accepted only if an address outside its network is accepted too,
+        // because the policy might happen to trust the network of the made-up address.
         'clients: for first in STRANGERS {
             for client in [first, address_outside_network_of(first)] {
                 let mut stranger = Connection {

@@ -1,4 +1,7 @@
 //! Verifies addresses for rules, by routing them and by callouts to the hosts on the route.
+//!
+//! In a callout, we send `MAIL` and `RCPT` to the next host without a message, to learn whether it
+//! would accept the address.
 
 use std::borrow::Cow;
 
@@ -33,7 +36,8 @@ pub(super) struct RouteVerifier<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
     pub(super) callouts: &'a dyn Callouts,
-    /// `None` in a simulation, which must not start another one.
+    /// What `is_own_client` needs to run simulations. It is `None` within a simulation, which must
+    /// not start another one.
     pub(super) trust: Option<(&'a Configuration, &'a EvaluationContext)>,
 }
 

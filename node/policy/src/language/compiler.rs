@@ -27,6 +27,7 @@ use crate::tables::{Expression, Order, Search, Tables, line::net};
 pub(crate) struct Compiler<'t> {
     pub(crate) errors: Errors,
     pub(crate) tables: &'t Tables,
+    /// The index of each ACL, by its name.
     pub(crate) acl_names: HashMap<String, usize>,
     /// The names of the `rewrite` blocks that have one.
     pub(crate) rewrite_names: Vec<String>,
@@ -34,12 +35,13 @@ pub(crate) struct Compiler<'t> {
     pub(crate) recipient_delimiter: String,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: TableUses,
-    /// Set while routers or rewriting rules are compiled.
+    /// Collects the tables and lists that routers and rewriting rules use, while they are compiled.
     pub(crate) of_routers: Option<RouterReferences>,
     /// Some template contains `{text}`.
     pub(crate) uses_dns_text: bool,
     /// Set while the items of `authenticated` are compiled.
     pub(crate) is_list_of_logins: bool,
+    /// The index of each named list. Each kind of list has its own namespace.
     list_names: HashMap<(Kind, String), usize>,
 }
 
@@ -289,7 +291,7 @@ impl<'t> Compiler<'t> {
         let mut words = all.split_whitespace().peekable();
         while let Some(word) = words.next() {
             let (_, plain) = negation(word);
-            // Alone, it means everything but the empty text, such as the sender of a bounce.
+            // A final `!` in an address list is valid: it negates the empty sender of a bounce.
             if plain.is_empty() && (words.peek().is_some() || kind != Kind::Addresses) {
                 self.errors.warn(entry.span(), item_syntax::lone_negation(words.peek().copied()));
             }
@@ -434,6 +436,7 @@ impl<'t> Compiler<'t> {
         }
     }
 
+    /// Reports each list that includes itself, directly or through other lists.
     fn refuse_list_cycles(&mut self, nodes: &[(Kind, &KdlNode)], lists: &[List]) {
         for (start, (_, node)) in nodes.iter().enumerate() {
             let mut seen = vec![false; lists.len()];

@@ -1,4 +1,7 @@
 //! Finds keys of maps that no lookup of the policy can ever match.
+//!
+//! The compiler records each [`Use`] of a table. A key is *dead* if none of these uses can find its
+//! [`Form`], such as `*.example.org` in a table that is only searched for IP addresses.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +96,8 @@ fn begins_with_any(value: &str, words: &[&str]) -> bool {
     value.split_whitespace().next().is_some_and(|first| words.contains(&first))
 }
 
-/// Finds the first exception in an access table that only lists use.
+/// Finds the first `OK` or `DUNNO` in a table that also has refusals, but is used only as a list,
+/// which ignores actions. Returns its line and a message.
 fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<(usize, String)> {
     if !uses.iter().all(|usage| matches!(usage, Use::List { .. })) {
         return None;

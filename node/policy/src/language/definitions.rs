@@ -155,6 +155,7 @@ impl Definitions {
         self.local_is_private && acl == "local"
     }
 
+    /// Bundles everything that the items of a list may refer to while they are matched.
     pub(crate) fn world<'a>(&'a self, facts: &'a dyn Facts) -> World<'a> {
         World {
             lists: &self.lists,

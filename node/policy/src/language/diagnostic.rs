@@ -80,7 +80,9 @@ pub struct Place {
 pub(crate) struct Errors {
     file: String,
     text: Arc<str>,
+    /// The built-in text that spans refer to after [`Self::enter_built_in`].
     built_in: Option<&'static str>,
+    /// The errors. Only these count for `len` and `is_empty`.
     found: Vec<PolicyError>,
     doubts: Vec<PolicyError>,
     warnings: Vec<TableError>,

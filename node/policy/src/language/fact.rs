@@ -18,6 +18,8 @@ pub(crate) enum Chooser {
     DomainOwner,
 }
 
+/// Defines [`Fact`] from a table. Each row has the variant, its noun for diagnostics, the range of
+/// stages in which it is known, and its [`Chooser`].
 macro_rules! facts {
     ($($(#[$doc:meta])* $fact:ident $noun:literal $first:ident..=$last:ident $chooser:ident;)*) => {
         /// Something that rules can know about a session.
@@ -87,7 +89,7 @@ impl Fact {
     }
 }
 
-/// A set of facts.
+/// A set of facts, with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FactSet(u32);
 

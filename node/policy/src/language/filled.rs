@@ -3,6 +3,11 @@
 //!
 //! Only written characters have a meaning in any syntax. The methods that look for separators, quotes
 //! and keywords therefore skip all values, so that a value can neither end its slot nor open another.
+//!
+//! This prevents injection. In `{local_part}@example.org`, the text `@example.org` is *written*,
+//! the substituted local part is a *value*, and the byte range that it occupies is its *slot*. A
+//! comma in that local part cannot begin a second address. [`Filled`] owns such a text, and
+//! [`Span`] borrows a part of it, like `String` and `&str`.
 
 use std::{fmt, ops::Range};
 
@@ -304,6 +309,8 @@ impl<'a> Span<'a> {
     pub(crate) fn slice(self, range: Range<usize>) -> Self {
         let start = self.offset + range.start;
         let end = self.offset + range.end;
+
+        // Keep the slots that overlap the range. They are sorted, so two binary searches find them.
         let first =
             self.slots.partition_point(|slot| slot.range.start < start && slot.range.end <= start);
         let slots = &self.slots[first..];

@@ -63,6 +63,7 @@ pub(super) fn lone_negation(next: Option<&str>) -> String {
     format!("a \"!\" by itself negates nothing; write \"!{item}\" without a space")
 }
 
+/// Whether a word is a well-formed item for this kind of list. `@[]` stands for our own addresses.
 pub(super) fn is_valid(kind: Kind, word: &str) -> bool {
     match kind {
         Kind::Domains => word == "@[]" || is_domain_pattern(word),
@@ -109,6 +110,7 @@ fn is_local_pattern(word: &str) -> bool {
 
 /// Guesses what the author of an invalid item meant, and says how to write that.
 fn remedy(kind: Kind, word: &str) -> String {
+    // First look for Exim's syntax: variables, regular expressions and lookups in files.
     if let Some(remedy) = text_syntax::exim_variable(word, true) {
         return remedy;
     }
@@ -120,10 +122,13 @@ fn remedy(kind: Kind, word: &str) -> String {
         return "put the file into tables/, and name it in a list, as in domains \"NAME\" { table \"FILE\" }"
             .to_owned();
     }
+
+    // An IP address in a host list is invalid if it is an IPv4-mapped IPv6 address.
     let address = word.split('/').next().and_then(|it| it.parse::<IpAddr>().ok());
     if let Some(mapped) = address.filter(|_| kind == Kind::Hosts) {
         return format!("write the IPv4 form, {}", mapped.to_canonical());
     }
+
     if let Some(items) = separated(kind, word) {
         return match items.as_str() {
             "" if kind == Kind::Addresses => {
@@ -134,6 +139,7 @@ fn remedy(kind: Kind, word: &str) -> String {
             items => format!("separate items by spaces, as in {items:?}"),
         };
     }
+
     match (kind, AddrSpec::new(word).parts()) {
         (Kind::Addresses, Some((_, domain))) if domain.starts_with('+') => format!(
             "an address cannot name a list of domains; write sender-domains={domain:?}, or spell the domains out"

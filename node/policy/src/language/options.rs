@@ -314,7 +314,8 @@ impl Options {
     }
 }
 
-/// Sets one option.
+/// Compiles one option into `options` or `lists`. Lists and the options for login servers are
+/// handled here; the rest go to [`compile_single_value`], which passes texts to [`compile_text`].
 pub(crate) fn compile(
     setting: &Setting<'_>,
     options: &mut Options,
@@ -324,6 +325,7 @@ pub(crate) fn compile(
     let known: &[&str] = if setting.name == "recipient_delimiter" { &["everywhere"] } else { &[] };
     setting.only(known, &mut compiler.errors);
     warn_of_names(setting, compiler);
+
     match setting.name {
         "hosts_treat_as_local" => lists.local_names = compiler.list_of(Kind::Domains, setting),
         "arc_trusted_sealers" => lists.arc_sealers = compiler.list_of(Kind::Domains, setting),
@@ -565,6 +567,7 @@ fn signed_names(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
 }
 
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.
+/// Returns `Some(None)` for `never`, and `None` after reporting an error.
 fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
     if entry.value().as_string() == Some("never") {
         return Some(None);

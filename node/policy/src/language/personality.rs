@@ -1,5 +1,9 @@
 //! Personalities: the behaviour of the server towards a client. This file also reads those of the
 //! table `addrparams`.
+//!
+//! Each entry of that table is an IP address followed by `name=value` parameters. An entry with
+//! `acl=` defines the personality of one of our server addresses. An entry without it only sets
+//! flags for a client.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -111,7 +115,9 @@ pub struct Personality {
 /// The parsed table `addrparams`.
 #[derive(Debug, Default)]
 pub(crate) struct Personalities {
+    /// The parameters of every entry by name, for servers and clients alike.
     entries: HashMap<IpAddr, BTreeMap<Box<str>, Box<str>>, RandomState>,
+    /// The personalities of the entries that have `acl=`.
     servers: HashMap<IpAddr, Personality, RandomState>,
     /// The server addresses that statements of the policy name.
     pub(crate) named: Vec<IpAddr>,
@@ -173,6 +179,7 @@ impl Personalities {
         self.servers.iter().map(|(address, p)| (p.acl.as_str(), *address)).collect()
     }
 
+    /// Parses one entry. `key` is its IP address, and `value` holds its `name=value` parameters.
     fn add_entry(&mut self, key: &str, value: &str, size_limit: u64) -> Result<(), ParameterError> {
         let address: IpAddr = key.parse().map_err(|_| ParameterError::Address(key.to_owned()))?;
         let mut parameters = BTreeMap::new();
@@ -186,6 +193,7 @@ impl Personalities {
                 return Err(ParameterError::Repeated(name.to_owned()));
             }
         }
+
         if let Some(personality) = personality(&parameters, size_limit)? {
             self.servers.insert(address.to_canonical(), personality);
         }

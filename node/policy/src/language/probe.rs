@@ -1,8 +1,14 @@
-//! Made-up envelopes that show what a stranger can choose.
+//! Searches for envelopes with which a stranger can choose where mail goes.
 //!
-//! In a probe, only the characters that a pattern leaves to the client are values, and the others count
-//! as written. A template that is filled in from a probe therefore shows whether such a character ends
-//! up in a domain, a host or the path of a program.
+//! This is a form of taint analysis. A *probe* is a made-up envelope in which the characters that a
+//! client is free to choose are marked as *values*. Characters that a pattern of the policy
+//! dictates count as *written* by the administrator. Templates preserve these marks, so running a
+//! statement on a probe shows whether a chosen character reaches a domain, a host or the path of a
+//! program. Such a finding is a [`Choice`].
+//!
+//! The [`Prober`] searches breadth first. It varies an initial probe with *examples*, which are
+//! texts that the statement's patterns match. Whenever a probe makes the statement consult a new
+//! table, that probe is varied in turn with keys of the table.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -43,7 +49,8 @@ pub(crate) enum Chosen {
 pub(crate) struct Choice {
     pub(crate) kind: Chosen,
     pub(crate) name: String,
-    /// The site may well own all such names: they are below the domain of a provider, or only numbered.
+    /// This may be a false alarm, because the site may own all such names: they are below the
+    /// domain of a provider, or differ only in a number.
     pub(crate) is_doubtful: bool,
 }
 
@@ -123,7 +130,8 @@ impl Probe {
         Self { sender: self.sender.clone(), recipient: joined(whole.span(), domain) }
     }
 
-    /// Whether a name only repeats the domain of the recipient, about which the rules decide.
+    /// Whether `name` is the recipient's chosen domain or a subdomain of it. That is no finding,
+    /// because the ACL rules decide which recipient domains are accepted.
     fn is_own_domain(&self, name: &str) -> bool {
         let domain = AddrSpec::new(self.recipient.shown()).domain();
         let is_chosen = halves(self.recipient.span()).1.written().is_none();
@@ -148,7 +156,7 @@ impl Probe {
 pub(crate) struct Trial {
     /// The choices, each with the exact envelope that has made it.
     pub(crate) choices: Vec<(Choice, Probe)>,
-    /// The tables in which it has looked. Their keys lead to further probes.
+    /// The tables that the statement has consulted. Their keys lead to further probes.
     pub(crate) tables: Vec<String>,
 }
 
@@ -157,13 +165,14 @@ pub(crate) trait Probed {
     /// Returns texts that its own patterns match.
     fn examples(&self) -> Vec<Example>;
 
+    /// Runs the statement on a probe, and reports what the probe was able to choose.
     fn try_probe(&self, probe: &Probe) -> Trial;
 }
 
 /// Finds envelopes with which a statement lets the client choose.
 pub(crate) struct Prober<'a> {
     tables: &'a Tables,
-    /// The examples for the keys of each table so far.
+    /// A cache of [`keys_of`], by the name of the table.
     known: Vec<(String, Vec<Example>)>,
 }
 
@@ -230,6 +239,9 @@ pub(crate) fn examples_of(list: &List, named: &[List], tables: &Tables) -> Vec<E
 fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
     let entries = tables.entries(table).take(ENTRIES_MAX);
     let mut keys: Vec<Example> = entries.map(|(key, ..)| Example::fixed(key)).collect();
+
+    // Keys that may put a chosen name into a rule's value come first. Each other rule contributes
+    // at most one key, which goes to the end, where the limit may cut it off.
     let mut harmless = Vec::new();
     for (index, rule) in tables.pattern_rules(table).iter().enumerate() {
         if index >= ENTRIES_MAX && !rule.has_captures() || keys.len() >= EXAMPLES_MAX {
@@ -245,6 +257,7 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
             harmless.extend(open.next().or_else(|| examples.first()).cloned());
         }
     }
+
     keys.extend(harmless);
     keys.truncate(EXAMPLES_MAX);
     keys
@@ -253,11 +266,15 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
 /// Returns keys that the expression of a rule matches. If possible, they also match the `if` lines
 /// around it.
 pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
+    // A negated expression (`false`) gives no examples.
     let Some((expression, true)) = rule.expressions.first() else { return Vec::new() };
     let mut keys: Vec<_> = expression.sources().flat_map(|it| Example::of_regex(it).0).collect();
     keys.retain(|key| expression.is_match(key.text()));
     // The caller may use only the first ones, and a name with a dot is the most telling.
     keys.sort_by_key(|key| std::cmp::Reverse(key.text().matches(DOMAIN).count().min(2)));
+
+    // The other expressions guard the rule. If a key fails a guard, try to satisfy both
+    // expressions by putting an example of the guard before or after the key.
     for (guard, _) in rule.expressions.iter().skip(1).filter(|(_, must_match)| *must_match) {
         let ends: Vec<_> = guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
         keys.truncate(EXAMPLES_MAX);
@@ -285,7 +302,8 @@ fn may_name_a_place(rule: &PatternRule<'_>, key: &Example) -> bool {
     names.any(|name| OpenName::of(name).is_some_and(|name| is_free(&name)))
 }
 
-/// Returns the part of a word that may name a domain if it has no `@`, or a route before it.
+/// Returns the domain of a source route (`user%domain` or `domain!user@host`). A word with neither
+/// `%` nor `@` is returned whole, since it may be a host name. Otherwise the result is empty.
 fn after_route(word: Span<'_>) -> Span<'_> {
     let (local, _) = halves(word);
     match local.rsplit_once('%') {
@@ -327,6 +345,8 @@ fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
     let (local, domain) = halves(address);
     let whole = as_address(example);
     let (new_local, new_domain) = halves(whole.span());
+
+    // First use the example as the local part.
     let mut found = vec![joined(new_local, domain)];
     // The written parts of the old local part may be what an earlier pattern has asked for.
     if local.written().is_none() && !local.has_only_values() {
@@ -335,6 +355,8 @@ fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
         inserted.push(local.written_end(), None);
         found.push(joined(inserted.span(), domain));
     }
+
+    // Then use it as the domain if it has no `@`, and otherwise as the whole address.
     if new_local.len() == whole.span().len() {
         found.push(joined(local, new_local));
     } else {
@@ -344,7 +366,8 @@ fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
     found
 }
 
-/// Whether an address is valid without quotes. A search would add those, and with them lose the marks.
+/// Whether an address is valid without quotes. A table search would add missing quotes, and thereby
+/// lose track of which characters are chosen.
 fn is_plain(address: &str) -> bool {
     let local = AddrSpec::new(address).local();
     mailbox_fault(address).is_none() && quoted(local) == local

@@ -18,7 +18,8 @@ pub(super) const WORDS: [&str; 4] = ["service", "ports", "servers", "hosts"];
 /// Maximum number of words in one setting. The open-relay check tries each pair of address and port.
 const WORDS_MAX: usize = 32;
 
-/// Stands for all addresses and ports that no selector names. None can name this one.
+/// Stands for all addresses and ports that no selector names. Selectors refuse the unspecified
+/// address and port 0, so it cannot collide with a named one.
 pub(super) const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The conditions of a statement. One that is empty matches everything.
@@ -126,6 +127,7 @@ fn admits<T: PartialEq>(condition: &[T], value: &T) -> bool {
     condition.is_empty() || condition.contains(value)
 }
 
+/// Whether the condition `wide` admits all that `narrow` does. An empty one admits everything.
 fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
     wide.is_empty() || !narrow.is_empty() && narrow.iter().all(|value| wide.contains(value))
 }
@@ -149,7 +151,7 @@ fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
         })
 }
 
-/// Returns the items of a list and of the lists that it names. `None` if there are exceptions.
+/// Returns the items of a list and of the lists that it names, or `None` if any item is negated.
 fn members<'a>(list: &'a List, named: &'a [List]) -> Option<Vec<&'a Matcher>> {
     let mut waiting = vec![list];
     let mut seen = vec![false; named.len()];
@@ -198,7 +200,8 @@ pub(super) fn words<T>(
     found
 }
 
-/// Returns an item that needs more than the client's address.
+/// Returns the text of an item that needs the client's host name, if the list or one of the lists
+/// that it names has such an item.
 fn by_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
     let mut waiting = vec![list];
     let mut seen = vec![false; named.len()];

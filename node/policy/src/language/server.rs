@@ -1,5 +1,8 @@
 //! The statements that adapt the SMTP server to a connection: `personality` and
 //! `smtp_hide_extensions`.
+//!
+//! Each statement has a [`Selector`] for the connections to which it applies. The first matching
+//! `personality` wins, whereas the hidden extensions of all matching statements add up.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -50,6 +53,7 @@ impl Choice {
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) choices: Vec<Choice>,
+    /// The `smtp_hide_extensions` statements.
     hidden: Vec<(Selector, Vec<Extension>)>,
 }
 
@@ -108,8 +112,8 @@ impl Server {
         own.flat_map(|choice| choice.selector.examples()).chain([ELSEWHERE]).collect()
     }
 
-    /// Returns the addresses of the service that the statements name. A loopback address is another
-    /// one on each machine.
+    /// Returns the server addresses that the statements name. Loopback addresses are left out,
+    /// because they lead to a different machine on each node.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let all = self.choices.iter().flat_map(|choice| &choice.selector.servers);
         all.copied().filter(|address| !address.is_loopback())

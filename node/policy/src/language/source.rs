@@ -1,4 +1,8 @@
 //! A view of KDL documents in which properties and child nodes are equivalent.
+//!
+//! Both `node name="value"` and `node { name "value" }` yield the same [`Setting`]. The functions
+//! that read values report mistakes to [`Errors`] and return `None` or `false`, so that compilation
+//! can go on. Their parameter `expected` describes a valid value for the error message.
 
 use std::time::Duration;
 
@@ -18,13 +22,15 @@ use crate::files;
 pub(crate) struct Setting<'a> {
     pub(crate) name: &'a str,
     pub(crate) span: SourceSpan,
+    /// The positional arguments of a node, or the single value of a property.
     pub(crate) values: Vec<&'a KdlEntry>,
+    /// The `name=value` properties that qualify the statement.
     pub(crate) options: Vec<(&'a str, &'a KdlEntry)>,
     pub(crate) children: Option<&'a KdlDocument>,
 }
 
 /// Properties that belong to the property before them instead of the node, as in
-/// `verify="recipient" callout="defer-ok"`.
+/// `verify="recipient" callout="defer-ok"`. Each is listed with the properties that it can follow.
 const OPTIONS: [(&str, &[&str]); 14] = [
     ("about", &["control"]),
     ("callout", &["verify"]),
@@ -54,6 +60,7 @@ const OPTIONS: [(&str, &[&str]); 14] = [
 ];
 
 impl<'a> Setting<'a> {
+    /// Views a node itself as a statement. Its properties become the options.
     pub(crate) fn node(node: &'a KdlNode) -> Self {
         let options =
             node.entries().iter().filter_map(|entry| Some((entry.name()?.value(), entry)));
@@ -92,6 +99,7 @@ impl<'a> Setting<'a> {
                 }),
             }
         }
+
         let children = node.children().into_iter().flat_map(KdlDocument::nodes);
         found.extend(children.map(Self::node));
         found
@@ -256,6 +264,7 @@ pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
     }
     let Ok(text) = shallow(source) else { return found };
     let Ok(document) = KdlDocument::parse_v2(&text) else { return found };
+
     let mut waiting = vec![&document];
     while let Some(document) = waiting.pop() {
         for node in document.nodes() {

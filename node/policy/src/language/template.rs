@@ -1,8 +1,11 @@
 //! Texts with placeholders, such as `{domain}` or `{table:users/cyrus:{local_part}}`. They are parsed
 //! once and filled in for each use.
 //!
-//! A template has the type of the thing that it stands for, such as an address or a route, and gives
-//! only that. See [`super::slots`].
+//! A template is a sequence of [`Piece`]s. Filling it in from [`Facts`] yields a [`Filled`] text,
+//! which keeps *values* (input that a client may control, marked with an [`Origin`]) apart from
+//! text that the administrator has *written* (pushed with the origin `None`). That text is then
+//! parsed as the template's type, such as an address or a route. Only written text counts as
+//! syntax, so a client cannot inject any. See [`super::slots`].
 
 use std::{borrow::Cow, marker::PhantomData};
 
@@ -27,26 +30,33 @@ pub(crate) struct Template<M = String> {
     meaning: PhantomData<fn() -> M>,
 }
 
+/// A run of literal text, or one expression in braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
     Text(Box<str>),
     Placeholder(Placeholder),
+    /// `{var:NAME}`: a variable that a rule has set.
     Variable(Box<str>),
+    /// `{param:NAME}`: a parameter of the server address in `addrparams`.
     Parameter(Box<str>),
     /// A personal setting of the recipients.
     Setting(Box<str>),
     /// The text that a wildcard of a rewriting rule has matched. 0 is the whole address.
     Wildcard(usize),
+    /// `{table:NAME:KEY}`: a lookup of the whole key in one table.
     Table {
         table: Template,
         key: Template,
     },
+    /// `{search:ORDER:TABLES:KEY}`: a search that tries the forms of the key in the given order.
     Search {
         search: Search,
         key: Template,
     },
 }
 
+/// Defines [`Placeholder`] and [`PLACEHOLDERS`]. Each row has the variant, its name in templates,
+/// its [`Availability`], and in brackets the [`Fact`] that it reads, if any.
 macro_rules! placeholders {
     ($($(#[$doc:meta])* $variant:ident $name:literal $availability:ident [$($fact:ident)?];)*) => {
         /// A value that a template can contain.
@@ -135,6 +145,7 @@ impl Scope {
 
 /// Provides the values of placeholders.
 pub(crate) trait Facts {
+    /// Returns the text of a placeholder, which is empty if it is not known.
     fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str>;
     /// Appends the value of a placeholder.
     fn fill_slot(&self, placeholder: Placeholder, out: &mut Filled) {
@@ -274,7 +285,8 @@ impl Template {
         self.filled(facts).map(Filled::into_shown)
     }
 
-    /// Reads the template of a condition or a lookup, whose text the checks also need, as an `M`.
+    /// Fills in an untyped template and parses the result as an `M`. The templates of conditions
+    /// and lookups stay untyped, because the policy checks also need their plain text.
     /// Returns `None` if something is missing or does not fit.
     pub(crate) fn value_as<M: Meaning>(&self, facts: &dyn Facts) -> Option<M> {
         M::read(self.filled(facts)?.span()).ok()
@@ -297,7 +309,8 @@ impl Template {
         self.filled_reply(facts).into_shown()
     }
 
-    /// Like [`Self::fill_reply`], for a variable, whose values must stay values wherever it is used.
+    /// Like [`Self::fill_reply`], but keeps client input marked, so that it cannot act as syntax
+    /// where the variable is used later.
     pub(crate) fn fill_variable(&self, facts: &dyn Facts) -> Filled {
         self.filled_reply(facts)
     }
@@ -325,6 +338,8 @@ impl<M> Template<M> {
         Some(out)
     }
 
+    /// Fills in a reply or a variable: skips missing pieces, replaces control characters, and cuts
+    /// the text off at [`POLICY_TEXT_BYTES_MAX`].
     fn filled_reply(&self, facts: &dyn Facts) -> Filled {
         let mut out = Filled::default();
         let mut room = POLICY_TEXT_BYTES_MAX;
@@ -492,7 +507,9 @@ pub(crate) fn entry(hit: &Hit<'_>, key: Span<'_>) -> Filled {
         out.push_entry(&hit.found, key);
         return out;
     }
-    // The search has changed the quoting of an address.
+
+    // The search has changed the quoting of an address, so the captures are positions in `hit.key`
+    // rather than in `key`. Mark that text as client input, and take the captures from it.
     let is_recipient = key.values().all(|value| value.origin.is_some_and(|it| it.is_recipient));
     let origin = Origin { role: Role::Local, is_recipient };
     let mut requoted = Filled::default();
@@ -539,6 +556,7 @@ pub(crate) fn found(text: &str) -> bool {
     !matches!(text.trim(), "0" | "no" | "false")
 }
 
+/// A recursive descent parser for templates.
 struct Parser<'t> {
     rest: &'t str,
     scope: Scope,
@@ -550,6 +568,7 @@ impl<'t> Parser<'t> {
         if depth > limits::POLICY_DEPTH_MAX {
             return Err(bad("placeholders are nested too deeply"));
         }
+
         let mut pieces = Vec::new();
         let mut text = String::new();
         loop {
@@ -563,6 +582,8 @@ impl<'t> Parser<'t> {
             if Some(c) == end {
                 break;
             }
+
+            // Outside placeholders, `{{` and `}}` stand for literal braces.
             let doubled = end.is_none() && self.rest.starts_with(c);
             match c {
                 '{' | '}' if doubled => {
@@ -579,12 +600,14 @@ impl<'t> Parser<'t> {
                 c => text.push(c),
             }
         }
+
         if !text.is_empty() {
             pieces.push(Piece::Text(text.into_boxed_str()));
         }
         Ok(Template::of_pieces(pieces))
     }
 
+    /// Parses an expression after its opening brace, up to and including the closing one.
     fn placeholder(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
         if let Some(rest) = self.rest.strip_prefix("table:") {
             self.rest = rest;
@@ -595,6 +618,7 @@ impl<'t> Parser<'t> {
         if let Some(rest) = self.rest.strip_prefix("search:") {
             return self.search(rest, depth);
         }
+
         let Some((word, rest)) = self.rest.split_once('}') else {
             return Err(bad("a placeholder is not closed: expected '}'"));
         };
@@ -636,6 +660,7 @@ impl<'t> Parser<'t> {
         Ok(Piece::Search { search, key: self.pieces(depth + 1, Some('}'))? })
     }
 
+    /// Finds a placeholder without arguments, such as `domain`, among those that the scope allows.
     fn plain(&self, word: &str) -> Result<Placeholder, BadTemplate> {
         let known =
             PLACEHOLDERS.iter().filter(|(_, _, availability)| self.scope.allows(*availability));

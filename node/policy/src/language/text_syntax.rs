@@ -1,4 +1,8 @@
-//! Finds texts with placeholders that do not mean what they seem to.
+//! Lints for templates that parse, but probably do not mean what their author intended, such as
+//! one with Exim's `$local_part` in place of `{local_part}`.
+//!
+//! Each check returns the text of a warning, or `None` if it finds nothing. To judge the syntax of
+//! a result in advance, the checks fill the template with dummy values (see [`sample`]).
 
 use ppsw_mail::smtp::address::{is_domain, mailbox_fault};
 
@@ -54,11 +58,13 @@ pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
     None
 }
 
-/// Describes what is wrong with any template.
+/// Runs the checks that apply to every template: for dollar signs, for spaces around the key of a
+/// lookup, and for lookups in list tables.
 pub(super) fn fault(template: &Template, scope: Scope, tables: &Tables) -> Option<String> {
     if let Some(fault) = dollar_sign(template, scope == Scope::Rewrite) {
         return Some(fault);
     }
+
     for piece in template.all_pieces() {
         let (Piece::Table { key, .. } | Piece::Search { key, .. }) = piece else { continue };
         if let Some(fault) = dollar_sign(key, true) {
@@ -71,6 +77,7 @@ pub(super) fn fault(template: &Template, scope: Scope, tables: &Tables) -> Optio
             );
         }
     }
+
     let list = template.table_names().into_iter().find(|name| tables.lines(name).is_some())?;
     Some(list_table(list))
 }
@@ -82,6 +89,7 @@ pub(super) fn list_table(name: &str) -> String {
     )
 }
 
+/// Finds `$name` and `${name}` in a template. For `is_name`, see [`exim_variable`].
 fn dollar_sign(template: &Template, is_name: bool) -> Option<String> {
     let pieces = template.pieces();
     for (at, piece) in pieces.iter().enumerate() {

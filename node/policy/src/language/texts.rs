@@ -15,7 +15,7 @@ use super::{
 
 pub(crate) const STATEMENTS: [&str; 3] = ["text", "bounce_text", "delay_warning_text"];
 
-/// The value in a table of disclaimers that makes an exception.
+/// The value in a table of disclaimers that exempts an author from getting one.
 pub(crate) const NO_TEXT: &str = "none";
 
 /// Maximum size of a named text, which is enough for a disclaimer in several languages.
@@ -73,11 +73,13 @@ impl Texts {
         *slot = wording(&setting, errors);
     }
 
+    /// Compiles `text "NAME" plain="…" html="…"`, in which `html` is optional.
     fn compile_named(&mut self, node: &KdlNode, errors: &mut Errors) {
         let statement = Setting::node(node);
         let Some(name) = statement.text("a name, followed by plain=\"…\"", errors) else {
             return;
         };
+
         let mut plain = None;
         let mut html = None;
         for setting in Setting::inner(node, errors) {
@@ -93,6 +95,7 @@ impl Texts {
                 errors.help(setting.span, what, "put several lines between \"\"\" and \"\"\"");
             }
         }
+
         let Some(plain) = plain else {
             return errors.at(statement.span, "expected plain=\"…\", for messages without HTML");
         };
@@ -105,6 +108,7 @@ impl Texts {
     }
 }
 
+/// Compiles `bounce_text` or `delay_warning_text`, and warns of unsupported placeholders.
 fn wording(setting: &Setting<'_>, errors: &mut Errors) -> Option<Wording> {
     setting.only(&["subject"], errors);
     let subject = setting.option("subject").and_then(|entry| text(entry, "a subject", errors));
@@ -112,6 +116,7 @@ fn wording(setting: &Setting<'_>, errors: &mut Errors) -> Option<Wording> {
         errors.at(setting.span, "expected a subject of 1 to 500 bytes");
     }
     let text = checked_text(setting, WORDING_BYTES_MAX, errors)?;
+
     let mut literal = [subject.unwrap_or_default(), &text].concat();
     if setting.name == "delay_warning_text" {
         literal = literal.replace("{until}", "");
@@ -124,6 +129,8 @@ fn wording(setting: &Setting<'_>, errors: &mut Errors) -> Option<Wording> {
     Some(Wording { subject: subject.map(str::to_owned), text })
 }
 
+/// Returns the text of a setting with LF line ends and without trailing white space. Reports an
+/// error if it is empty, too long, or contains control characters other than LF and tab.
 fn checked_text(setting: &Setting<'_>, bytes_max: usize, errors: &mut Errors) -> Option<String> {
     let text = setting.text("a text", errors)?.replace("\r\n", "\n");
     let length = text.trim_end().len();

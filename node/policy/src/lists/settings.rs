@@ -277,6 +277,7 @@ const fn at_most(max: usize, found: usize, unit: &'static str) -> Result<(), Set
     if found > max { Err(SettingError::TooLong { max, found, unit }) } else { Ok(()) }
 }
 
+/// Parses a keyword, ignoring case. Each row of `all` has a choice, its keyword and a description.
 fn word<T: Copy, const N: usize>(
     all: [(T, &'static str, &str); N],
     value: &str,
@@ -288,6 +289,7 @@ fn word<T: Copy, const N: usize>(
     })
 }
 
+/// Returns the keyword of a choice. This is the inverse of [`word`].
 fn text<T: PartialEq, const N: usize>(all: [(T, &'static str, &str); N], value: T) -> &'static str {
     all.into_iter().find(|(meaning, ..)| *meaning == value).map_or("", |(_, word, _)| word)
 }

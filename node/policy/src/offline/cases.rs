@@ -1,4 +1,8 @@
 //! Reads `tests.kdl`: DNS records, and envelopes with their expected results.
+//!
+//! The file has three kinds of statements. `dns` adds records to the zone that all cases share.
+//! `test` defines a case by its *facts* (the client and its message) and its expected result.
+//! `defaults` sets facts for the tests that follow, and replaces any earlier defaults.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -81,6 +85,7 @@ impl Cases {
     pub fn parse(file: &str, source: &str) -> Result<Self, Vec<PolicyError>> {
         let mut errors = Errors::new(file, source);
         let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
+
         let plain = Envelope { sender: SENDER.to_owned(), ..Envelope::new(Client::new(STRANGER)) };
         let mut found = Self::default();
         let mut defaults = plain.clone();
@@ -155,7 +160,7 @@ fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<C
 }
 
 /// Applies a statement about the client or its message. `others` are further words that are valid
-/// in its place.
+/// in its place, and are only used to suggest a correction for an unknown word.
 fn fact(
     setting: &Setting<'_>,
     envelope: &mut Envelope,
@@ -196,6 +201,7 @@ fn fact(
                 .lines()
                 .for_each(|line| envelope.content.bytes.extend([line, "\r\n"].concat().bytes()));
         }
+        // Only the assumed results of `spf`, `dkim` and `dmarc` remain.
         name => {
             let Some((_, check)) = CHECKS.iter().find(|(known, _)| *known == name) else {
                 errors.unknown(
@@ -208,12 +214,15 @@ fn fact(
             };
             let words: Vec<_> = check.words().iter().map(|word| (*word, *word)).collect();
             let result = word(setting.value("a result", errors)?, "result", &words, errors)?;
+            // The first result for a check counts, so this overrides the defaults.
             envelope.content.results.insert(0, (*check, result));
         }
     }
     Some(())
 }
 
+/// Parses `accept`, `hold`, `discard`, `reject` or `defer`. The last two may have reply codes, a
+/// text and a stage.
 fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
     let class = match setting.name {
         "reject" => Class::Never,
@@ -233,6 +242,7 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
             };
         }
     };
+
     setting.only(&["text", "stage"], errors);
     let given = setting.values.iter().copied().map(value_as_text).collect::<Vec<_>>().join(" ");
     let codes = Codes::parse(&given).filter(|codes| codes.class() == Some(class));
@@ -254,6 +264,7 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
     }
 }
 
+/// Parses `deliver` or `bounce`, which names an address that routing is expected to reach.
 fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTarget> {
     let bounces = setting.name == "bounce";
     setting.only(if bounces { &[] } else { &["host", "router", "transport", "sender"] }, errors);
@@ -270,6 +281,8 @@ fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedT
 /// Adds a statement of the block `dns` to a zone.
 fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
     setting.only(&[], errors);
+    // `first` is the name or address that owns the records, and `rest` has one value per record.
+    // `missing` and `broken` take only names, so there `rest` has all of them.
     let (first, rest) = match (setting.name, setting.values.as_slice()) {
         (kind, _) if !RECORDS.contains(&kind) => {
             errors.unknown(setting.span, "kind of record", kind, RECORDS);
@@ -282,6 +295,8 @@ fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option
             return None;
         }
     };
+
+    // MX hosts are preferred in the order in which they are listed.
     for (preference, entry) in (1..=u16::MAX).zip(rest.iter().copied()) {
         let records = std::mem::take(&mut zone.records);
         zone.records = match setting.name {

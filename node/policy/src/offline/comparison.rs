@@ -21,7 +21,7 @@ use crate::{
 /// The effect of a new configuration on a recipient that the old one could deliver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// With the reason.
+    /// The recipient now fails, for this reason.
     Refused(String),
     /// Only a delivery can show whether the new route works.
     Rerouted,
@@ -62,6 +62,7 @@ pub async fn changed_targets(
     changed
 }
 
+/// Whether a result has changed in a way that could harm mail. A former failure cannot get worse.
 fn differs(old: &RouteResult, new: &RouteResult) -> bool {
     match (old, new) {
         (RouteResult::Fail(_), _) => false,
@@ -117,9 +118,9 @@ impl Comparison {
         if was_refused { None } else { Some(reply) }
     }
 
-    /// Whether the new configuration makes a queued recipient wait, because its address has another
-    /// owner. The old one cannot show whether that is new: both have the history of accounts, which
-    /// is recorded before the activation.
+    /// Whether the new configuration defers a queued recipient because its address has changed
+    /// owner. There is no comparison with the old configuration here: the history of accounts is
+    /// recorded before the activation, so both configurations already have it.
     pub async fn withholds(
         &self,
         context: &MessageContext<'_>,

@@ -36,7 +36,7 @@ pub(super) struct ExpectedTarget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expectation {
     pub(super) verdict: ExpectedVerdict,
-    /// If there are any, they are all final addresses of the message.
+    /// The complete list of final addresses. If it is empty, any deliverable addresses will do.
     pub(super) targets: Vec<ExpectedTarget>,
 }
 
@@ -44,6 +44,7 @@ impl Expectation {
     /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of
     /// the envelope.
     pub(super) fn failures(&self, given: &[String], outcome: &SimulationResult) -> Vec<String> {
+        // Check the verdict first. Routing matters only for mail that is rightly accepted or held.
         let mut failures = Vec::new();
         for (address, recipient) in given.iter().zip(&outcome.recipients) {
             if !self.verdict.holds(recipient) {
@@ -58,6 +59,7 @@ impl Expectation {
             return failures;
         }
 
+        // Each expected address must be reached, and at least once in the expected way.
         for wanted in &self.targets {
             let mut found = outcome.targets().filter(|target| wanted.names(target)).peekable();
             match found.peek().copied() {
@@ -71,6 +73,7 @@ impl Expectation {
             }
         }
 
+        // Conversely, report the final addresses that the case does not expect.
         for target in outcome.targets() {
             let is_fine = match self.targets.as_slice() {
                 [] => matches!(target.result, RouteResult::Deliver(_)),
@@ -92,6 +95,7 @@ impl ExpectedVerdict {
             (Self::Refuse { class, codes, text, stage }, Fate::Refused(at, reply)) => {
                 let summary = reply.summary();
                 let given = Codes::split(&summary).map(|(codes, _)| codes).unwrap_or_default();
+                // `or` fills in the codes that the case omits, so only stated ones can differ.
                 reply.code() / 100 == *class as u16
                     && codes.or(given) == given
                     && text.as_ref().is_none_or(|text| summary.contains(text))
@@ -155,6 +159,7 @@ fn route_names(host: &Host, target: &Target) -> Vec<String> {
     names
 }
 
+/// Describes what has happened to a recipient, in words that can follow "but it is".
 fn fate(recipient: &Recipient) -> String {
     let what = match (&recipient.fate, &recipient.held) {
         (Fate::Refused(stage, reply), _) => {
@@ -168,6 +173,7 @@ fn fate(recipient: &Recipient) -> String {
     format!("{what} ({})", recipient.cause())
 }
 
+/// Describes how a target was routed, in a clause that can follow "but".
 fn details(target: &Target, outcome: &SimulationResult) -> String {
     let RouteResult::Deliver(to) = &target.result else {
         return format!("it {}", describe(target));

@@ -1,4 +1,7 @@
 //! An SMTP session without a network.
+//!
+//! [`Session`] is a [`Driver`] for the same [`Dialogue`] and [`MailTransaction`] that the server
+//! uses, so it applies the same rules. The TLS handshake is assumed, and no message is stored.
 
 use std::sync::Arc;
 
@@ -67,6 +70,7 @@ impl<'a> Driver for Session<'a> {
         } else {
             Box::pin(self.configuration.check(stage, connection, facts, self.context)).await
         };
+
         self.rule.clone_from(&decision.rule);
         let discards =
             decision.verdict == Verdict::Discard || decision.edits.contains(&Edit::Discard);
@@ -126,6 +130,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Parses and runs one command. The caller applies the session's limits to a refusal.
     async fn execute(&mut self, line: &[u8]) -> Result<Reply, Refusal> {
         let verb = command::verb(line);
         let in_transaction = self.mail.is_some();
@@ -195,6 +200,8 @@ impl<'a> Session<'a> {
             Ok(decided) => decided,
             Err(refusal) => return refusal.into(),
         };
+
+        // Each group of recipients gets its own reply: success, unless its part was refused.
         let mut replies = vec![MailTransaction::stored(ID); mail.groups.count()];
         for part in &parts {
             if let Err(refusal) = &part.fate {
@@ -218,6 +225,8 @@ impl<'a> Session<'a> {
         mail.common_refusal(&parts).map_or(Ok((mail, parts)), Err)
     }
 
+    /// Checks a message against the limits, edits its header, and runs the rules for its content.
+    /// Each resulting [`Part`] holds the decision for some groups of recipients.
     async fn decide(
         &mut self,
         mail: &mut MailTransaction,
@@ -227,6 +236,7 @@ impl<'a> Session<'a> {
         let host_name = self.dialogue.personality.name.clone();
         let now = SystemClock.now();
         let (editor, needs) = mail.begin_content(self, ID, &host_name, now).await;
+
         if size > self.dialogue.personality.size_limit {
             return Err(ExceededLimit::Size);
         }
@@ -238,6 +248,8 @@ impl<'a> Session<'a> {
         if let Some(limit) = ExceededLimit::of_header(&header.facts) {
             return Err(limit);
         }
+
+        // The body is scanned only if the rules need the content.
         let checks = needs.map(|needs| {
             let origin = mail.origin(&self.dialogue);
             let trace =
@@ -264,6 +276,7 @@ impl<'a> Session<'a> {
         {
             return false;
         }
+
         let smtputf8 = !sender.is_ascii() || !recipient.is_ascii();
         let parameters = MailParameters { smtputf8, ..MailParameters::default() };
         let sender = Path::Mailbox(sender.to_owned());

@@ -31,6 +31,7 @@ pub struct Zone {
 }
 
 impl Zone {
+    /// Whether a name or one of its parent domains is declared as `missing`.
     fn lacks(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let mut parents = std::iter::successors(Some(&*name), |name| Some(name.split_once('.')?.1));
@@ -50,12 +51,14 @@ enum DnsFault {
 #[derive(Default)]
 pub(super) struct OfflineDns {
     pub(super) zone: Arc<Zone>,
+    /// Chooses the kind of fault for the name in `faulty`.
     pub(super) guesses: Arc<Guesses>,
     /// A name, or the address of a client, about which the DNS has had no good answer.
     pub(super) faulty: Mutex<Option<String>>,
 }
 
 impl OfflineDns {
+    /// Guesses how lookups of a name fail. Returns `None` unless it is the `faulty` one.
     fn fault(&self, name: &str) -> Option<DnsFault> {
         self.faulty.locked().as_ref().filter(|faulty| faulty.eq_ignore_ascii_case(name))?;
         self.guesses

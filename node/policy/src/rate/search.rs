@@ -21,7 +21,7 @@ const ROUNDS: u8 = 5;
 /// A node that leaves a request unanswered for this long is silent, and nobody waits for it.
 pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The other nodes, each with the time since which it has owed an answer.
+/// The other nodes, each with the time since which it has owed an answer, if it owes one.
 #[derive(Debug, Default)]
 pub(super) struct Peers(BTreeMap<NodeId, Option<Instant>>);
 
@@ -56,6 +56,7 @@ impl Peers {
 /// A search for the tokens of one counter.
 #[derive(Debug)]
 pub(super) struct Search {
+    /// The number of rounds begun so far.
     rounds: u8,
     /// When the current round began.
     asked: Instant,
@@ -76,6 +77,7 @@ pub(super) struct Search {
 pub(super) enum Progress {
     /// The other nodes must be asked, and the event waits for them.
     Ask,
+    /// Answers of the current round are still outstanding.
     Wait,
     Ended(RateOutcome),
 }
@@ -109,6 +111,7 @@ impl Search {
             let is_over = !self.is_incomplete && self.recent > room;
             return Progress::Ended(if is_over { RateOutcome::Over } else { RateOutcome::Unknown });
         }
+
         self.rounds += 1;
         self.asked = now;
         self.recent = 0.0;
@@ -120,6 +123,7 @@ impl Search {
     }
 
     /// Notes that a node had nothing to lend when it answered a request from the time `asked`.
+    /// Late answers to earlier rounds are ignored.
     pub(super) fn found_nothing(
         &mut self,
         node: NodeId,
@@ -132,6 +136,7 @@ impl Search {
         }
     }
 
+    /// Stops waiting for unresponsive nodes. If there are any, the search becomes incomplete.
     fn skip_silent(&mut self, peers: &Peers, now: Instant) {
         self.is_incomplete |= self.strike_off(|node| !peers.is_responsive(node, now), now);
     }

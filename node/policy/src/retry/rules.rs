@@ -59,6 +59,7 @@ impl Line {
     }
 }
 
+/// Compiles the `retry` block, if there is one. Its last rule must match all mail.
 pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> RetryRules {
     let Some(node) = node else { return RetryRules::default() };
     let children = node.children().map_or(&[][..], KdlDocument::nodes);
@@ -71,6 +72,7 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
         }
         lines.extend(line(&setting, compiler));
     }
+
     let last = lines.last();
     let for_all = last.is_some_and(|line| {
         line.domains.is_none() && line.addresses.is_none() && line.errors.is_empty()
@@ -86,6 +88,7 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
     RetryRules { lines }
 }
 
+/// Compiles `rule "SCHEDULE"` with its optional conditions.
 fn line(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Line> {
     setting.only(&["domains", "addresses", "errors"], &mut compiler.errors);
     let entry = setting.value("a rule like \"F,2h,15m; F,5d,8h\"", &mut compiler.errors)?;

@@ -1,5 +1,9 @@
 //! Tags return paths: SRS lets forwarded mail pass SPF, and BATV protects our users from backscatter.
 //!
+//! The sender rewriting scheme ([`srs`]) wraps a foreign sender in an address of our own domain.
+//! Bounce address tag validation ([`batv`]) signs the sender addresses of our users, so that
+//! bounces of mail that they never sent can be recognised.
+//!
 //! The tags are signed with secrets that all nodes share, so a bounce may come to any of them.
 
 mod batv;
@@ -32,6 +36,7 @@ pub struct ReturnPaths(Arc<Shared>);
 struct Shared {
     /// The last one signs; all are accepted. Without any, nothing is tagged.
     secrets: RwLock<Vec<PathSecret>>,
+    /// See [`ReturnPaths::allow_escaping`].
     may_escape: AtomicBool,
     clock: Arc<dyn Clock>,
 }
@@ -166,6 +171,7 @@ impl ReturnPaths {
         restored.filter(|address| mailbox_fault(address).is_none())
     }
 
+    /// Returns the number of days since the Unix epoch.
     fn day(&self) -> u64 {
         self.0.clock.now().0 / DAY_MS
     }

@@ -53,9 +53,11 @@ pub(super) struct Address {
 #[derive(Debug)]
 pub(super) struct Ancestor {
     text: String,
+    /// See [`Address::key`].
     key: String,
     /// Routers that took the address.
     routers: Vec<usize>,
+    /// The length of the chain of ancestors, including this one.
     depth: usize,
     has_unchecked_route: bool,
     from: Option<Arc<Self>>,
@@ -281,6 +283,7 @@ impl<'a> View<'a> {
                 None => return None,
             }
         }
+
         if !affix.suffixes.is_empty() {
             match affix.suffixes.iter().find_map(|it| Some((it, it.start(self.local)?))) {
                 Some((suffix, start)) => {

@@ -2,6 +2,8 @@
 //!
 //! The router's conditions are tested first. If they hold, its action yields a [`RouterOutcome`].
 //! In this module, `taken` lists the indexes of the routers that have taken the address so far.
+//! A [`Misfit`] is client input that is not allowed where a template puts it. A reason may begin
+//! with a status code, which [`super::reason`] splits off.
 
 use std::{borrow::Cow, collections::HashSet, pin::pin, sync::Arc};
 
@@ -118,6 +120,7 @@ impl AddressResolver<'_> {
         failed.map_or(Ok(view), |(_, text)| Err(text))
     }
 
+    /// Evaluates one condition of a router for an address.
     pub(super) fn holds(&self, condition: &Precondition, view: &View<'_>) -> bool {
         let tables = &self.routes.definitions.tables;
         let world = self.routes.definitions.world(view);
@@ -299,7 +302,8 @@ impl AddressResolver<'_> {
         }
     }
 
-    /// Replaces an address by those of a redirection.
+    /// Replaces an address by those of a redirection, after qualifying and rewriting each. For a
+    /// `one-time` router during a delivery, returns them as an expansion for the caller to record.
     fn replace(
         &self,
         router: &Router,
@@ -334,10 +338,12 @@ impl AddressResolver<'_> {
                 Err(misfit) => return misfits(&misfit),
             };
             child.has_unchecked_route = new.adds_route;
+
             // Two spellings of a member are one entry of the table.
             if is_list && !members.insert(child.key()) {
                 continue;
             }
+            // `check-ancestor` breaks a loop by passing the current address on to other routers.
             if checks_ancestor && view.address.has_ancestor(&child) {
                 child = view.address.without_history(None);
             }
@@ -394,6 +400,8 @@ impl AddressResolver<'_> {
     pub(super) fn target(&self, router: &Router, new: Address, from: &Arc<Ancestor>) -> Address {
         let mut target = new.child_of(from, &self.routes.routing.routers);
         let Some(skipped) = router.targets_skip else { return target };
+
+        // `targets-skip` applies only to new addresses that meet this router's `domains` condition.
         let view = View { listing: None, ..self.unaltered(&target, None) };
         let is_own = router
             .conditions
@@ -474,8 +482,8 @@ impl AddressResolver<'_> {
         outcome
     }
 
-    /// Objects to a route that a stranger has put into an address through the sender. The next host
-    /// trusts us and may follow it, so together we would be an open relay.
+    /// Returns an error if a stranger has put a source route into an address through the sender.
+    /// The next host trusts us and may follow the route, so together we would be an open relay.
     fn strangers_route(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
         // A verification does not know yet who sends the message, and must not refuse our own clients.
         let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);

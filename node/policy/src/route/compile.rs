@@ -1,4 +1,8 @@
 //! Compiles the blocks `routers` and `transports` of `policy.kdl` into [`Routing`].
+//!
+//! Transports are compiled first, because routers refer to them by index. The options of each
+//! router are collected in [`RouterOptions`], from which its [`Action`] is built. References
+//! between routers are resolved last, when all names are known.
 
 mod affixes;
 pub(crate) mod changes;
@@ -75,6 +79,7 @@ const COMMON: [&str; 28] = [
     "self",
     "pass-on-timeout",
 ];
+/// The further options of `redirect` routers.
 const REDIRECT: [&str; 8] = [
     "to",
     "to-lines",
@@ -85,9 +90,12 @@ const REDIRECT: [&str; 8] = [
     "keep-domain",
     "targets-skip",
 ];
+/// The further options of `manualroute` routers.
 const MANUAL: [&str; 5] =
     ["route", "randomize", "host-find-failed", "ignore-hosts", "same-domain-copy"];
+/// The further options of `dnslookup` routers.
 const DNS: [&str; 4] = ["mx-domains", "widen", "ignore-hosts", "same-domain-copy"];
+/// The options of `smtp` and `lmtp` transports, besides those in [`client`] and [`changes`].
 const TRANSPORT: [&str; 5] = ["port", "strip-nul", "hosts", "randomize", "tls"];
 
 /// All words of the blocks `routers` and `transports`.
@@ -120,6 +128,8 @@ pub(crate) fn compile(
             routing.transports.push(transport);
         }
     }
+
+    // A `lists` router implies a built-in transport to the list program.
     if children(routers).iter().any(|node| node.name().value() == LISTS) {
         if let Some(taken) = names.insert(lists::TRANSPORT.to_owned(), routing.transports.len()) {
             let what = format!(
@@ -183,6 +193,7 @@ fn children(node: Option<&KdlNode>) -> &[KdlNode] {
     node.and_then(KdlNode::children).map_or(&[], KdlDocument::nodes)
 }
 
+/// Compiles one statement of the block `transports`. Returns `None` after reporting an error.
 fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
     // LMTP over TCP has no registered port. Mail systems commonly use 24 ("private mail system").
     let (protocol, port) = match node.name().value() {
@@ -332,6 +343,7 @@ fn router(
         })?,
     };
 
+    // Collect the options. `Accept` is a stand-in until the real action can be built from them.
     let name = compiler.name(node)?.to_owned();
     let place = place(node, &compiler.errors);
     let mut router = Router::new(name, place, Action::Accept { transport: None });
@@ -339,6 +351,7 @@ fn router(
     let mut statement = tabled::TabledRouter { kind, span, sets, settings: Vec::new() };
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
+        // `keep-suffix` is in `tabled::WORDS`, but `redirect` has an option of that name too.
         if own.contains(&setting.name)
             && tabled::WORDS.contains(&setting.name)
             && kind != "redirect"
@@ -360,6 +373,8 @@ fn router(
     if !prefixes.is_empty() || !suffixes.is_empty() {
         router.affix = Some(Affix { prefixes, suffixes, optional: options.affix_optional });
     }
+
+    // Report options that do not go together.
     if options.one_time && router.unseen {
         // The expansion would replace the address, but `unseen` must leave it unchanged.
         compiler.errors.at(span, "one-time and unseen are mutually exclusive");
@@ -415,6 +430,7 @@ fn action(
             transport: transport?,
         }),
         "fail" => Action::Fail { message: options.message.ok_or("message=")? },
+        // Only `accept` remains.
         _ => {
             let has_destination =
                 options.transport.is_some_and(|index| has_own_destination(&transports[index]));
@@ -527,6 +543,7 @@ fn choice<T: Copy, const N: usize>(
     found
 }
 
+/// Compiles the conditions in [`COMMON`] that [`common_option`] does not handle itself.
 fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Precondition> {
     if setting.name == "spam" {
         return Some(Precondition::Spam(setting.flag(&mut compiler.errors)));
@@ -534,6 +551,8 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
     if setting.name == "list-approved" {
         return Some(Precondition::ListApproved(setting.flag(&mut compiler.errors)));
     }
+
+    // The other conditions take a text, which may be negated.
     let source = setting.text("a text", &mut compiler.errors)?;
     let (negated, source) = negation(source);
     if setting.name == "personality" {
@@ -545,6 +564,7 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
         let names = names.map_err(|bad| compiler.errors.at(setting.span, bad.to_string())).ok()?;
         return Some(Precondition::Label { negated, names });
     }
+
     let text = compiler.template(setting.span, source, Scope::Router)?;
     if setting.name == "lookup" {
         compiler.warn(setting.span, source, text_syntax::constant_lookup(&text));
@@ -557,6 +577,7 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
     })
 }
 
+/// Compiles an option whose value is a template. Warns if one for addresses looks malformed.
 fn template<M: Meaning>(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Template<M>> {
     let source = setting.text("a text", &mut compiler.errors)?;
     let template = compiler.template(setting.span, source, Scope::Router)?;
@@ -602,6 +623,7 @@ fn specific_option(
         "same-domain-copy" => options.same_domain_copy = setting.flag(&mut compiler.errors),
         "mx-domains" => options.mx_domains = compiler.list_of(ListKind::Domains, setting),
         "ignore-hosts" => options.ignore_hosts = compiler.list_of(ListKind::Hosts, setting),
+        // Only `widen` remains.
         _ => {
             for entry in &setting.values {
                 if let Some(words) = text(entry, "domains", &mut compiler.errors) {

@@ -14,7 +14,8 @@ use crate::{
     dns::Dns,
 };
 
-/// Whether mail for an address would come to an address of an account.
+/// Whether mail for `address` would reach `account` at any step of its routing, so that forwarding
+/// the account's mail there would make a loop. Copies from `unseen` routers do not count.
 pub(crate) async fn leads_to(
     routes: Routes<'_>,
     dns: &dyn Dns,
@@ -35,6 +36,7 @@ impl AddressResolver<'_> {
     /// Returns the account of an address and its forwarding, if one applies to this message.
     pub(super) fn forwarding_of(&self, view: &View<'_>) -> Option<(Account, Forwarding)> {
         let routes = self.routes;
+        // Some of our own notices are meant for the user's mailbox, and are never forwarded.
         let is_for_mailbox = view.context.kind == Some(SenderKind::Notice)
             && view.context.personality == MAILBOX_NOTICE;
         let applies = self.forwards != Forwards::Never && !is_for_mailbox;
@@ -52,6 +54,7 @@ impl AddressResolver<'_> {
 
         // Ignore aliases of the user. This router is asked again about the address they lead to.
         let is_own = view.local.to_lowercase().starts_with(routes.mailbox(&address)?.local());
+        // The deputy is the person to whom the user has forwarded. If they leave, forwarding ends.
         let is_lost = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
         if !is_own || is_lost {
             return None;

@@ -17,6 +17,7 @@ use crate::{
 pub(crate) struct ManualRoute {
     /// The whole route, as shown in messages and used as a cache key.
     pub(super) text: String,
+    /// Where the hosts are looked up. The keywords `bydns` and `byname` in the route change this.
     pub(super) source: Source,
     pub(super) words: Vec<Word>,
     /// The host names that contain a value from the client.
@@ -33,6 +34,7 @@ pub(super) struct Word {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RouteTarget {
+    /// A host name or IP address, with its port if the route names one.
     Host(String, Option<u16>),
     /// The MX hosts of this domain.
     Domain(String),
@@ -67,6 +69,8 @@ impl ManualRoute {
         Self { text, source: Source::DnsFirst, words: Vec::new(), open_names: Vec::new() }
     }
 
+    /// Adds a host or applies a keyword. Client input never counts as a keyword, and hosts beyond
+    /// the limit are ignored.
     fn add(&mut self, word: Span<'_>) {
         match word.written() {
             _ if word.is_empty() => {}

@@ -1,5 +1,10 @@
 //! Routing leads a recipient to its final addresses and finds the hosts or the program for each. It
 //! is pure logic over [`Routes`] and [`Dns`].
+//!
+//! As in Exim, an address is offered to each *router* of the policy in turn. A router can decline
+//! it, fail or defer it, assign it to a *transport* for delivery, or redirect it to new addresses,
+//! which are routed in the same way. Each final address becomes a [`Target`]. A *verification* asks
+//! the routers during an SMTP session, only to learn whether an address is deliverable.
 
 pub(crate) mod account_id;
 mod address;
@@ -122,8 +127,9 @@ pub async fn verify(
 /// The reason for a verification.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Purpose {
-    /// The caller needs the hosts, whatever `verify-targets` says.
+    /// A callout follows, so the hosts are needed, whatever `verify-targets` says.
     pub(crate) calls_out: bool,
+    /// The address is a sender, so `widen` must not complete its domain.
     pub(crate) is_sender: bool,
 }
 

@@ -1,4 +1,8 @@
 //! Records the lookups of routers for route traces, and for finding accounts.
+//!
+//! [`Notes`] collects lines of text for a trace, and [`Lookups`] adds DNS queries to them. [`Keys`]
+//! collects the table entries that name an address. Routers hold only shared references to these
+//! recorders, which is why they contain mutexes.
 
 use std::{net::IpAddr, sync::Mutex};
 
@@ -27,7 +31,7 @@ impl Notes {
     }
 }
 
-/// An entry that names an address. The table is empty for an item of a list.
+/// An entry that names an address. `table` is the empty string for an item of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TableKey {
     table: String,
@@ -62,6 +66,7 @@ impl Keys {
         }
     }
 
+    /// Removes and returns the entries that were noted so far.
     pub(super) fn found(&self) -> Vec<TableKey> {
         std::mem::take(&mut *self.found.locked())
     }
@@ -127,6 +132,7 @@ impl Lookups<'_> {
         found
     }
 
+    /// Records the result of a query for the record type `kind`, if a trace was requested.
     fn note<T>(
         &self,
         kind: &str,

@@ -1,5 +1,9 @@
 //! Tries routers with made-up envelopes (probes), to find out whether a stranger can choose the
 //! domain, the host or the program to which mail goes.
+//!
+//! [`crate::language::probe`] generates the probes and defines the terms. For each probe, this
+//! module adds the router's affixes, tests its conditions and fills in its templates. It then looks
+//! for *open names* in the result: names that contain characters which the client has chosen.
 
 use std::borrow::Cow;
 
@@ -61,7 +65,8 @@ impl Probed for ProbedRouter<'_> {
 }
 
 impl ProbedRouter<'_> {
-    /// Whether the router can pass on a value at all. Most routers cannot, and need no probes.
+    /// Whether client input can reach an address, a host or a program through this router. For most
+    /// routers it cannot, so they need no probes.
     pub(crate) fn has_slots(&self) -> bool {
         let transports = &self.routes.routing.transports;
         let mut programs = transports.iter().filter_map(|it| it.command.as_ref());
@@ -76,7 +81,8 @@ impl ProbedRouter<'_> {
         has_slots && !self.router.verify_only
     }
 
-    /// Returns examples of the prefixes and suffixes that the router removes.
+    /// Returns every pair of an example prefix and an example suffix that the router removes,
+    /// including empty ones.
     pub(crate) fn affixes(&self) -> Vec<(Example, Example)> {
         let mut prefixes = vec![Example::default()];
         let mut suffixes = vec![Example::default()];
@@ -97,6 +103,7 @@ impl ProbedRouter<'_> {
                 }
             }));
         }
+
         let mut pairs = Vec::new();
         for prefix in &prefixes {
             pairs.extend(suffixes.iter().map(|suffix| (prefix.clone(), suffix.clone())));
@@ -115,6 +122,7 @@ impl ProbedRouter<'_> {
         let address = Address::new(probe.recipient.shown(), "")?;
         let whole = View::whole(self.routes.definitions, &context, &address, None);
         let view = View { keys: Some(keys), ..whole }.without(self.router.affix.as_ref())?;
+
         let no_dns = FixedDns::default();
         let resolver = AddressResolver::new(self.routes, &no_dns, &context);
         let mut conditions = self.router.conditions.iter().map(|(condition, _)| condition);
@@ -124,6 +132,8 @@ impl ProbedRouter<'_> {
         self.choice_of_action(&ProbeFacts { view, probe })
     }
 
+    /// Evaluates the router's action. A redirection can let the probe choose a domain; a delivery
+    /// can let it choose the program of a pipe, or else a host.
     fn choice_of_action(&self, facts: &ProbeFacts<'_>) -> Option<Choice> {
         let transports = &self.routes.routing.transports;
         let Probe { sender, recipient } = facts.probe;
@@ -148,6 +158,7 @@ impl ProbedRouter<'_> {
             Action::Accept { transport } => (Vec::new(), (*transport)?),
             _ => return None,
         };
+
         match &transports[transport].command {
             Some(command) => {
                 Choice::of(Chosen::Program, &command.program.value(facts)?.ok()?.open_name?)
@@ -188,6 +199,8 @@ impl Facts for ProbeFacts<'_> {
     }
 
     fn fill_slot(&self, placeholder: Placeholder, out: &mut Filled) {
+        // The view has split the local part into prefix, rest and suffix, but as plain text. Cut
+        // the same ranges from the probe, which knows the characters that are chosen.
         let recipient = self.probe.recipient.span();
         let start = self.view.prefix.len();
         let end = start + self.view.local.len();

@@ -54,7 +54,7 @@ pub(super) fn status_of(router: &Router, outcome: RouterOutcome) -> (RouterOutco
     }
 }
 
-/// Splits off the code of a reason. Returns `usual` if there is none.
+/// Splits off the code of a reason. Returns `default` if there is none.
 fn split_status(why: Cow<'static, str>, default: Status) -> (Cow<'static, str>, Status) {
     match Status::split(&why) {
         (Some(status), text) => (text.to_owned().into(), status),

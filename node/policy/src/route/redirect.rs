@@ -1,5 +1,9 @@
 //! Parses the data of redirect routers. It may contain only addresses, and nothing that runs a
 //! program or writes a file.
+//!
+//! The data has the syntax of an alias file: addresses separated by commas, `:fail: text` or
+//! `:blackhole:`. One parser, [`parts`], serves two uses: [`items`] splits plain text, and
+//! [`Redirection`] reads a filled template, in which client input never counts as syntax.
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
@@ -92,13 +96,14 @@ impl Meaning for Redirection {
     }
 }
 
-/// An [`Item`] that may contain values.
+/// An [`Item`] whose text still marks the parts that come from the client.
 enum Part<'a> {
     Address(Span<'a>),
     Fail(Span<'a>),
     Forbidden(Span<'a>),
 }
 
+/// Splits data at its commas. A special item, which begins with `:`, takes all the remaining text.
 fn parts(data: Span<'_>) -> Vec<Part<'_>> {
     let mut found = Vec::new();
     let mut start = 0;
@@ -116,6 +121,7 @@ fn parts(data: Span<'_>) -> Vec<Part<'_>> {
     found
 }
 
+/// Classifies an item as an address, which may be written as `Name <address>`, or as forbidden.
 fn address(item: Span<'_>) -> Part<'_> {
     let inner = bracketed(item).unwrap_or(item);
     let start = inner.written_start();
@@ -183,6 +189,7 @@ fn address_fault(text: &str) -> Option<String> {
         ));
     }
 
+    // Check the domain and the local part separately, each with a dummy for the other half.
     let (local, domain) = AddrSpec::new(text).parts_or("qualified");
     if local.is_empty() || domain.is_empty() {
         return Some(format!("{text:?} lacks a part; write local-part@domain"));

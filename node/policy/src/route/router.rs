@@ -1,4 +1,9 @@
 //! Routers and transports as `policy.kdl` defines them.
+//!
+//! A router applies its [`Action`] to an address that meets all its [`Precondition`]s. It can also
+//! leave the address to later routers, in two ways: by *declining*, which ends routing if `no_more`
+//! is set, or by *passing*, which continues at `pass_router`. Routers and transports are referred
+//! to by their indexes in [`Routing`].
 
 use std::time::Duration;
 
@@ -253,6 +258,7 @@ pub(crate) enum Action {
         /// New addresses in the user domains get the suffix that the router has removed.
         keeps_suffix: bool,
     },
+    /// Delivers to the hosts that `route` names.
     Manual {
         route: Template<ManualRoute>,
         transport: usize,
@@ -261,10 +267,14 @@ pub(crate) enum Action {
         not_found: NotFound,
         /// Hosts that must not receive mail.
         ignore_hosts: List,
+        /// The recipients of a message that have the same route share one search for hosts.
         same_domain_copy: bool,
     },
+    /// Delivers to the mail servers that the DNS gives for the domain.
     Dns(DnsLookup),
+    /// Replaces the address by its entry in Postfix-style alias tables.
     Aliases(Mapping),
+    /// Chooses the transport and the hosts as Postfix's transport(5) does.
     NextHop(Box<NextHop>),
     Discard,
     /// Follows the forwarding that a user has chosen.
@@ -316,6 +326,7 @@ pub(crate) struct DnsLookup {
     pub(crate) widen: Vec<String>,
     /// Hosts that must not receive mail.
     pub(crate) ignore_hosts: List,
+    /// The recipients of a message that have the same domain share one search for hosts.
     pub(crate) same_domain_copy: bool,
     pub(crate) transport: usize,
 }
@@ -325,10 +336,12 @@ pub(crate) struct DnsLookup {
 pub(crate) struct NextHop {
     /// The transport and the options for addresses that nothing else decides about.
     pub(crate) usual: DnsLookup,
+    /// The option `tables`, which maps recipients to `TRANSPORT:NEXTHOP`.
     pub(crate) routes: Option<Search>,
     pub(crate) relayhost: Option<String>,
     pub(crate) sender_relayhosts: Option<Search>,
     pub(crate) sender_transports: Option<Search>,
+    /// The option `tls-tables`, which maps next hops to TLS levels.
     pub(crate) tls_levels: Option<Search>,
     pub(crate) not_found: NotFound,
     /// Decline unless a table names a transport.
@@ -388,6 +401,7 @@ pub(crate) struct Command {
     pub(crate) return_fail_output: bool,
     /// Exit codes of temporary failures.
     pub(crate) temp_errors: Vec<i32>,
+    /// Text that the program gets before the message. `suffix` follows the message.
     pub(crate) prefix: String,
     pub(crate) suffix: String,
 }

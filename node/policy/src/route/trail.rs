@@ -1,4 +1,8 @@
 //! Follows an address through the redirections of the routers, without asking the DNS.
+//!
+//! The resulting [`Trail`] tells to which mailbox an address belongs. Unlike real routing, it
+//! ignores copies, stops where an address leads to several others, and records the table entries
+//! that name the final address.
 
 use ppsw_mail::AddrSpec;
 
@@ -21,7 +25,7 @@ pub(super) struct Hop {
 
 /// The place at which a trail ends.
 pub(super) enum End {
-    /// A router delivers it. These entries name it, with or without its suffix.
+    /// A router delivers the last address. These entries name it, with or without its suffix.
     Delivered(Vec<TableKey>),
     /// It is redirected to several addresses.
     Redirected(Vec<Address>),
@@ -103,13 +107,16 @@ impl Routes<'_> {
         keys.tables()
     }
 
-    /// Asks the routers as a verification does. Without `aliases`, redirections are skipped.
+    /// Asks the routers as a verification does, and returns the answer of the first that decides.
+    /// `aliases` records the lookups of redirecting routers. If it is `None`, they are skipped.
     fn first_answer(&self, address: &Address, aliases: Option<&Keys>) -> End {
         let context = MessageContext::default();
         let no_dns = FixedDns::default();
         let mut resolver = AddressResolver::new(*self, &no_dns, &context).verifying(true);
+        // No callout is made. The flag only makes routers ignore `verify-targets=#false`.
         resolver.calls_out = true;
         let mailboxes = Keys::default();
+
         for (index, router) in self.routing.routers.iter().enumerate() {
             let redirects = matches!(router.action, Action::Redirect { .. } | Action::Aliases(_));
             let keys = if redirects { aliases } else { Some(&mailboxes) };
@@ -118,8 +125,11 @@ impl Routes<'_> {
             if keys.is_none() || router.unseen || router.is_blind || is_check {
                 continue;
             }
+
             let whole = View { keys, ..View::whole(self.definitions, &context, address, None) };
             let Ok(view) = resolver.view(index, router, whole) else { continue };
+            // Only redirections are run in full. For the other routers, it is enough to know
+            // whether they would take the address. `None` means that the router declines.
             let outcome = match &router.action {
                 Action::Fail { .. } | Action::Discard => return End::Unknown,
                 Action::Forwarding => None,
@@ -140,6 +150,7 @@ impl Routes<'_> {
                 }
                 _ => return End::Delivered(mailboxes.found()),
             };
+
             match outcome {
                 Some(RouterOutcome::Take(RouterOutput::Children(to))) => {
                     return End::Redirected(to);
@@ -150,6 +161,7 @@ impl Routes<'_> {
                 _ => return End::Unknown,
             }
         }
+
         if self.routing.routers.is_empty() { End::Delivered(Vec::new()) } else { End::Unknown }
     }
 }

@@ -73,16 +73,22 @@ pub fn split(content: &str) -> (&str, &str) {
     let end = content.find(char::is_whitespace).unwrap_or(content.len());
     let (word, rest) = content.split_at(end);
     let rest = rest.trim_start();
+
+    // A network with the separator attached, as in `2001:db8::/32: value`.
     if let Some(key) =
         word.strip_suffix(':').filter(|key| net(key).is_some() && net(word).is_none())
     {
         return (key, rest);
     }
+
+    // Any key other than a network ends at its first colon.
     if net(word).is_none()
         && let Some(colon) = memchr(b':', word.as_bytes())
     {
         return (&word[..colon], content[colon + 1..].trim_start());
     }
+
+    // The whole word is the key, and a separator may follow after blanks.
     match rest.strip_prefix(':') {
         Some(value) if !begins_with_special(rest) => (word, value.trim_start()),
         _ => (word, rest),

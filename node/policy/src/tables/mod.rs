@@ -1,5 +1,8 @@
 //! Tables: maps, networks, patterns and lists, loaded from text files of administrators.
 //!
+//! A *map* has keys with values, where a key may also be a wildcard domain or a network. A
+//! *pattern table* has rules that are tried in order. A *list* has only lines.
+//!
 //! All tables of a version are in memory. A lookup compares names with those of loaded tables and
 //! never accesses a file, so a domain or local part with `/` or `..` from outside cannot select
 //! another file.
@@ -81,7 +84,8 @@ pub struct TableMatch<'a> {
     pub how: &'static str,
     /// The key or the pattern of the entry.
     pub key: &'a str,
-    /// With the captures of a pattern filled in, for people. Captures must not be parsed with the rest.
+    /// The value, with the captures of a pattern filled in. Captures may be client input, so code
+    /// that parses the value must use `captures` to keep them from acting as syntax.
     pub value: Cow<'a, str>,
     /// Line number, or 0 if it is unknown.
     pub line: u32,
@@ -321,6 +325,7 @@ impl Tables {
         if let Some(table) = self.tables.get(name) {
             return Some(table);
         }
+        // Skip the second lookup if the name is canonical. `./` is the trailing dot of a domain.
         if ascii::is_lowercase(name) && !name.contains("./") {
             return None;
         }

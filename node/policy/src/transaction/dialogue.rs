@@ -1,4 +1,9 @@
 //! The commands outside transactions, and the limits of a session.
+//!
+//! The SMTP server and the offline simulator share this logic. Each is a [`Driver`], which owns the
+//! [`Dialogue`] and runs the policy's rules. Functions that need the policy therefore take the
+//! driver in place of `self`. The two codes passed to `refusal` are the defaults for a permanent
+//! and a temporary refusal.
 
 use ppsw_mail::smtp::{
     command::{self, Command},
@@ -27,7 +32,7 @@ pub const SESSION_MESSAGES_MAX: u32 = 100_000;
 #[derive(Debug)]
 pub struct Dialogue {
     pub connection: Connection,
-    /// It does not change during a transaction.
+    /// The server's behaviour towards this client. It does not change during a transaction.
     pub personality: Personality,
     /// The client is one of our hosts (`smtp_reserve_hosts`).
     pub is_relay_host: bool,
@@ -40,6 +45,7 @@ pub struct Dialogue {
     pub(super) refused_recipients: u32,
     pub(super) messages: u32,
     errors: u32,
+    /// The number of commands since one last began or advanced a message.
     idle_commands: u32,
 }
 
@@ -92,6 +98,8 @@ impl Dialogue {
             return Ok(Command::Xforward);
         }
 
+        // Decide whether an address may lack its angle brackets, and whether one without a domain
+        // gets `qualify_domain`.
         let bare_addresses = this.personality.takes_bare_addresses(this.is_relay_host);
         let is_ours = this.is_relay_host || this.connection.authenticated.is_some();
         let qualifies = match verb {
@@ -101,6 +109,8 @@ impl Dialogue {
         };
         let policy = if qualifies { Some(driver.policy()) } else { None };
         let domain = policy.as_ref().map(|policy| policy.options().qualify_domain.as_str());
+
+        // If normal parsing fails, try the malformed forms that some clients are allowed to send.
         let error = match command::parse_qualifying(line, bare_addresses, domain) {
             Ok(command) => return Ok(command),
             Err(error) => error,
@@ -115,6 +125,8 @@ impl Dialogue {
         Self::look_up_ends(driver);
         let is_odd = driver.dialogue().has_odd_name;
         let name = if is_odd { command::defused_name(name) } else { name.to_owned() };
+
+        // The rules must see the new greeting. If they refuse it, the former one is restored.
         let connection = &mut driver.dialogue().connection;
         connection.forget_message();
         let former_name = connection.helo.replace(name);

@@ -20,7 +20,7 @@ const REASON_CHARS_MAX: usize = 500;
 #[derive(Debug, Default)]
 pub struct Disposition {
     pub quarantine: Option<Quarantine>,
-    /// Somebody has to decide about the message.
+    /// Whether some hold needs a person's decision, so that no filter can release the message.
     for_people: bool,
     pub discard: bool,
     /// Empty if the message has none.
@@ -32,6 +32,7 @@ impl MailTransaction {
     pub fn apply(&mut self, edit: Edit, disposition: &mut Disposition, qualify_domain: &str) {
         match edit {
             Edit::Hold { reason, score, recheck, is_spam } => {
+                // The message counts as held spam only if spam is the reason for all its holds.
                 let is_spam =
                     is_spam && disposition.quarantine.as_ref().is_none_or(|it| it.is_spam);
                 disposition.hold(reason, score, recheck).is_spam = is_spam;
@@ -126,7 +127,8 @@ impl Disposition {
         quarantine
     }
 
-    /// Checks an address that a rule or a filter wants. If it is invalid, people must decide.
+    /// Whether an address from a rule or a filter is valid. If it is not, this also holds the
+    /// message for a person to review.
     fn is_usable(&mut self, address: &str) -> bool {
         let fault = mailbox_fault(address);
         if let Some(fault) = &fault {
@@ -147,6 +149,7 @@ fn qualified(address: String, domain: &str) -> String {
 /// Applies `RET` and `ENVID`. The other parameters describe the client's transfer, which is over.
 fn change_sender_parameters(known: &mut MailParameters, words: &[String]) {
     for word in words {
+        // Wrap the parameter in a dummy command, so that the SMTP parser can read it.
         match command::parse(format!("MAIL FROM:<> {word}").as_bytes(), false) {
             Ok(Command::Mail { parameters, .. }) if parameters.envelope_id.is_some() => {
                 known.envelope_id = parameters.envelope_id;

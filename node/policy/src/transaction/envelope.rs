@@ -88,6 +88,7 @@ impl MailTransaction {
         Reply::new(503, reply::BAD_COMMAND, "Sender must come first")
     }
 
+    /// Checks the declared size, runs the rules for MAIL, and keeps their choices for the message.
     async fn check_sender(&mut self, driver: &mut impl Driver) -> Result<(), Reply> {
         let limit = driver.dialogue().personality.size_limit;
         if self.parameters.size.is_some_and(|size| size > limit) {
@@ -119,6 +120,8 @@ impl MailTransaction {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
         }
 
+        // A bare `<postmaster>`, and the postmaster at our own address literal, both stand for the
+        // postmaster of `qualify_domain`.
         let given = mailbox(path, self.parameters.smtputf8)?;
         let is_literal = given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
         let address = given
@@ -129,6 +132,7 @@ impl MailTransaction {
             return Err(self.postpone(driver, &address, text));
         }
 
+        // The facts name the recipient only while the rules run.
         self.facts.recipient = Some(address.clone());
         self.facts.recipient_was_bare = parameters.was_bare || is_literal;
         let decision = driver.check(Stage::Rcpt, &self.facts).await;
@@ -152,8 +156,8 @@ impl MailTransaction {
                 original: parameters.original.unwrap_or_default(),
                 ..Recipient::default()
             };
-            // The driver comes last, because milters cannot be told that a recipient does not
-            // count.
+            // The driver comes last, because a recipient cannot be withdrawn once the milters have
+            // accepted it.
             if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
                 self.refused = true;
                 driver.dialogue().refused_recipients += 1;
@@ -164,6 +168,7 @@ impl MailTransaction {
             self.groups.add(decision.recipient_settings);
             self.recipients.push(recipient);
         }
+
         self.facts.recipients_accepted += 1;
         self.facts.last_recipient = checked;
         Ok(Reply::new(250, reply::RECIPIENT_OK, "Recipient OK"))
@@ -185,7 +190,9 @@ impl MailTransaction {
             let text = "Mail to SRS addresses needs a transaction of its own";
             return Err(self.postpone(driver, address, text));
         }
-        // Mail programs show 452 as an error.
+
+        // Recipients may have different settings if each gets a reply of its own (PRDR). They may
+        // also differ in a submission, because mail programs show 452 to their user as an error.
         let submits = self.submission.is_some() || dialogue.connection.service != Service::Smtp;
         if !self.groups.has_room(settings, self.parameters.prdr || submits) {
             let text = "Recipient has different filter settings; send to it in another transaction";
@@ -201,7 +208,8 @@ impl MailTransaction {
         Refusal::Policy(reply)
     }
 
-    /// Whether mail to an SRS address must leave without its sender.
+    /// Whether the message names a sender although the client has not logged in. Such mail to an
+    /// SRS address must leave without its sender.
     pub fn has_unproven_sender(&self, dialogue: &Dialogue) -> bool {
         !self.facts.sender.is_empty() && dialogue.connection.authenticated.is_none()
     }

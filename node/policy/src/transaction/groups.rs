@@ -3,6 +3,9 @@
 //! Rules decide about a whole message with the settings of its recipients. Nobody's settings may
 //! apply to others, so the rules run once for each group. Recipients that a milter refuses after
 //! the end of the message become a group of their own, too.
+//!
+//! [`Settings`] have two parts: the values that the policy assigns (`by_name`), and the user's own
+//! *choices* about spam. A recipient's *number* is its index among those that are not discarded.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +13,14 @@ use ppsw_base::Recipient;
 
 use crate::Settings;
 
-/// Different settings from the policy in one message. Each may need a copy of the message.
+/// The most distinct settings that the policy may assign within one message. Each may need a copy
+/// of the message.
 const GROUPS_MAX: usize = 50;
 
-/// The recipients that were accepted.
+/// Assigns the accepted recipients to groups.
 #[derive(Debug, Default)]
 pub struct Groups {
+    /// The settings of each group. A group is identified by its index here.
     settings: Vec<Settings>,
     /// The group of each recipient in the order of their commands, or `None` for a discarded one.
     members: Vec<Option<usize>>,
@@ -70,6 +75,7 @@ impl Groups {
     }
 
     /// Moves the members of a group to a new one if their `fate` is not that of its first member.
+    /// `fate` maps the number of a recipient to the outcome for that recipient.
     pub fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) {
         let mut first = None;
         let mut moved = false;
@@ -80,6 +86,8 @@ impl Groups {
                 moved = true;
             }
         }
+
+        // The new group has the same settings as the old one.
         let settings = self.settings.get(group).filter(|_| moved).cloned();
         self.settings.extend(settings);
     }

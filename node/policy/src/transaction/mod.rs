@@ -62,8 +62,8 @@ pub trait Driver: Send {
         Ok(())
     }
 
-    /// Has the last word on a recipient, or on the sender if there is none. `refusal` is that of
-    /// the rules.
+    /// Makes the final decision about a recipient, or about the sender if `recipient` is `None`.
+    /// `refusal` is set if the rules have refused. Returns a refusal, or `None` to accept.
     fn review(
         &mut self,
         _mail: &MailTransaction,
@@ -104,7 +104,7 @@ pub struct MailTransaction {
     /// The accepted recipients that a rule has discarded at RCPT.
     pub discarded: Vec<Recipient>,
     pub groups: Groups,
-    /// Known when the content begins.
+    /// The kind of sender. It is `Stranger` until it is determined at the start of the content.
     pub kind: SenderKind,
     /// The addresses of the envelope that were rewritten when the content began.
     pub rewritten: Vec<Rewriting>,

@@ -1,4 +1,8 @@
 //! Expands `$name` and the conditional expressions of `main.cf`, as postconf(5) describes them.
+//!
+//! `${name?A}` yields A if the parameter is not empty, `${name:B}` yields B if it is empty, and
+//! `${name?{A}:{B}}` combines both. A comparison such as `{X} == {Y}` can take the place of the
+//! name. `$$` is a literal dollar sign. The results are expanded recursively.
 
 use std::cmp::Ordering;
 
@@ -24,6 +28,7 @@ pub(super) fn expand(text: &str, lookup: &dyn Fn(&str) -> String) -> Result<Stri
 
 struct Expander<'a> {
     lookup: &'a dyn Fn(&str) -> String,
+    /// The number of expressions so far, which [`STEPS_MAX`] limits.
     steps: usize,
 }
 
@@ -82,7 +87,7 @@ fn syntax_error(expression: &str) -> BadExpression {
     BadExpression::Syntax(format!("${expression}"))
 }
 
-/// Parses `?A`, `:B` or `?{A}:{B}`.
+/// Parses `?A`, `:B` or `?{A}:{B}`, and returns `(A, B)`. A missing branch is empty.
 fn branches(text: &str) -> Option<(&str, &str)> {
     if let Some(rest) = text.strip_prefix(':') {
         return Some(("", braced(rest).map_or(rest, |(inner, _)| inner)));

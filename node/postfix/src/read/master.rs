@@ -58,12 +58,14 @@ pub(crate) fn services(file: &str, text: &str, report: &Report) -> Vec<Service> 
     for line in logical_lines(text).iter().filter(|line| !line.is_comment()) {
         let origin = Origin::new(file, line.number);
         let fields = split_outside_braces(&line.text, char::is_whitespace);
+        // The skipped columns are private, unpriv, chroot, wakeup and maxproc.
         let [name, kind, _, _, _, _, _, program, rest @ ..] = &fields[..] else {
             let what = format!("expected a service with eight fields, found {:?}", line.text);
             report.attention(&origin, &what, "Correct the line, and import again.");
             continue;
         };
 
+        // The options end at the first word without a hyphen. Only `-o name=value` is kept.
         let mut overrides = Settings::default();
         let mut arguments = Vec::new();
         let mut rest = rest.iter().copied();

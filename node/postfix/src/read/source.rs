@@ -1,4 +1,8 @@
 //! Finds the files that a configuration names.
+//!
+//! The import often runs on a copy of the configuration, in which absolute paths no longer hold.
+//! A file such as `/etc/mail/aliases` is then looked for below the root of the copy, if it has one,
+//! and then as `etc/mail/aliases`, `mail/aliases` and `aliases` in the configuration directory.
 
 use std::{cell::RefCell, collections::BTreeMap, io};
 
@@ -35,7 +39,7 @@ pub struct Unreadable {
 pub(crate) struct Tree<'a> {
     directory: &'a dyn Directory,
     report: &'a Report,
-    /// The original path of each file that has been read.
+    /// Maps the name under which a file was found to the path that the configuration gives it.
     originals: RefCell<BTreeMap<String, String>>,
 }
 

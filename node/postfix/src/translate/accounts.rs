@@ -1,4 +1,8 @@
 //! Deals with the Unix accounts of the machine, which the configuration of Postfix does not list.
+//!
+//! Postfix can accept mail for these accounts and write it to their mailboxes, but ppswitch has no
+//! local mailboxes. The import infers account names from the targets of aliases, lists them in
+//! `tables/accounts` for the postmaster to complete, and reports the mail that is affected.
 
 use std::collections::BTreeSet;
 
@@ -48,6 +52,7 @@ impl Site<'_> {
             self.report.attention(&origin, what, advice);
         }
 
+        // The table is needed only if some account may receive mail.
         let is_needed = if names.is_empty() {
             is_unknown && self.lists_accounts()
         } else {
@@ -66,8 +71,10 @@ impl Site<'_> {
     fn accounts_behind_aliases(&self, mailboxes: Mailboxes) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         if mailboxes.exist && mailboxes.have_fallback {
+            // A target may then be a user of the fallback instead of an account.
             return names;
         }
+
         let delimiters = self.main.text("recipient_delimiter");
         for ((target, role), origin) in &self.local_targets {
             let name = target.split(|c| delimiters.contains(c)).next().unwrap_or(target);
@@ -98,7 +105,8 @@ impl Site<'_> {
             || self.alias_keys.contains(&(target.to_owned(), Role::LocalAliases))
     }
 
-    /// Every new installation has aliases that lead to root, whether or not anybody reads that mailbox.
+    /// Reports an alias that leads to root. This is only a note, because every new installation has
+    /// such aliases, whether or not anybody reads that mailbox.
     fn report_root(&self, origin: &Origin) {
         let what =
             "an alias leads to root, which has no alias and, by --no-local-mailboxes, no mailbox";

@@ -1,4 +1,7 @@
 //! Translates header checks and body checks.
+//!
+//! The pattern tables of an SMTP server's cleanup service become the options of one `check` rule.
+//! Here, a list of translated tables is a string of their names, separated by spaces.
 
 use ppsw_mail::message::EXCERPT_BODY_BYTES;
 
@@ -31,6 +34,7 @@ impl<'a> Site<'a> {
             cited.push("header_checks");
         }
 
+        // These default to `header_checks`, so they need an option only if they differ from it.
         for name in ["mime_header_checks", "nested_header_checks"] {
             let tables = self.translate_tables(cleanup, name, Role::HeaderChecks);
             self.labels.add_search(&tables);
@@ -88,6 +92,9 @@ impl<'a> Site<'a> {
     /// Translates tables that also see our own `Received` field, and returns their names.
     pub(super) fn header_tables(&mut self, parameters: Parameters<'_>, name: &str) -> String {
         let tables = self.translate_tables(parameters, name, Role::HeaderChecks);
+
+        // Look for patterns that rely on Postfix's wording: "(Postfix" or "Authenticated sender".
+        // The latter usually serves to remove the user's name, for which we have an option.
         let program = format!("({}", self.main.text("mail_name").to_lowercase());
         let mut rules = self.lowered_rules(&tables);
         rules.retain(|rule| rule.contains("received:"));

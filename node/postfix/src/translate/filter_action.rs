@@ -1,4 +1,11 @@
 //! Translates the action `FILTER` into a label, and a router for each `transport:nexthop`.
+//!
+//! In Postfix, this action of a table sends the whole message to the given target. Here, the table
+//! labels the message, and a router matches the label. There are three kinds of target:
+//!
+//! - One that only puts the mail back into the queue usually needs no router.
+//! - A content filter, which hands the mail back, gets a *returning* router.
+//! - Any other target is assumed to keep the mail, and gets a *final* router.
 
 use super::{
     content_filter::skips_aliases,
@@ -54,7 +61,7 @@ impl Site<'_> {
     fn final_router(&mut self, filter: &Filter) -> String {
         let Filter { label, origin, .. } = filter;
         let name = format!("label_{label}");
-        // Otherwise the router would vouch for recipients that no table lists.
+        // Without `no-verify`, the router would vouch for recipients that no table lists.
         let conditions = property("label", label) + " no-verify=#true";
         let target = self.final_target(filter);
         self.review_final_target(filter);
@@ -70,6 +77,7 @@ impl Site<'_> {
         }
     }
 
+    /// Translates the target of a final router. Mail for a program or for local delivery waits.
     fn final_target(&mut self, filter: &Filter) -> Target {
         let transport = filter.target.split(':').next().unwrap_or_default();
         let program = self.agent(transport).map_or("", |agent| agent.program.as_str());
@@ -86,7 +94,7 @@ impl Site<'_> {
         self.target_of(&self.with_default_hop(&filter.target), &filter.origin)
     }
 
-    /// Reports the mail for which Postfix treats such a target in another way.
+    /// Reports the cases in which a final router behaves differently from `FILTER` in Postfix.
     fn review_final_target(&self, filter: &Filter) {
         let mut entries = self.labels.reachable(None);
         if let Some(entry) = entries.find(|entry| argument_of(entry, "redirect").is_some()) {
@@ -107,8 +115,8 @@ impl Site<'_> {
         }
     }
 
-    /// Completes a `transport:nexthop` without a next hop. If it stays empty, it is the domain of
-    /// the recipient, and not `relayhost`.
+    /// Adds `default_filter_nexthop` to a target that has no next hop. If that parameter is empty
+    /// too, the mail goes to the domain of the recipient, and not to `relayhost`.
     pub(super) fn with_default_hop(&self, target: &str) -> String {
         match target.split_once(':').unwrap_or((target, "")) {
             (transport, "") => format!("{transport}:{}", self.main.text("default_filter_nexthop")),

@@ -147,6 +147,7 @@ impl Site<'_> {
             return Some(statement);
         }
 
+        // Postfix appends the realm to user names, so tables that are keyed by them need editing.
         if parameters.is_set("smtpd_sender_login_maps") || checks_sasl_access(parameters) {
             let what = format!("the names of users no longer end with @{realm}");
             let origin = parameters.origin("smtpd_sasl_local_domain");

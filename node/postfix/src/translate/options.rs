@@ -117,13 +117,16 @@ impl Site<'_> {
         }
     }
 
+    /// Translates the backoff times and the queue lifetime into a retry rule, and adds the options
+    /// for failed bounces and delay warnings.
     fn translate_lifetimes(&mut self) {
         let main = self.main;
         let shortest = main.seconds("minimal_backoff_time").clamp(1, INTERVAL_MAX);
         let longest = main.seconds("maximal_backoff_time").clamp(shortest, INTERVAL_MAX);
         let lifetime = main.seconds("maximal_queue_lifetime").max(shortest);
 
-        // The intervals first double (`G`), and are then fixed (`F`).
+        // The intervals first double (`G,until,first interval,factor`), and are then fixed
+        // (`F,until,interval`).
         let mut steps = Vec::new();
         if shortest < longest && longest < lifetime {
             steps.push(format!("G,{},{},2", duration(longest), duration(shortest)));

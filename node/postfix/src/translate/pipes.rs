@@ -1,4 +1,8 @@
 //! Translates the delivery agents that run a program.
+//!
+//! The arguments of a pipe(8) service are *attributes*, such as `user=` and `flags=`, followed by
+//! `argv=` and the command. Macros in the command, such as `${sender}`, become the placeholders of
+//! a `pipe` transport.
 
 use super::{
     output::{Kind, literal, property, replace_macro},
@@ -71,6 +75,7 @@ impl Site<'_> {
             return Target::unfinished();
         }
 
+        // The command can be translated. Report how it will behave differently.
         let program = command.split(' ').next().unwrap_or_default();
         if is_exact {
             let what = format!("the transport {} runs {program}", service.name);

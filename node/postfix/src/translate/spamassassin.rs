@@ -1,4 +1,8 @@
 //! Translates a `content_filter` that pipes mail through `spamc` into a call of spamd.
+//!
+//! In Postfix, such mail passes the queue twice: SpamAssassin *marks* it with header fields, and
+//! `sendmail` submits it again. ppswitch asks spamd during the SMTP session, and adds fewer fields.
+//! So the header checks and milters that rely on the marks or on the second pass are reported.
 
 use super::{
     content::FILTER_TIMEOUT_MAX,
@@ -16,11 +20,12 @@ const SPAMD_PORT: u16 = 783;
 /// SpamAssassin flags mail from 5 points on by default, and spamd reports tenths of a point.
 const FLAG_RULE: &str = r#"warn score-over=4.99 add-header="X-Spam-Flag: YES""#;
 
-/// The fields by which mailboxes sort spam. SpamAssassin keeps a sender from forging them.
+/// Removes incoming copies of the fields by which mailboxes sort spam, as SpamAssassin does, so
+/// that a sender cannot forge them.
 const FORGERY_RULE: &str = r#"warn { remove-header "X-Spam-Flag"; remove-header "X-Spam-Status"; remove-header "X-Spam-Level"; }"#;
 
 impl<'a> Site<'a> {
-    /// Returns the service that the `content_filter` of another one names, if it runs `spamc`.
+    /// Returns the service that `content_filter` names and its call of `spamc`, if it has one.
     pub(super) fn spamc_of(&self, parameters: Parameters<'_>) -> Option<(&'a Service, Spamc<'a>)> {
         let filter = parameters.text("content_filter");
         let service = self.agent(filter.split(':').next()?)?;
@@ -34,6 +39,7 @@ impl<'a> Site<'a> {
         self.main.mark_translated(&format!("{}_destination_recipient_limit", service.name));
         self.review_spamc(&spamc, origin);
         self.review_second_pass(server);
+
         let address = address(&spamc);
         self.report.need(&format!(
             "SpamAssassin's spamd at {address}, with its rules and its Bayes database. It is told no user name, so start it with --username."
@@ -48,6 +54,7 @@ impl<'a> Site<'a> {
             + &property("timeout", &timeout.unwrap_or_default())
             + &property("unavailable", if spamc.needs_answer { "defer" } else { "" });
         let name = self.out.define(Kind::Spamd, "spamassassin", &origin.to_string(), &options);
+
         let call = format!("require{}", property("passes", &name));
         vec![
             FORGERY_RULE.to_owned(),
@@ -56,6 +63,7 @@ impl<'a> Site<'a> {
         ]
     }
 
+    /// Reports how asking spamd directly differs from this call of `spamc`.
     fn review_spamc(&self, spamc: &Spamc<'_>, origin: &Origin) {
         let what = "spamd now checks mail before it is accepted, and spam gets only the fields X-Spam and X-Spam-Flag";
         let advice = "If your required_score is not 5, change score-over in the policy. Options in spamc.conf were not read.";
@@ -106,6 +114,8 @@ impl<'a> Site<'a> {
                 self.report_lost_marks(cleanup, name);
             }
         }
+
+        // Find the milters that saw the mail only in the second pass.
         let name = "non_smtpd_milters";
         let earlier = server.words("smtpd_milters");
         let mut later = cleanup.words(name);

@@ -47,15 +47,19 @@ const HARMLESS: [&str; 9] = [
 
 /// What an SPF service does.
 struct SpfCheck {
-    /// The results that it refuses.
+    /// The SPF results that it refuses, separated by spaces.
     refused: &'static str,
+    /// Whether it refuses mail with the result `permerror`.
     refuses_errors: bool,
+    /// Whether it defers mail with the result `temperror`.
     defers_errors: bool,
     /// Whether it refuses bounces, for which SPF tests the HELO name.
     checks_bounces: bool,
+    /// Whether it only records the result in the header, and refuses nothing.
     only_tests: bool,
     /// The networks that it does not check.
     skipped: Vec<String>,
+    /// The networks in its `Whitelist`, which are translated like the skipped ones.
     allowed: Vec<String>,
 }
 
@@ -85,6 +89,7 @@ impl SpfCheck {
             ("HELO_reject", "False" | "No_Check") => self.checks_bounces = false,
             ("PermError_reject", "True" | "False") => self.refuses_errors = value == "True",
             ("TempError_Defer", "True" | "False") => self.defers_errors = value == "True",
+            // Despite the name, it is 0 that turns on the test mode of policyd-spf.
             ("TestOnly", "0" | "1") => self.only_tests = value == "0",
             // This is the former name of TestOnly. Its usual value says nothing.
             ("defaultSeedOnly", "1") | ("Void_Limit", "2") | ("No_Mail" | "Mock", "False") => {}
@@ -96,13 +101,16 @@ impl SpfCheck {
         Some(())
     }
 
-    /// Returns the rules for the stage `data`.
+    /// Returns the rules for the stage `data`, which apply if `variable` is set. There is always a
+    /// first one, which records the result in the header.
     fn rules(&self, variable: &str) -> Vec<String> {
         let mut conditions = property("var", variable);
         let mut rules = vec![format!("warn{conditions} control=\"authentication-results\"")];
         if self.only_tests {
             return rules;
         }
+
+        // `senders=""` matches only bounces, and `senders="*@*"` all other mail.
         if self.refused.is_empty() {
             if self.checks_bounces {
                 conditions += r#" senders="" spf="fail""#;
@@ -192,6 +200,7 @@ impl<'a> Site<'a> {
         rule
     }
 
+    /// Works out what a service does from its settings, and reports those without an equivalent.
     fn spf_check(&self, service: &Service) -> SpfCheck {
         let mut check = SpfCheck::default();
         let (name, arguments) = program(service).unwrap_or_default();
@@ -218,6 +227,7 @@ impl<'a> Site<'a> {
         check
     }
 
+    /// Reads the settings file that the first argument names, or else the one at a usual place.
     fn spf_settings(&self, service: &Service, arguments: &[String]) -> Option<File> {
         let path = match arguments.first() {
             Some(path) => Some(path.as_str()),

@@ -3,7 +3,9 @@
 use super::{output::quoted, site::Site};
 use crate::read::{source, table::type_and_name, text::assignment};
 
+/// The parameter through which postsrsd rewrites senders to SRS addresses.
 const FORWARD: &str = "sender_canonical_maps";
+/// The parameter through which it decodes those addresses when bounces come back.
 const REVERSE: &str = "recipient_canonical_maps";
 
 /// The configuration file of a version of postsrsd, and the names of its settings.
@@ -65,6 +67,7 @@ impl Site<'_> {
         is_postsrsd(parameter, spec) && self.srs_parameter().is_some()
     }
 
+    /// Returns the first parameter that refers to postsrsd, if any does.
     fn srs_parameter(&self) -> Option<&'static str> {
         [FORWARD, REVERSE]
             .into_iter()
@@ -107,6 +110,7 @@ impl Site<'_> {
         })?;
 
         let mut domains = setting(&file.text, format.srs_domain);
+        // For version 1, the SRS domain defaults to `mydomain`.
         if domains.is_empty() && format.srs_domain == "SRS_DOMAIN" {
             domains.push(self.main.text("mydomain"));
         }

@@ -2,6 +2,8 @@
 //!
 //! The state of each renewal is replicated, so a new leader continues the same order. That state is
 //! called *sealed* while its keys are encrypted, and *opened* once they are decrypted.
+//!
+//! An issued certificate is stored as `next`. The module `rollover` later makes it `active`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -166,6 +168,7 @@ async fn order(
     sealed: &pb::AcmeRenewal,
     old: Option<&pb::IssuedCertificate>,
 ) -> Result<(), RenewalError> {
+    // Decrypt the keys, and check that the settings are still those of `sealed`.
     let store = plane.certificates();
     let opened = store.open().await?.into_iter().find(|certificate| certificate.name == name);
     let pb::ServerCertificate { acme: opened, active, next, .. } =
@@ -177,6 +180,8 @@ async fn order(
         opened.key = same.ok_or(RenewalError::Changed)?.key.clone();
     }
 
+    // Open or resume the order. It names the certificate that it replaces only if the CA has
+    // suggested a time for that certificate's renewal (RFC 9773).
     let settings = opened.settings.as_ref().ok_or(RenewalError::Changed)?;
     let renewed = old.or(next.as_ref()).or(active.as_ref());
     let replaces = renewed.filter(|renewed| sealed.issued && renewed.suggested_renewal_ms != 0);
@@ -195,6 +200,7 @@ async fn order(
         stored.await?;
     }
 
+    // Get the chain and check it against the decrypted key, but store it with the encrypted one.
     let chain = attempt.complete(order).await?;
     let now = SystemClock.now();
     let mut issued = read(&settings.names, chain.as_bytes(), &opened.key, now.0)?;

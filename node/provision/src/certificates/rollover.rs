@@ -32,7 +32,7 @@ type Chain = [CertificateDer<'static>];
 enum Readiness {
     /// When caches have forgotten earlier records, which takes this long.
     After(Duration),
-    /// Not before the described thing exists.
+    /// Not until a record or a DNS answer appears, which the text describes for operators.
     Needs(String),
 }
 
@@ -67,6 +67,7 @@ async fn check(
     let chain = Vec::from_iter(next.chain.iter().map(|der| CertificateDer::from(der.to_vec())));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(now.0.max(next.valid_from_ms)));
 
+    // All names must be ready, so keep the first unmet need and the longest delay.
     let mut needed = None;
     let mut delay = Duration::ZERO;
     for (host, answer) in next.names.iter().zip(answers) {
@@ -80,6 +81,8 @@ async fn check(
         }
     }
 
+    // The wait for caches begins when all records are first seen to fit. Until then, its end is
+    // stored as 0. Later checks keep that end, unless there is no longer a reason to wait.
     let use_from_ms = match certificate.use_from_ms {
         _ if needed.is_some() => 0,
         0 => now.plus(delay).0,

@@ -12,6 +12,7 @@ use ppsw_shared::leader::OnLeader;
 
 use super::acme::{RenewalInfo, renewal_info};
 
+/// The interval between two checks for requests that are due.
 const TURN: Duration = Duration::from_secs(1);
 
 /// The pause between two requests, unless the CA names one (RFC 9773 §4.3).
@@ -102,6 +103,7 @@ fn plan(info: RenewalInfo, stored_ms: u64, now: UnixMs) -> (u64, Duration) {
         // A CA that calls every certificate due must not make us order one after another.
         pause = pause.max(PAUSE);
     }
+    // A stored time of 0 would mean that the CA has suggested none.
     (renewal_ms.max(1), pause)
 }
 

@@ -18,7 +18,7 @@ const INTERNET: [IpAddr; 2] = [
 /// The part of `ppswd.toml` that decides the addresses. It is empty for a witness.
 #[derive(Debug, Default)]
 pub struct Addresses {
-    /// `None` for a node that sends nothing.
+    /// The node's name, which is its default HELO name. `None` for a node that sends nothing.
     name: Option<String>,
     sources: Sources,
     listeners: Vec<IpAddr>,
@@ -51,7 +51,7 @@ impl Addresses {
         configured.chain(self.routed()).collect()
     }
 
-    /// Returns the addresses that the operating system chooses.
+    /// Returns the source addresses that the operating system chooses for outgoing connections.
     fn routed(&self) -> Vec<IpAddr> {
         let mut routed: Vec<IpAddr> = INTERNET.into_iter().filter_map(source_towards).collect();
         // A router may announce a default route without giving the machine a public IPv6 address.

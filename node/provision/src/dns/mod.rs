@@ -107,6 +107,7 @@ impl DnsChecker {
             domains.iter().map(|domain| self.check_domain(&site, domain).boxed()).collect();
         let mut findings = stream::iter(checks).buffered(DOMAINS_AT_ONCE).concat().await;
 
+        // Reverse DNS and block lists are checked for each source address, not for each domain.
         let dns = &*self.dns;
         let mut source_checks = Vec::new();
         for source in site.sources.iter().chain(&site.private) {

@@ -37,6 +37,10 @@ pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     Ok(findings)
 }
 
+/// Returns the first problem with a domain's SPF record, or no findings if there is none.
+///
+/// The record is evaluated as a receiver would do it: first for [`NOBODY`], which must not pass,
+/// and then for each of our source addresses, which must.
 async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let texts = or_empty(dns.texts(domain).await)?;
     let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
@@ -52,7 +56,7 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         ]);
     };
 
-    // A repair keeps the other senders of the domain.
+    // A suggested record keeps the published terms, so that the domain's other senders still pass.
     let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
     let all_sources = Vec::from_iter(&site.sources);
     if records.len() > 1 {
@@ -144,6 +148,8 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         ))]);
     };
 
+    // A key's `signing_ms` is 0 until it signs, and `retired_ms` is 0 until it is retired. A bad
+    // record is only a warning if the key is retired, or waits while another has begun to sign.
     let any_signs = keys.iter().any(|key| key.signing_ms != 0);
     let mut findings = Vec::new();
     for key in &keys {
@@ -156,6 +162,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         )));
     }
 
+    // If the keys belong to a parent domain, DMARC must count them as aligned with this one.
     let lookup = Records(dns);
     if signer != domain
         && let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)?
@@ -174,6 +181,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     Ok(findings)
 }
 
+/// Checks the TXT record that publishes one DKIM key.
 async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
     let name = format!("{}._domainkey.{}", key.selector, key.domain);
     let texts = or_empty(dns.texts(&name).await)?;
@@ -186,6 +194,7 @@ async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsErro
         };
         return Ok(Finding::error(format!("{name} {problem}.")).fix(zone::dkim(key)));
     };
+
     let finding = if let Err(why) = check_record(record, &key.algorithm) {
         Finding::error(format!("Receivers cannot use {name}: {why}."))
     } else if texts.len() > 1 {
@@ -237,6 +246,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         ))
     }));
 
+    // Check the addresses for aggregate reports (`rua`). The record may be that of a parent domain.
     let owner = &published.domain;
     for uri in &published.report_to {
         let Some(receiver) = mailto_domain(uri) else {

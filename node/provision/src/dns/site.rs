@@ -120,6 +120,7 @@ impl Site {
                 } else if addresses.contains(public) && is_private(*local) {
                     addresses.insert(*local);
                 }
+                // A local address that looks public but is translated does not lead to the node.
                 if local != public && !is_private(*local) {
                     addresses.remove(local);
                 }
@@ -127,6 +128,7 @@ impl Site {
         }
     }
 
+    /// Adds a source to `private`, `sharing` or `sources`, unless it is known already.
     fn add_source(&mut self, source: Source) {
         let mut all = self.sources.iter().chain(&self.sharing).chain(&self.private);
         if all.any(|known| known.address == source.address && known.helo_name == source.helo_name) {
@@ -167,6 +169,7 @@ impl Site {
     /// `name` and asks for `host` by SNI.
     pub(super) fn shown(&self, host: &str, name: &str) -> Vec<&NodeCertificate> {
         let mut by_node = BTreeMap::new();
+        // A node's certificate for `host` comes last, so that it replaces the one for `name`.
         for wanted in [name, host] {
             let named = self.certificates.iter().filter(|shown| shown.name == wanted);
             by_node.extend(named.map(|shown| (shown.node, shown)));

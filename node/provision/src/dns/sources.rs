@@ -95,6 +95,8 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
         Finding::warning(text).fix(zone::ptr(source))
     };
 
+    // Other sources may greet with different names from this address. The PTR record cannot match
+    // them all, so their names only have to resolve to the address.
     let mut findings = vec![finding];
     for other in site.sharing.iter().filter(|other| other.address == *address) {
         let Source { node, helo_name, .. } = other;
@@ -158,7 +160,7 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
     Ok(findings)
 }
 
-/// The name of a list can begin with the key of an account, which managers must not see.
+/// Removes a subscriber's key from the name of a list, because domain managers must not see it.
 fn without_account_key(list: &str) -> &str {
     match list.split_once('.') {
         Some((key, rest)) if key.len() >= ACCOUNT_KEY_BYTES_MIN => rest,
@@ -176,6 +178,8 @@ enum Listing {
     Unknown,
 }
 
+/// Looks up an address in one DNSBL.
+///
 /// A list that has closed, or that refuses this resolver, may deny every name. So an absence counts
 /// only if the test entry is present.
 async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
@@ -198,7 +202,8 @@ async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
     Listing::Unknown
 }
 
-/// Lists use 127.255.255.0/24 to refuse a query.
+/// Whether an answer means "listed": it is in 127.0.0.0/8, but not in 127.255.255.0/24, which
+/// lists use to refuse a query.
 fn is_listing(answer: &IpAddr) -> bool {
     matches!(answer, IpAddr::V4(v4) if v4.is_loopback() && v4.octets()[..3] != [127, 255, 255])
 }

@@ -60,7 +60,7 @@ impl Domains {
         round::Rounds::default().run(self).await;
     }
 
-    /// Lists the managed domains, or only the named one.
+    /// Lists the managed domain named `only`, or all of them if `only` is empty.
     #[must_use]
     pub fn list(&self, only: &str) -> Vec<pb::DomainInfo> {
         let configuration = self.live.current();
@@ -145,8 +145,8 @@ impl Domains {
         audit::audit(&configuration, &*self.dns, name).await
     }
 
-    /// Fetches a domain, and records the result. Errors are internal, so the managers do not hear
-    /// of them.
+    /// Fetches a domain, and records the result. A problem with the web server or its file is such
+    /// a result. An `Err` is a fault on our side, about which the managers are not notified.
     async fn fetch_and_record(
         &self,
         domain: &pb::HttpsDomain,
@@ -206,6 +206,7 @@ impl Domains {
         let copy = self.live.find(name).await?;
         let before = copy.map(|copy| copy.hash);
 
+        // A forced fetch is unconditional, so that the file is always reviewed again.
         let known = if may_shrink { None } else { cache_validators(domain, before) };
         let (content, validators) = match self.fetcher.fetch(&source, known.as_ref()).await {
             Ok(Fetched::NotModified) => return Ok(FetchResult::NotModified(true)),

@@ -108,6 +108,8 @@ impl Registry for Plane {
     }
 }
 
+/// Whether a fetch after `began_ms` is recorded for the same version (`setting`) of the domain's
+/// settings.
 fn has_later_fetch(state: &State, domain: &str, setting: u64, began_ms: u64) -> bool {
     let stored = state.https_domains.get(domain);
     stored.is_some_and(|stored| stored.setting == setting && stored.fetched_ms > began_ms)
@@ -158,7 +160,8 @@ impl LiveCopies for Active {
             author: String::new(),
             reason: format!("fetched from the web server of {domain}"),
             source: pb::Source::Https,
-            // Our own checks are as strict, and an operator may have overruled them.
+            // Skip the usual limit on removals. The review of the file is just as strict, and an
+            // operator may have overruled it.
             force: true,
         };
         self.plane.change(new).await?;

@@ -53,9 +53,9 @@ pub(crate) struct Rounds {
     paused: BTreeMap<Work, Pause>,
 }
 
-/// Keeps work from being tried again for some time, unless the domain has a new setting. A change
-/// of the setting makes running work fail, because results for the old setting are not recorded.
-/// Work for the new one need not wait.
+/// Delays the retry of failed work, as long as the domain's settings still have the version
+/// `setting`. A change of the settings itself makes running work fail, because results for the old
+/// version are not recorded, so work for the new version need not wait.
 struct Pause {
     setting: u64,
     until: UnixMs,
@@ -77,8 +77,8 @@ impl Rounds {
         while let Some(ended) = self.tasks.try_join_next() {
             match ended {
                 Ok(finished) => self.finish(finished, domains.now()),
-                // The task panicked, and its thread has reported that. Its name is lost, so let all
-                // work start again.
+                // The task panicked, and its thread has reported that. The error does not say
+                // which work it was, so let all work start again.
                 Err(_) => self.running.clear(),
             }
         }
@@ -184,6 +184,7 @@ async fn notify(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result
 /// Updates the metrics about all domains.
 fn update_metrics(domains: &[Arc<pb::HttpsDomain>], now: UnixMs) {
     let failing = domains.iter().filter(|domain| domain.problem.is_some()).count();
+    // A domain's age counts from its last successful fetch, or from its settings if they are newer.
     let oldest = domains.iter().map(|domain| UnixMs(domain.succeeded_ms.max(domain.at_ms)));
     let age = oldest.min().map_or(Duration::ZERO, |oldest| now.since(oldest));
     metrics::gauge!("ppsw_https_domains").set(domains.len() as f64);

@@ -94,7 +94,9 @@ impl Sources {
             "ppsw_table_source_failing",
             "1 if the last update of this table has failed, on the node that runs the updates."
         );
-        // Otherwise the first run in a new cluster could fail, and the next may be an hour away.
+
+        // Wait for the cluster's feature level. Otherwise the first run in a new cluster could
+        // fail, and the next may be an hour away.
         let deadline = Instant::now() + LEVEL_WAIT;
         while !self.plane.supports(PATTERNS_LEVEL) && Instant::now() < deadline {
             sleep(LEVEL_POLL).await;
@@ -104,12 +106,15 @@ impl Sources {
         std::future::pending::<()>().await;
     }
 
+    /// Updates one table at its interval. While a kind of trouble lasts, the postmaster is notified
+    /// of it once per [`REMIND`]. Never returns.
     async fn follow_one(&self, source: &TableSourceConfig) {
         let mut notified_at: HashMap<Trouble, UnixMs> = HashMap::new();
         let mut job = OnLeader::every(source.every, || self.may_update()).starting_now();
         let table = &source.table;
         let failing = gauge!("ppsw_table_source_failing", "table" => table.clone());
         loop {
+            // A node that is not in charge of the updates forgets its earlier failures.
             job.turn_or(|| {
                 notified_at.clear();
                 failing.set(0.0);
@@ -156,6 +161,7 @@ impl Sources {
         self.plane.leads_control() && self.plane.versions().any()
     }
 
+    /// Records the result of an update for the monitoring of the mail flow.
     fn record(&self, table: &str, has_succeeded: bool) {
         let now = self.clock.now();
         if has_succeeded {

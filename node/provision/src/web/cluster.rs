@@ -29,10 +29,10 @@ use zeroize::Zeroizing;
 /// Delay after a wrong password, which slows down guessing.
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
 
-/// Time to find out whether an address exists. Somebody waits for the page.
+/// The time limit for verifying an address. It is short because a user is waiting for the page.
 const ROUTE_TIME: Duration = Duration::from_secs(3);
 
-/// The author of a change, in the cluster's audit trail.
+/// Precedes the name of a change's author in the cluster's audit trail.
 const MANAGER: &str = "manager";
 
 /// Held messages that are listed, for one list or for the start page.
@@ -49,6 +49,7 @@ pub(super) struct Node {
     pub(super) plane: Plane,
     pub(super) front: Arc<FrontEnd>,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    /// Extracts the policy from a compiled version, which is opaque to the control plane.
     pub(super) configuration_of: fn(&dyn Compiled) -> Option<Arc<Configuration>>,
     pub(super) dns: Arc<dyn Dns>,
     pub(super) lists: Lists,

@@ -45,6 +45,7 @@ pub struct WebDeps {
     pub plane: Plane,
     pub front: Arc<FrontEnd>,
     pub configuration: watch::Receiver<Arc<Configuration>>,
+    /// Extracts the policy from a compiled version, which is opaque to the control plane.
     pub configuration_of: fn(&dyn Compiled) -> Option<Arc<Configuration>>,
     pub keys: TokenKeys,
     pub lists: Lists,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::cluster::Node;
 
-/// Time for a search without the index, or for one that waits for a node which hangs.
+/// The time limit for a search of the mail log, which is slow without the index or if a node hangs.
 const SEARCH_TIME: Duration = Duration::from_secs(60);
 
 fn unavailable(error: PlaneError) -> Unavailable {
@@ -100,6 +100,7 @@ impl Services for Node {
     }
 
     async fn allows(&self, rate: Rate, key: &str) -> bool {
+        // The prefix keeps these counters apart from those of the policy's rate limits.
         !self.front.eval_context.rates.is_over(rate, &format!("\0pages {key}")).await
     }
 

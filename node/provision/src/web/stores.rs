@@ -67,7 +67,7 @@ pub(super) struct Stores {
     pub(super) user_domains: Vec<String>,
     /// Shared secret that authenticates nginx and Dovecot's administrator.
     pub(super) key: Option<Zeroizing<String>>,
-    /// Requests without a key are refused.
+    /// Whether all requests are refused, rather than allowed, if no `key` is configured.
     pub(super) needs_key: bool,
     pub(super) ports: Ports,
 }
@@ -128,6 +128,7 @@ async fn store_of(
         });
     }
 
+    // Take the first LMTP server that is reached over TCP, or else report the last failure.
     let mut why = NoStore::Never("This account has no mailbox".to_owned());
     for target in targets {
         match target.result {
@@ -254,6 +255,7 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
 /// Returns the lines of a user in the passwd-file. The store always gets the user's main name,
 /// whichever one they have typed.
 fn lines_of(configuration: &Configuration, user: &str, host: IpAddr, port: Option<u16>) -> String {
+    // The columns from the password to the shell stay empty. Only the extra fields are set.
     let fields = format!(":::::::proxy=y nopassword=y host={host}");
     let Some(port) = port else { return format!("{user}{fields}\n") };
     let mut lines = format!("{user}{fields} port={port}\n");
@@ -300,6 +302,7 @@ fn refuse_login(why: &str, wait: Option<u32>) -> Response {
     }
 }
 
+/// Builds a response for nginx. Characters other than printable ASCII become spaces in its fields.
 fn answer(fields: &[(&'static str, &str)]) -> Response {
     let mut response = StatusCode::OK.into_response();
     for (name, value) in fields {

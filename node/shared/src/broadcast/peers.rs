@@ -1,5 +1,9 @@
 //! Tracks which updates of the other nodes this node has received, for one topic. This module does
 //! no I/O, and the caller passes the time.
+//!
+//! Each process numbers its updates consecutively. Its messages carry a *stamp* with the node, the
+//! id of the process (its *run*) and the latest number. A gap in the numbers shows that an update
+//! was lost. The peer is then *ahead* of this node, until a snapshot that covers the gap is merged.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -33,6 +37,7 @@ struct Stream {
     last: u64,
     /// The highest number that is missing here. 0 stands for what the process knew at its start.
     missing: Option<u64>,
+    /// When its last stamp arrived.
     heard: UnixMs,
 }
 
@@ -53,6 +58,8 @@ impl Peer {
 impl Peers {
     /// Records a stamp. Without an update it is a heartbeat, which repeats the last update's number.
     pub(super) fn heard(&mut self, stamp: &pb::NewsStamp, has_update: bool, now: UnixMs) {
+        // `previous` is the last update that should have arrived before this message. For a process
+        // that is new to this node, everything up to that update is missing.
         let previous = stamp.number.saturating_sub(has_update.into());
         let peer = self.by_node.entry(stamp.node).or_default();
         let first = Stream { run: stamp.run, last: previous, missing: Some(previous), heard: now };
@@ -95,6 +102,7 @@ impl Peers {
     /// Returns until when this node counts as up to date: it has all updates of every reachable node,
     /// and these form a quorum with it. Mail only moves while a quorum is up, and two quorums overlap.
     pub(super) fn current_until(&self, now: UnixMs) -> Option<UnixMs> {
+        // The number of peers that form a majority together with this node.
         let needed = self.others?.div_ceil(2);
         if self.by_node.values().any(|peer| peer.is_ahead(now)) {
             return None;

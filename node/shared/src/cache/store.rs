@@ -1,4 +1,5 @@
-//! The copy on disk: a sled database with a tree for each part. It is opened once, and stays open.
+//! Stores the state cache on disk, in a sled database with a tree for each *part*, that is, each
+//! [`Persistent`] component of the node. The database is opened once, and stays open.
 //!
 //! sled may panic on damaged files, and does not recover from a failed write. So a marker file
 //! exists during each use, and only success removes it. A database that is found with the marker is
@@ -106,6 +107,7 @@ impl Store {
     }
 }
 
+/// The sled database, which is opened on first use, and the marker file that guards it.
 struct Database {
     path: PathBuf,
     marker: PathBuf,

@@ -10,7 +10,7 @@ use ppsw_proto::control as pb;
 
 use super::Subject;
 
-/// Different subjects of all days. Beyond this number, events are not counted.
+/// The most subjects that are kept, over all days. Events about further subjects are not counted.
 pub(super) const SUBJECTS_MAX: usize = 100_000;
 
 /// Stands for the process of counts that came without a stamp. Snapshots leave these out.
@@ -39,7 +39,7 @@ impl Counts {
         });
     }
 
-    /// Merges the totals of one process.
+    /// Merges a snapshot of one process's totals. Totals only grow, so the larger value is kept.
     pub(super) fn merge(&mut self, stamp: &pb::NewsStamp, sessions: Vec<pb::TlsSessions>) {
         self.advance(stamp);
         self.update(sessions, |totals, count| {

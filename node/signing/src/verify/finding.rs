@@ -84,6 +84,7 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool)
     };
     let why = format!("DMARC of {}: {}{policy_note}", dmarc.domain, result.word());
 
+    // Rules can also match the domain's policy, and see a temporary error only if it could matter.
     let mut outcome = CheckResult::new(result, why);
     match dmarc.result {
         DmarcResult::Fail(Policy::Reject) => outcome.finding.result_keywords = &["fail", "reject"],
@@ -100,6 +101,7 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool)
 
 /// Whether rules could have treated a message otherwise if the DNS had answered. If not, they do not
 /// see the error, so that they defer no mail that they would accept in any case.
+/// `at_worst` is the strictest DMARC policy under which the message might have failed.
 fn could_matter(at_worst: Option<Policy>, is_tested: &dyn Fn(&str) -> bool) -> bool {
     let possible: &[&str] = match at_worst {
         // A filter or a later server may refuse the message, even if no rule does.

@@ -102,8 +102,9 @@ fn sanitised(name: &str) -> String {
 }
 
 impl Row {
-    /// Records how the message was treated. That is reported only if it has failed, because other
-    /// refusals, such as those of spam, are none of the domain's business.
+    /// Returns the row with our treatment of the message. The reported disposition is never
+    /// stricter than the domain has requested, and is `none` unless DMARC has failed. Refusals for
+    /// other reasons, such as spam, are thus not disclosed.
     pub fn treated(&self, treatment: Policy) -> Self {
         let disposition = self.requested.map_or(Policy::None, |requested| treatment.min(requested));
         let is_overridden = self.requested.is_some_and(|requested| requested != disposition);

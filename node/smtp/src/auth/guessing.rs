@@ -37,6 +37,7 @@ pub(crate) struct Guessing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Guess(u32);
 
+/// The failures of one host in the window of [`AUTH_FAILURES_TIME`] that begins at `since`.
 #[derive(Debug)]
 struct Failures {
     since: Instant,
@@ -94,6 +95,8 @@ impl Failures {
     }
 }
 
+/// A record's key is the host as text. Its value is the start of the window in Unix milliseconds
+/// (8 bytes) and the count (4 bytes), both big-endian.
 impl Persistent for Guessing {
     fn name(&self) -> &'static str {
         "guessing"

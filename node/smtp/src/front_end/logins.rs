@@ -20,12 +20,14 @@ pub(crate) struct Logins(Mutex<OpenLogins>);
 struct OpenLogins {
     /// Number of the last login.
     last: u64,
+    /// The account of each open login, by the login's number.
     accounts: HashMap<u64, Account>,
 }
 
 struct Account {
     user: String,
-    /// See [`ppsw_policy::Configuration::holder_mark`].
+    /// Identifies the person who had the user name at the time of the login. See
+    /// [`ppsw_policy::Configuration::holder_mark`].
     holder: String,
     proof: Proof,
     revoked: CancellationToken,

@@ -30,7 +30,8 @@ pub(super) struct MessageChecks {
     /// The body for filters, or why it cannot be read.
     pub(super) body: Result<Arc<dyn StoredBody>, BodyError>,
     pub(super) filtering: Filtering,
-    /// Opinions of milters. Each is asked once.
+    /// The results of the milters that have been asked. Each is asked only once, although the
+    /// rules run for every group of recipients.
     pub(super) milters: Mutex<Vec<(Arc<Filter>, MilterResult)>>,
     /// The numbers of the recipients for which the rules run at the moment.
     pub(super) recipients: std::sync::Mutex<Vec<usize>>,

@@ -46,6 +46,7 @@ impl Session {
         let mut mail = match state {
             State::Envelope(mail) => mail,
             State::Ready => {
+                // If a milter has refused MAIL, the recipients that follow get the same reply.
                 if let Some(reply) = self.milter_refusal.clone() {
                     return self.say(reply, state).await;
                 }
@@ -54,6 +55,7 @@ impl Session {
             _ => return self.out_of_sequence("Recipients must come before content", state).await,
         };
 
+        // If the recipient is refused, the charges to rate limits from here on are refunded.
         let charged = self.charges.len();
         match mail.add_recipient(self, recipient, parameters).await {
             Ok(reply) => {
@@ -121,6 +123,7 @@ impl Driver for Session {
             };
         };
 
+        // The command is refused. Milters are told about the recipient, but cannot change that.
         let address = recipient.map(|recipient| recipient.address.as_str());
         // Boxed, so that the future of every session does not grow.
         let reply = Box::pin(self.soften_during_grace(reply, &mail.facts.sender, address)).await;

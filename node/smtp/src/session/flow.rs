@@ -22,10 +22,11 @@ const MAIL_SYSTEM: u16 = 3;
 /// Whose fault a refusal is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Blame {
-    /// Junk gets such refusals all the time.
+    /// The client's, as far as we can tell. Junk gets such refusals all the time.
     Client,
     /// The reply blames this system, but a rule may have chosen it for this client.
     Unclear,
+    /// This system or its configuration has failed.
     Ours,
 }
 
@@ -59,6 +60,8 @@ impl Session {
         self.front.activity.flow.succeeded(FlowStep::PassRules, source, now);
     }
 
+    /// Records a refusal with its witnesses: as a failure of the step `PassRules` if the client is
+    /// to blame, and otherwise of the step `Accept`.
     pub(super) fn record_refusal(&self, rejection: &Rejection<'_>) {
         let Some(source) = source(&self.dialogue.personality) else { return };
         let connection = &self.dialogue.connection;
@@ -79,6 +82,7 @@ impl Session {
         }
         if blame != Blame::Client {
             let victim = rejection.recipient.map_or(sender, mailbox_checksum);
+            // There may be no message id yet, so the client's address and port stand in for it.
             witnesses.push((Kind::Message, checksum(&connection.client.to_string())));
             if is_own {
                 witnesses.push((Kind::OwnRecipient, victim));
@@ -97,6 +101,7 @@ impl Session {
         self.front.activity.flow.failed(step, source, &failure);
     }
 
+    /// Decides whose fault a refusal is. Only a temporary one can be ours.
     fn blame(&self, rejection: &Rejection<'_>) -> Blame {
         let reply = rejection.reply;
         // A node that sheds a flood does so without a rule, before it knows a sender.
@@ -122,6 +127,7 @@ impl Session {
             return self.blame_for_unverified(recipient, subject);
         }
 
+        // Of the remaining replies, only those with a status of 4.3.x point to this system.
         if subject != Some(MAIL_SYSTEM) || reply.is_softened() {
             return Blame::Client;
         }

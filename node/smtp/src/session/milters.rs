@@ -40,9 +40,11 @@ impl Session {
         self.milters.is_some()
     }
 
-    /// Asks about the connection or a greeting. As in Postfix, the client can go on after a refusal
-    /// and gets it in reply to MAIL, unless it closes the connection. Returns the reply that
-    /// replaces the usual one.
+    /// Asks the milters about the connection or a greeting, and returns the reply that replaces
+    /// the usual one, if any.
+    ///
+    /// A refusal is sent at once only if it closes the connection, or refuses the connection
+    /// permanently. As in Postfix, the client gets any other refusal in reply to MAIL.
     pub(super) async fn greet_milters(&mut self, event: Event<'_>) -> Option<Reply> {
         self.milter_refusal = None;
         if !self.has_milters() {

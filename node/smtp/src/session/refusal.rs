@@ -46,9 +46,9 @@ impl Session {
         reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
     }
 
-    /// Makes the refusal of a sender or a recipient temporary, if a push has caused it and its
-    /// grace period lasts. The versions are compared offline, so that no rate is counted twice and
-    /// no other host is asked.
+    /// Makes the refusal of a sender or a recipient temporary during the grace period of a policy
+    /// push, if the version before the push (the baseline) would not have refused. The versions are
+    /// compared offline, so that no rate is counted twice and no other host is asked.
     #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
     pub(super) async fn soften_during_grace(
         &mut self,

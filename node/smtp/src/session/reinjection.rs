@@ -39,7 +39,8 @@ impl Session {
     }
 
     /// Returns the original of a message that comes back. `None` for all other mail, including the
-    /// filter's own.
+    /// filter's own. Fails with a deferral if the message has come back to the wrong place, or has
+    /// a recipient to which it may not be relayed.
     pub(super) fn original_of(
         &self,
         receiving: &Receiving,
@@ -60,6 +61,8 @@ impl Session {
             deferral("A content filter must return mail to the node that has sent it")
         })?;
 
+        // Outside our domains, a message with a ticket may go only to its original recipients. One
+        // without a ticket must be a bounce to the sender of a message that is at a filter now.
         let is_bounce = receiving.mail.facts.sender.is_empty();
         for Recipient { address, .. } in &receiving.mail.recipients {
             if self.is_in_own_domain(address) {
@@ -120,6 +123,7 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         envelope.label.clone_from(&original.label);
     }
 
+    // Restore the addresses by which the sender has named the recipients, for use in reports.
     for recipient in &mut envelope.recipients {
         let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);
         if !sent.is_empty() && !AddrSpec::new(sent).is_same(&recipient.address) {

@@ -25,6 +25,8 @@ struct Listener {
 }
 
 impl Listener {
+    /// Whether the policy has a personality for this listener. The address or the port is left out
+    /// of the question if only a connection can tell it.
     fn is_served(&self, configuration: &Configuration) -> bool {
         let server =
             if self.purpose == Purpose::AnyAddress { None } else { Some(self.address.ip()) };
@@ -32,6 +34,8 @@ impl Listener {
         configuration.serves_at(server, port, self.service)
     }
 
+    /// Whether the lack of a personality for this listener is a fault.
+    ///
     /// If some other listener is served, an address of the machine itself may lack a personality
     /// on purpose.
     fn needs_personality(&self, configuration: &Configuration, is_any_served: bool) -> bool {

@@ -3,6 +3,9 @@
 //! The node's systemd unit has a sandbox in which many programs cannot work, and where they could
 //! read the queue. So the unit names a runner, which starts them outside it (`tools::runner`).
 //! Without a runner, they are children of the node.
+//!
+//! Either way, a program goes through three stages: a [`Launch`] describes it, it is [`Prepared`]
+//! once its user has been checked, and it becomes a [`Process`] when it is given its streams.
 
 pub mod runner;
 pub mod user;
@@ -60,7 +63,7 @@ impl Launch {
         self.words.first().map_or("", String::as_str)
     }
 
-    /// Does everything that comes before the start.
+    /// Looks up the program's user and checks that it is permitted, here or at the runner.
     ///
     /// # Errors
     /// A text that tells an administrator what to change.

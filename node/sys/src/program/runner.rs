@@ -94,6 +94,7 @@ impl Connection {
         }
     }
 
+    /// Starts the program by passing its streams to the runner (`SCM_RIGHTS`, see unix(7)).
     pub(super) async fn start(&self, streams: &Streams) -> io::Result<()> {
         self.stream.async_io(Interest::WRITABLE, || self.try_send_streams(streams)).await
     }
@@ -116,6 +117,7 @@ impl Connection {
         }
     }
 
+    /// Closes the sending side, which makes the runner kill the program, and waits for its status.
     pub(super) async fn kill(&mut self) -> io::Result<ExitStatus> {
         self.stream.shutdown().await?;
         timeout(REPLY_TIMEOUT, self.wait()).await?

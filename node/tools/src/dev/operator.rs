@@ -35,7 +35,7 @@ const VOTERS: usize = 3;
 
 impl ClusterStatus {
     /// Returns what a cluster of `nodes` still lacks: each partition must have all its voters, and
-    /// its home must lead it.
+    /// its home (the node with the same number) must lead it.
     pub(super) fn missing(&self, nodes: u16) -> Vec<String> {
         let voters = VOTERS.min(usize::from(nodes));
         let mut reasons = Vec::new();

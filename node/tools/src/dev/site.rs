@@ -27,7 +27,8 @@ const PASSWORDS: &str = "users/passwd";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Site {
     pub(super) domain: String,
-    /// Each of these four is `None` if the policy does not serve such clients.
+    /// Example connections to the MX, the smarthost and the two submission services. Each of these
+    /// four is `None` if the policy does not serve such clients.
     pub(super) mx: Option<Endpoints>,
     pub(super) smart: Option<Endpoints>,
     pub(super) submission: Option<Endpoints>,
@@ -116,6 +117,7 @@ impl Policy {
             files::write(&dir.join(name), content)?;
         }
 
+        // In the copy, replace the `*` on the line of each example user. Line numbers start at 1.
         let Some(table) = self.files.get(PASSWORDS) else { return Ok(()) };
         let table = String::from_utf8_lossy(table);
         let mut lines: Vec<String> = table.split_inclusive('\n').map(str::to_owned).collect();
@@ -135,6 +137,7 @@ impl Policy {
         let mx = policy.example_connection(STRANGER, Service::Smtp);
         let addresses = self.own_addresses();
 
+        // Find one example for each direction, with the first local address that works.
         let mut examples = Vec::new();
         let mut smart = None;
         for address in &addresses {
@@ -173,6 +176,7 @@ impl Policy {
         users.map(|user| qualify(user, domain)).filter(|address| is_plain(address)).collect()
     }
 
+    /// Describes the parts of the policy that the demo cannot run, one sentence for each.
     fn gaps(&self) -> Vec<String> {
         let mut gaps = Vec::new();
         let filters: Vec<&str> = self.configuration.used_filters().into_keys().collect();

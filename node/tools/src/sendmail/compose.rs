@@ -63,6 +63,8 @@ impl Author<'_> {
         if field_values(&header, "DKIM-Signature").next().is_none() {
             header = qualified_header(&header, self.domain, Recipients::AreAllWords);
         }
+
+        // Choose the value for a missing `From` field. `fix_up` takes it as the envelope sender.
         let from = match (self.sender, self.name) {
             ("", _) => format!("MAILER-DAEMON@{}", self.domain),
             (sender, "") => sender.to_owned(),
@@ -85,7 +87,8 @@ impl Author<'_> {
     }
 }
 
-/// Returns an id that no other message of this machine has.
+/// Returns an id that no other message of this machine has. This program has no node number, so
+/// the counter part holds the process id, and the node part counts the messages of this process.
 pub(super) fn new_id(now: UnixMs) -> MessageId {
     static COUNT: AtomicU16 = AtomicU16::new(0);
     // The node part of an id has two digits in base 62.
@@ -100,6 +103,7 @@ pub(super) fn read_message(
     ignores_dots: bool,
     bytes_max: usize,
 ) -> io::Result<Option<Vec<u8>>> {
+    // Allow one extra byte, so that an exhausted limit means that the input is too long.
     let mut input = input.take(bytes_max as u64 + 1);
     let mut text = Vec::new();
     loop {

@@ -94,6 +94,7 @@ fn say(priority: Priority, text: &str) {
     }
 }
 
+/// Parses the command line, and loads the settings and the name of the calling user.
 fn begin(name: &str, arguments: Vec<String>) -> Result<Program, Failure> {
     let options = Options::parse(name, arguments).map_err(|error| Failure::new(EX_USAGE, error))?;
     warn(&options.warnings.join("\n"));
@@ -121,6 +122,7 @@ impl Program {
                 Outbox::new(&self.settings).flush().map_err(|error| self.spool_failure(&error))
             }
             Task::Flush(Some(every)) => {
+                // In this mode, the arguments are not recipients but spool files to retry.
                 let named: Vec<_> = self.options.recipients.iter().map(PathBuf::from).collect();
                 let runner = Runner::new(self.settings.clone(), every);
                 let result = if named.is_empty() { runner.serve() } else { runner.finish(named) };
@@ -162,6 +164,7 @@ impl Program {
         self.send(SubmittedMessage { sender, recipients, content: text }, options.reads_recipients)
     }
 
+    /// Acts as an SMTP server on standard input and output (`-bs`).
     fn speak(&self) -> Result<(), Failure> {
         let input = io::stdin().lock();
         let output = io::stdout().lock();

@@ -84,6 +84,7 @@ impl Options {
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
             match argument.strip_prefix('-') {
+                // `--` ends the options.
                 Some("-") => options.recipients.extend(arguments.by_ref()),
                 Some("") | None => options.recipients.push(argument),
                 Some(letters) => options
@@ -161,8 +162,8 @@ impl Options {
         Ok(())
     }
 
-    /// Reads a request for delivery status notifications (RFC 3461). The error says what form the
-    /// value should have had.
+    /// Reads a request for delivery status notifications (RFC 3461): `-N` sets `NOTIFY`, `-R` sets
+    /// `RET`, and `-V` sets `ENVID`. The error says what form the value should have had.
     fn read_notification(&mut self, letter: char, value: &str) -> Result<(), &'static str> {
         let upper = value.to_ascii_uppercase();
         match letter {

@@ -1,6 +1,11 @@
 //! The queue runner (`sendmail -q10s`), which retries the waiting messages at intervals.
 //!
-//! It reloads its settings in each run, because the package starts it before the nodes are entered.
+//! It runs either as a service for all users ([`Runner::serve`]), or in the background for one user
+//! until that user's mail is gone ([`Runner::finish`]). A lock file in the spool, which
+//! [`kept::serve`] takes, tells senders that a runner is active.
+//!
+//! It reloads its settings in each run, because the package starts it before the administrator has
+//! configured the addresses of the nodes.
 
 use std::{
     fs::File,
@@ -26,6 +31,7 @@ const LASTING_MS: u64 = 60_000;
 pub(super) struct Runner {
     settings: Settings,
     every: Duration,
+    /// Recently logged failures, which are not logged again in every run.
     troubles: Troubles,
     /// Whether the log has said that mail waits, and not yet that this is over.
     is_behind: bool,
@@ -59,6 +65,8 @@ impl Runner {
             // The service also runs without the lock, so that nobody can block it by taking that.
             // Two runners do no harm, because each message has a lock of its own.
             lock = lock.or_else(|| kept::serve(&dir).ok().flatten());
+
+            // Retry the mail in the current spool, and in former spools until they are empty.
             former.retain(|old| match kept::list(old) {
                 Ok(paths) => !paths.is_empty(),
                 // It may still have mail, and the error is reported below.
@@ -142,6 +150,7 @@ impl Runner {
         }
     }
 
+    /// Lists the waiting messages in `dir`. If the spool is unusable, logs why and returns none.
     fn waiting_in(&mut self, dir: &Path) -> Vec<PathBuf> {
         // A message that cannot be removed after its delivery would be sent again in each run.
         kept::require_writable(dir).and_then(|()| kept::list(dir)).unwrap_or_else(|error| {

@@ -87,6 +87,7 @@ impl Settings {
         self.users_with(&|path| read(Path::new(path), ALIASES_BYTES_MAX))
     }
 
+    /// Reads the aliases, and calls `include` to read each file that they name with `:include:`.
     fn users_with(&self, include: Include<'_>) -> Users<'_> {
         let (text, unreadable) = match read(&self.aliases, ALIASES_BYTES_MAX) {
             Ok(text) => (text, None),
@@ -99,6 +100,7 @@ impl Settings {
 
     /// Returns all faults of the aliases, including those that only other users would meet.
     pub(super) fn check_aliases(&self) -> Vec<String> {
+        // Record the included files during parsing, so that their permissions can be checked too.
         let paths = RefCell::new(BTreeSet::from([self.aliases.clone()]));
         let Users { aliases, unreadable, .. } = self.users_with(&|path| {
             paths.borrow_mut().insert(path.into());
@@ -138,6 +140,7 @@ fn hidden_from_others(path: &Path) -> Option<String> {
 /// Returns name and full name of the user who runs this process.
 pub(super) fn this_user() -> (String, String) {
     let id = rustix::process::getuid().as_raw().to_string();
+    // A line begins with `name:password:uid:gid:gecos`. GECOS has the full name up to a comma.
     let users = read(Path::new("/etc/passwd"), PASSWD_BYTES_MAX).unwrap_or_default();
     let mut users = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let user = users.find(|fields| matches!(fields[..], [_, _, uid, ..] if uid == id));

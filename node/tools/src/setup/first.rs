@@ -45,6 +45,7 @@ pub(super) async fn set_up(
     }
     check_credentials(is_member)?;
 
+    // Write the policy and the settings.
     let mut wanted = RequestedPolicy { domain, hostname, args };
     if !is_member {
         survey_site(config, &mut wanted).await?;
@@ -55,6 +56,8 @@ pub(super) async fn set_up(
     }
     settings.save()?;
 
+    // Create the cluster. The credentials are written under temporary names and then renamed,
+    // which a repeated run also does if an earlier one was interrupted.
     if !is_member {
         local_mail::disable_stopped_servers();
         create_cluster(config).await?;
@@ -66,6 +69,7 @@ pub(super) async fn set_up(
     }
     operator::write_settings(config)?;
 
+    // The remaining steps need a running node.
     service::start()?;
     if is_member {
         wanted.check_active(config)?;
@@ -117,7 +121,7 @@ async fn survey_site(config: &NodeConfig, wanted: &mut RequestedPolicy<'_>) -> R
     Ok(())
 }
 
-/// Notices a mistyped domain or provider.
+/// Warns if mail for the postmaster cannot be routed, which suggests a mistyped domain or provider.
 fn check_route(config: &NodeConfig, domain: &str) {
     if let Err(why) = ctl(config, &["route", &format!("postmaster@{domain}")]) {
         say(&format!("Warning: mail for {domain} cannot be routed, so check the names. {why}"));

@@ -28,6 +28,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     let settings = Settings::plan(&args.machine, peer.map(|peer| peer.ip()))?;
     let config = &settings.config;
 
+    // Join the cluster, unless an earlier run has already done so.
     let identity = settings.identity()?;
     let is_new = identity.is_none();
     let node = match identity {
@@ -48,6 +49,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     })?;
     let verdict = wait_for_the_cluster(config, node).await;
 
+    // Set up `ppswctl` even if the cluster has not reached the node. That error is returned later.
     if is_new && verdict.is_ok() {
         operator::set_aside_if_refused(config, node);
     }
@@ -101,6 +103,7 @@ async fn enrol_with_checks(config: &NodeConfig, args: &JoinArgs) -> Result<NodeI
     }
 }
 
+/// Checks that an existing node belongs to the token's cluster, and returns its number.
 fn check_cluster(identity: &Identity, token: &Token, data: &Path) -> Result<NodeId, Failure> {
     let Identity { node, cluster, .. } = identity;
     if !token.is_of(&identity.ca) {
@@ -115,13 +118,16 @@ fn check_cluster(identity: &Identity, token: &Token, data: &Path) -> Result<Node
     Ok(*node)
 }
 
-/// Returns the cluster's verdict, once another member has heard from this node.
+/// Waits until another member has heard from this node. Returns the cluster's verdict: a few
+/// sentences that say whether mail flows, and what to do next.
 async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<String, Failure> {
     // A node may stay unready for reasons that the verdict explains.
     let status = match retry_during_start(|| status_if_ready(config, node)).await {
         Ok(status) => status,
         Err(_) => status_from_others(config)?,
     };
+
+    // `not_ready` lists the reasons that the node itself reports. It is null without a report.
     if entry(&status, node)["not_ready"].is_null() {
         return Err(format!(
             "this machine is node {node}, but the others cannot reach it at {}. Open that port between all nodes, and read \
@@ -145,6 +151,7 @@ fn status_if_ready(config: &NodeConfig, node: NodeId) -> Result<Value, Failure> 
     if is_ready { Ok(status) } else { Err("the node is not ready".into()) }
 }
 
+/// Returns the output of `ppswctl --json status`. Asks this node only if no other one is known.
 fn status_from_others(config: &NodeConfig) -> Result<Value, Failure> {
     let mut others = operator::other_nodes(config)?;
     if others.is_empty() {

@@ -56,8 +56,8 @@ pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
     }
 }
 
-/// Returns the addresses that other machines can reach. The family of the peer comes first, or else
-/// IPv4, because many senders have only that.
+/// Returns the addresses that other machines can reach. With a peer, only those of its family are
+/// kept. Otherwise IPv4 is preferred, because many senders have only that.
 fn candidates(mut all: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
     all.retain(|address| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
@@ -94,6 +94,7 @@ pub(super) fn needs_source(address: IpAddr) -> io::Result<bool> {
     Ok(!is_private(address) || network(address)?.is_some_and(|network| network.contains(&usual)))
 }
 
+/// Returns the subnet of the interface that has `address`.
 fn network(address: IpAddr) -> io::Result<Option<IpNet>> {
     let own = if_addrs::get_if_addrs()?.into_iter().find(|interface| interface.ip() == address);
     let length = own.map(|interface| match interface.addr {

@@ -39,6 +39,7 @@ impl Settings {
     pub(super) fn plan(args: &MachineArgs, peer: Option<IpAddr>) -> Result<Self, Failure> {
         let path = Path::new(PATH);
         let settings = match files::read(path, NODE_CONFIG_BYTES_MAX) {
+            // The file is kept unless it is still the unedited, annotated example.
             Ok(found) if found != ppsw_config::annotated()?.as_bytes() => {
                 let config = NodeConfig::parse(path, &found)?;
                 check_flags(args, &config)?;
@@ -57,6 +58,7 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Checks that the systemd unit allows the configured paths, and that the ports are free.
     fn check(&self) -> Result<(), Failure> {
         let unit = Sandbox::of_node(Path::new(PATH));
         let forbidden = unit.map(|unit| unit.forbidden(self.config.paths())).unwrap_or_default();

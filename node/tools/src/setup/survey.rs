@@ -34,6 +34,7 @@ pub(super) async fn domain(config: &NodeConfig, domain: &str) -> Vec<String> {
             return Vec::new();
         }
     };
+    // A null MX (RFC 7505) names no host.
     mx.retain(|host| host != ".");
 
     say("The resolver answers.");
@@ -59,7 +60,7 @@ async fn present_records(config: &NodeConfig, domain: &str) -> Result<PresentRec
 pub(super) async fn machine(config: &NodeConfig) {
     let name = &config.name;
     let mut addresses = Addresses::of(config).outgoing();
-    // A configured address comes first, and takes the place of the system's choice.
+    // Keep the first address of each family. A configured one precedes the system's choice.
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses.dedup_by_key(|address| address.is_ipv6());
 
@@ -116,6 +117,7 @@ pub(super) async fn outbound_smtp(config: &NodeConfig, exchangers: &[String]) {
     }
 }
 
+/// Finds a public mail server to test against: one of `exchangers`, or else a well-known one.
 async fn outside_server(config: &NodeConfig, exchangers: &[String]) -> Option<(String, IpAddr)> {
     let dns = Resolver::configured(&config.dns).ok()?;
     for host in exchangers {

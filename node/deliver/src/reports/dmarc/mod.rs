@@ -1,5 +1,9 @@
 //! Aggregate DMARC reports (RFC 9990): tells other domains, once a day for the whole cluster, which
 //! hosts have sent mail in their name.
+//!
+//! The input is a count of messages for each [`Subject`]. Its `domain` is the author's domain, its
+//! `host` is the sending address, and its `result` is a [`Row`] in JSON. Policies and alignment are
+//! looked up when the report is written.
 
 mod report;
 
@@ -61,6 +65,8 @@ impl DmarcReporter {
             lookups.push(self.records(of_author));
         }
         let found: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
+
+        // Group the authors by the domain that publishes their policy.
         let mut reports: BTreeMap<String, Report<'_>> = BTreeMap::new();
         for (published, records) in found.into_iter().flatten() {
             let domain = published.domain.clone();
@@ -72,6 +78,7 @@ impl DmarcReporter {
             });
             report.records.extend(records);
         }
+
         for (domain, report) in reports {
             for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
                 let Some(to) = self.authorised_report_address(&domain, uri).await else { continue };
@@ -82,7 +89,7 @@ impl DmarcReporter {
         }
     }
 
-    /// Returns the records about one author domain, if it wants reports.
+    /// Returns the policy of one author domain and the records for its report, if it wants reports.
     async fn records(&self, counts: &[(Subject, u32)]) -> Option<(Published, Vec<Record>)> {
         let dns = Records(&*self.dns);
         let author = &counts.first()?.0.domain;
@@ -100,6 +107,8 @@ impl DmarcReporter {
         if published.report_to.is_empty() {
             return None;
         }
+
+        // For DMARC, SPF and DKIM pass only with a domain that is aligned with the author's.
         let mut records = Vec::new();
         for (subject, count) in counts {
             let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
@@ -124,10 +133,12 @@ impl DmarcReporter {
     /// domain (RFC 9990 §4), or anybody could have them sent to a victim.
     async fn authorised_report_address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
         let (scheme, rest) = uri.split_once(':')?;
+        // A size limit (`!10m`) or a query may follow the address.
         let address = rest.split(['!', '?']).next()?;
         if !scheme.eq_ignore_ascii_case("mailto") || !is_plain(address) {
             return None;
         }
+
         let receiver = AddrSpec::new(address).domain().to_ascii_lowercase();
         if dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await == Ok(true) {
             return Some(address);

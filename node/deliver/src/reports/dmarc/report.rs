@@ -14,7 +14,9 @@ use ppsw_signing::verify::Row;
 use crate::reports::attachment;
 
 pub(super) struct Report<'a> {
+    /// The address from which the report is sent.
     pub(super) from: &'a str,
+    /// In days since 1970.
     pub(super) day: u64,
     pub(super) published: Published,
     pub(super) records: Vec<Record>,
@@ -22,10 +24,12 @@ pub(super) struct Report<'a> {
 
 /// Messages with the same results.
 pub(super) struct Record {
+    /// The IP address that has sent the messages.
     pub(super) source: String,
+    /// The domain in their `From` field.
     pub(super) author: String,
     pub(super) count: u32,
-    /// With a domain that is aligned with the author's.
+    /// Whether SPF passed for a domain that is aligned with the author's. The same goes for DKIM.
     pub(super) passes_spf: bool,
     pub(super) passes_dkim: bool,
     pub(super) row: Row,
@@ -36,11 +40,13 @@ impl Report<'_> {
         AddrSpec::new(self.from).domain()
     }
 
-    /// The same for a report that a new leader sends again, so that its reader can ignore it.
+    /// Returns the report's ID. It stays the same if a new leader sends the report again, so that
+    /// the receiver can ignore the duplicate.
     fn id(&self) -> String {
         format!("{}.{}@{}", self.period().0, self.published.domain, self.submitter())
     }
 
+    /// Returns the first and the last second of the day, in Unix time.
     const fn period(&self) -> (u64, u64) {
         let begin = self.day * DAY_MS / 1_000;
         (begin, begin + DAY_MS / 1_000 - 1)
@@ -49,6 +55,8 @@ impl Report<'_> {
     fn xml(&self) -> String {
         let published = &self.published;
         let (begin, end) = self.period();
+
+        // `row.spf` is `[domain, scope, result]`, and a signature is `[domain, selector, result]`.
         let feedback = html! {
             feedback {
                 version { "1.0" }
@@ -109,6 +117,7 @@ impl Report<'_> {
         let from = ("", self.from);
         let message =
             OwnMessage { id, now, host_name: submitter, from, to, reply_to: None, subject };
+
         let mut text = message
             .header()
             .field("Auto-Submitted", "auto-generated")

@@ -20,12 +20,14 @@ pub(super) struct Policy {
     pub(super) hosts: Vec<String>,
 }
 
-/// All about one domain and one day.
+/// The contents of the report about one domain and one day.
 pub(super) struct Report<'a> {
     pub(super) domain: &'a str,
+    /// In days since 1970.
     pub(super) day: u64,
     /// Address of the postmasters here.
     pub(super) from: &'a str,
+    /// The number of sessions for each host and result. An empty result is a success.
     pub(super) sessions: &'a [(Subject, u32)],
     pub(super) dane: Policy,
     /// `None`: the domain has no MTA-STS policy, or it is not available.
@@ -50,6 +52,8 @@ impl Report<'_> {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
 
+    /// Returns the type under which sessions are reported. A failure to get the MTA-STS policy
+    /// belongs under `sts`, although there is no policy to quote.
     fn policy_type(&self, subject: &Subject) -> PolicyType {
         let is_unavailable =
             TlsResultType::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
@@ -107,6 +111,7 @@ impl Report<'_> {
         if successes == 0 && failed == 0 {
             return None;
         }
+
         let mut details = Vec::with_capacity(failures.len());
         for ((result, host), count) in failures {
             let mut detail = json!({ "result-type": result, "failed-session-count": count });
@@ -147,6 +152,7 @@ impl Report<'_> {
         let from = ("", self.from);
         let message =
             OwnMessage { id, now, host_name: submitter, from, to, reply_to: None, subject };
+
         let kind = "multipart/report; report-type=\"tlsrpt\";";
         let mut text = message
             .header()
@@ -172,6 +178,7 @@ impl Report<'_> {
 }
 
 /// Returns where a domain wants its reports, from the TXT records of `_smtp._tls.DOMAIN` (RFC 8460 §3).
+/// The result is empty unless exactly one of the records is a TLSRPT record.
 pub(super) fn report_addresses(records: &[String]) -> Vec<String> {
     let mut policies = records.iter().filter(|record| is_tlsrpt_record(record));
     let Some(record) = policies.next() else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Sends the reports about each finished day.
+//! Sends the TLS reports (RFC 8460) about each finished day, by mail or by HTTPS.
 
 use std::sync::Arc;
 
@@ -68,21 +68,25 @@ impl Reporter {
         if to.is_empty() {
             return;
         }
+
         let published = self.sts.published(domain).await;
         let mut sessions = sessions.to_vec();
-        // A domain that tests its policy gets mail at other hosts, too, and wants to know.
+        // An MTA-STS policy in testing mode lets mail go to hosts that it does not list. Such a
+        // session was counted as a success (an empty result), but is reported as a failure.
         for (subject, _) in sessions.iter_mut().filter(|(subject, _)| !subject.dane) {
             let is_listed = published.as_ref().is_none_or(|policy| policy.allows(&subject.host));
             if !is_listed && subject.result.is_empty() {
                 TlsResultType::Validation.name().clone_into(&mut subject.result);
             }
         }
+
         let dane = self.dane_policy(&sessions).await;
         let sts = published.map(|policy| Policy {
             text: self.sts.policy_text(domain),
             hosts: policy.hosts().to_vec(),
         });
         let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
+
         for to in to.iter().take(DESTINATIONS_MAX) {
             let sent = match to.strip_prefix("mailto:") {
                 Some(address) => {
@@ -103,6 +107,7 @@ impl Reporter {
         }
     }
 
+    /// Looks up the current TLSA records of the hosts whose sessions have used DANE.
     async fn dane_policy(&self, sessions: &[(Subject, u32)]) -> Policy {
         const SMTP: u16 = 25;
         let mut policy = Policy::default();

@@ -1,9 +1,13 @@
-//! Decides when each transaction starts, so that a fault delays only the mail that it concerns, and no destination gets
-//! more than it allows.
+//! Decides when each transaction starts, so that a fault delays only the mail that it concerns, and
+//! no destination gets more than it allows.
 //!
-//! The `allocator` keeps the waiting transactions in the `queue` of their destination, and gives them slots from the
-//! `pools`. A `permit` tells the queue how the destination has answered. Its recent `deferrals` lead to `throttles`, each a
-//! `slowdown` for a `pattern` of mail. The `limiter` divides the limits among the nodes, which talk through `sharing`.
+//! A transaction needs a *slot* to run. The `allocator` keeps the waiting transactions in the
+//! `queue` of their destination, and gives them slots from the `pools`. A running transaction holds
+//! a `permit`, through which it reports how the destination has answered.
+//!
+//! A destination's recent `deferrals` lead to `throttles`. Each applies a `slowdown`, which is a
+//! learned limit, to the mail that matches a `pattern` of host, domain, recipient and sender. The
+//! `limiter` divides the limits among the nodes, which exchange their demand through `sharing`.
 
 mod allocator;
 mod deferrals;
@@ -46,6 +50,7 @@ pub use sharing::RateSharing;
 /// A larger message may keep a connection to a slow host busy for many seconds.
 const LARGE_BYTES: u64 = 256 << 10;
 
+/// The queues of all destinations on this node: an asynchronous interface to the allocator.
 pub struct DestinationQueues {
     clock: Arc<dyn Clock>,
     allocator: Mutex<SlotAllocator>,
@@ -119,8 +124,11 @@ impl DestinationQueues {
         }
     }
 
-    /// Gets a permit. `stays` says whether the attempt still waits for it; its argument tells whether the wait is likely to
-    /// be short. After `None`, the transaction keeps its place, and [`Self::next_wakeups`] returns the message in its turn.
+    /// Waits for a permit for as long as `stays` returns true. The argument of `stays` tells
+    /// whether the wait is likely to be short.
+    ///
+    /// Returns `None` if the transaction cannot start yet. If it was queued, it keeps its place,
+    /// and [`Self::next_wakeups`] returns the message when its turn comes.
     pub(crate) async fn acquire_permit<'a>(
         &'a self,
         request: PermitRequest<'a>,
@@ -131,6 +139,8 @@ impl DestinationQueues {
         let first = delivery.addresses.first()?;
         let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
+
+        // A transaction is identified by its message and the hash of its first address.
         let mut hasher = DefaultHasher::new();
         let envelope = &message.envelope;
         first.key.hash(&mut hasher);
@@ -151,6 +161,8 @@ impl DestinationQueues {
             following_transactions: position.following,
             may_enqueue: !position.follows_waiting,
         };
+
+        // Ask again after each notification. The inner loop polls `stays` in between.
         loop {
             match self.with_allocator(|allocator, now| allocator.request_slot(&slot_request, now)) {
                 SlotAnswer::Start(queue, slot) => {
@@ -180,12 +192,13 @@ impl DestinationQueues {
         self.with_allocator(|allocator, now| allocator.keep_partitions(partitions, now));
     }
 
-    /// Has deferred addresses tried again now.
+    /// Takes these deferred addresses, so that the next wake-up retries them before they are due.
     pub(crate) fn retry_early(&self, waiters: &mut Waiters) {
         self.with_allocator(|allocator, _| allocator.early_retries.take_from(waiters));
     }
 
-    /// Waits until there may be wake-ups, which is never long, and takes them.
+    /// Waits for a change or for the allocator's next pass over all queues, and takes the wake-ups
+    /// that have accumulated. There may be none.
     pub(crate) async fn next_wakeups(&self) -> Wakeups {
         let pause = {
             let allocator = self.allocator.locked();
@@ -196,6 +209,7 @@ impl DestinationQueues {
             () = self.changed.notified() => {}
             () = pause => {}
         }
+
         let mut allocator = self.allocator.locked();
         let now = self.clock.instant();
         if now >= allocator.next_round {
@@ -207,6 +221,8 @@ impl DestinationQueues {
         }
     }
 
+    /// Runs `change` under the lock. Then wakes [`Self::next_wakeups`] if there is something to
+    /// take, or if its sleep should end sooner.
     fn with_allocator<T>(&self, change: impl FnOnce(&mut SlotAllocator, Instant) -> T) -> T {
         let mut allocator = self.allocator.locked();
         let round = allocator.next_round;

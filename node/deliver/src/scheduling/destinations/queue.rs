@@ -1,4 +1,4 @@
-//! The limits of one destination on this node. Pure.
+//! The waiting mail and the limits of one destination on this node. This module does no I/O.
 //!
 //! The concurrency window follows the destination's answers. It starts small, grows by one with each
 //! transaction that is answered, and halves after one that nobody answered. So a dead host occupies
@@ -26,7 +26,7 @@ const PIPES_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct DestinationQueue {
-    /// From 1 to `window_max`.
+    /// The concurrency window: how many transactions may run at once, from 1 to `window_max`.
     window: usize,
     window_max: usize,
     /// Transactions that run, or that have a reserved slot.
@@ -35,7 +35,7 @@ pub(super) struct DestinationQueue {
     running_large: usize,
     /// Transactions in all fair queues.
     pub(super) waiting: usize,
-    /// For long messages: their further transactions, which are not queued yet.
+    /// For each message that needs several transactions, the number that are not queued yet.
     pub(super) following_transactions: HashMap<MessageId, usize>,
     /// The last transaction got an answer.
     pub(super) is_answering: bool,
@@ -69,6 +69,7 @@ impl DestinationQueue {
         }
     }
 
+    /// Summarizes the queue for its limiters. `is_alone` says that the cluster has no other node.
     pub(super) fn load(&self, is_alone: bool, now: Instant) -> QueueLoad {
         let demand = Demand {
             wanted_connections: capped_connection_count(self.running + self.waiting),
@@ -92,7 +93,7 @@ impl DestinationQueue {
         has_room && self.running < self.window_max
     }
 
-    /// Returns the number of a throttle that holds this mail back.
+    /// Returns the index of the first throttle that holds this mail back.
     pub(super) fn blocking_throttle(
         &self,
         mail: &MailPattern<impl AsRef<str>>,
@@ -128,7 +129,7 @@ impl DestinationQueue {
         false
     }
 
-    /// Returns the fair queues of a throttle, or those of the other mail.
+    /// Returns the fair queues of the throttle with this index, or those of the unthrottled mail.
     pub(super) fn fair_queues(&mut self, throttle: Option<usize>) -> &mut FairQueues {
         match throttle.and_then(|number| self.throttles.throttles.get_mut(number)) {
             Some(throttle) => &mut throttle.waiting,

@@ -26,6 +26,7 @@ const LONG_QUEUE: usize = 8;
 /// Why a message waits for its turn.
 pub(crate) struct WaitReason {
     pub(crate) reason: String,
+    /// How long the message has waited so far.
     pub(crate) duration: Duration,
 }
 
@@ -34,6 +35,9 @@ impl DestinationQueues {
     pub fn slowed_destinations(&self) -> Vec<pb::SlowedDestination> {
         let allocator = self.allocator.locked();
         let now = self.clock.instant();
+
+        // Attribute each waiting transaction to its strictest throttle. The key is the name of the
+        // queue and the index of the throttle.
         let mut waiting_by_throttle: HashMap<(&str, usize), usize> = HashMap::new();
         if allocator
             .queues
@@ -46,12 +50,16 @@ impl DestinationQueues {
                 }
             }
         }
+
+        // Describe the limits of each queue as a whole, and then those of its throttles.
         let mut slowed = Vec::new();
         for (name, queue) in &allocator.queues {
             let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
             slowed.extend(describe_limits(|| name.to_string(), &queue.limiter, waiting, now));
             for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
                 let count = waiting_by_throttle.get(&(name, number)).copied().unwrap_or(0);
+                // A throttle that holds back the whole queue is also charged with the transactions
+                // that are not queued yet.
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
                 slowed.extend(describe_limits(
                     || throttle.pattern.describe(name),
@@ -61,6 +69,7 @@ impl DestinationQueues {
                 ));
             }
         }
+
         slowed.sort_by_key(|destination| std::cmp::Reverse(destination.waiting));
         slowed.truncate(REPORTED_MAX);
         slowed
@@ -71,6 +80,7 @@ impl DestinationQueues {
         self.wait_reason(message).map(|wait| wait.reason)
     }
 
+    /// Explains the wait of the message's transaction that has been queued for the longest time.
     pub(crate) fn wait_reason(&self, message: MessageId) -> Option<WaitReason> {
         let allocator = self.allocator.locked();
         let now = self.clock.instant();
@@ -88,7 +98,8 @@ impl DestinationQueues {
         Some(WaitReason { reason: why, duration: now.saturating_duration_since(entry.enqueued_at) })
     }
 
-    /// Returns the slowdowns that concern a name, or all if it is empty. Forgetting them reaches the other nodes.
+    /// Returns the slowdowns that concern a name, or all if it is empty. With
+    /// [`DestinationAction::Forget`], also lifts them, which the other nodes then adopt.
     pub fn list_or_clear_hints(
         &self,
         name: &str,
@@ -97,6 +108,7 @@ impl DestinationQueues {
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
             for (queue_name, queue) in &mut allocator.queues {
+                // The name can select a whole queue, with all its throttles.
                 let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
                 let is_named = name.is_empty()
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
@@ -104,6 +116,8 @@ impl DestinationQueues {
                     let subject = queue_name.to_string();
                     found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, recall, now));
                 }
+
+                // It can also select single throttles by their host, domain or recipient.
                 let mut is_concerned = is_named;
                 for throttle in &mut queue.throttles.throttles {
                     let mut parts = [HOST, DOMAIN, RECIPIENT]
@@ -123,6 +137,7 @@ impl DestinationQueues {
                         }
                     }
                 }
+
                 if is_concerned && recall == DestinationAction::Forget {
                     queue.throttles.forget_deferrals();
                 }
@@ -185,7 +200,7 @@ fn describe_limits(
     let limits = limiter.limits(now)?;
     let slowdown = limiter.slowdown(now);
     let is_long = waiting >= LONG_QUEUE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
-    // A suspicion that delays nothing is not worth an operator's attention.
+    // A tentative slowdown that delays no mail is not worth an operator's attention.
     let is_slowed = slowdown.is_some_and(|slowdown| !slowdown.is_tentative || waiting > 0);
     if !is_slowed && !is_long {
         return None;

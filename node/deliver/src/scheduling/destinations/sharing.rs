@@ -1,7 +1,11 @@
 //! Exchanges the demand for destinations, and their slowdowns, with the other nodes.
 //!
-//! The limits of the policy hold for all nodes together. A slowdown is learned from replies to one address, so another node
-//! adopts it only if it has the same public address, or has got such a reply too and neither reply names an address.
+//! Each node regularly broadcasts an [`Announcement`] for every limiter that has news. On the wire
+//! this is a *pace*, named after its queue or, for a throttle, after its queue and pattern.
+//!
+//! The limits of the policy hold for all nodes together. A slowdown, however, is learned from the
+//! replies to one source IP address. Another node adopts it only if it has the same public address,
+//! or if it has got such a reply too and neither reply names an address.
 
 use std::{
     sync::Arc,
@@ -30,6 +34,7 @@ const MILLION: f64 = 1e6;
 /// No time that another node announces is longer.
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
+/// The broadcast topic that connects this node's limiters with those of the other nodes.
 pub struct RateSharing {
     pub queues: Arc<DestinationQueues>,
     pub node: NodeId,
@@ -107,13 +112,14 @@ impl Topic for RateSharing {
 
 impl RateSharing {
     fn news(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
-        // An update without any field is not sent.
+        // Without paces, leave the addresses out too, so that the update is empty and is not sent.
         let public_addresses =
             if paces.is_empty() { Vec::new() } else { self.public_addresses.clone() };
         pb::ClientNews { paces, public_addresses, ..pb::ClientNews::default() }
     }
 
-    /// Applies the news of a node that has these public addresses.
+    /// Calls `change` with each pace and the local limiter that it concerns. `addresses` are the
+    /// public addresses of the node that has sent the paces.
     fn apply(
         &self,
         paces: Vec<pb::PaceNews>,
@@ -125,12 +131,15 @@ impl RateSharing {
         let now = self.queues.clock.instant();
         for news in paces {
             let Some((name, pattern)) = MailPattern::decode(&news.destination) else {
+                // A name without a pattern refers to the limiter of the whole queue.
                 let name = allocator.get_or_create_queue(&news.destination, false, now);
                 if let Some(queue) = allocator.queues.get_mut(&name) {
                     change(&mut queue.limiter, from_proto(news, now), now);
                 }
                 continue;
             };
+
+            // The pace is about a throttle. See the module's documentation for when it is adopted.
             let name = allocator.get_or_create_queue(name, false, now);
             let Some(queue) = allocator.queues.get_mut(&name) else { continue };
             let number = if shares_address {
@@ -155,6 +164,7 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         deliveries: slowdown.deliveries_since_reduction,
         reason: slowdown.reason,
         ends_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
+        // Only release 0.3.0 reads this field.
         stalls_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
         tentative: slowdown.is_tentative,
         code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),

@@ -1,4 +1,4 @@
-//! The limits that a cluster learns from a destination that throttles it. Pure.
+//! The limits that a cluster learns from a destination that throttles it. This module does no I/O.
 //!
 //! A refusal cuts a limit, and each delivery raises it a little, so the cluster stays just below what
 //! the destination allows. A limit is stored as its value after the last cut and the deliveries
@@ -16,6 +16,7 @@ const LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// Messages a second. The lowest rate still finds out when the destination relents.
 const RATE_MIN: f64 = 1.0 / 60.0;
+/// The lowest rate with which a new slowdown begins.
 const RATE_FIRST_MIN: f64 = 2.0;
 
 /// A cut leaves at most this part of the rate.
@@ -26,6 +27,7 @@ const CUT: f64 = 0.85;
 const RATE_STEPS: GrowthSteps = GrowthSteps { probing: 0.5, careful: 0.025 };
 const CONNECTION_STEPS: GrowthSteps = GrowthSteps { probing: 0.1, careful: 0.01 };
 
+/// How much each delivery adds to a limit, depending on [`LearnedLimit::is_probing`].
 struct GrowthSteps {
     probing: f64,
     careful: f64,
@@ -40,9 +42,10 @@ pub(super) struct LearnedLimit {
 }
 
 impl LearnedLimit {
+    /// Returns the limit after it has grown by one step for each delivery.
     fn after(self, deliveries: u64, steps: &GrowthSteps) -> Self {
         let step = if self.is_probing { steps.probing } else { steps.careful };
-        // A very low rate would otherwise leap.
+        // A delivery at most doubles the limit, because one step is a leap for a very low rate.
         let doubled = self.base * f64::from(1_u32 << deliveries.min(31));
         Self { base: doubled.min(self.base + step * deliveries as f64), ..self }
     }
@@ -69,6 +72,7 @@ pub(super) struct ThrottlingReply<'a> {
     pub(super) rate: f64,
 }
 
+/// The learned limits on the rate and, if the host has refused some, on the connections.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Slowdown {
     /// Counts the cuts, so that nodes can tell which one is the latest.
@@ -95,11 +99,14 @@ impl Slowdown {
         let reduction_count = last.map_or(0, |last| last.reduction_count) + 1;
         let reason = reply.text.to_owned();
         let ends_at = now + LIFETIME;
+        // If the host has refused one connection but accepted others, their number is its limit.
         let accepted = if reply.is_connection_refusal && reply.connections > 0 {
             Some(f64::from(reply.connections))
         } else {
             None
         };
+
+        // A new slowdown begins at the measured values, and probes upwards from there.
         let Some(last) = last.filter(|last| last.is_active(now)) else {
             let rate = LearnedLimit { base: reply.rate.max(RATE_FIRST_MIN), is_probing: true };
             let connections = accepted.map(|base| LearnedLimit { base, is_probing: true });
@@ -115,9 +122,13 @@ impl Slowdown {
                 is_tentative,
             });
         };
+
+        // Both ends lie `LIFETIME` after their refusals, so this compares the times of those.
         if ends_at < last.ends_at + HOLD_OFF {
             return None;
         }
+
+        // Bring both limits up to date, and then cut one of them.
         let mut rate = last.rate.after(last.deliveries_since_reduction, &RATE_STEPS);
         let mut connections =
             last.connections.map(|it| it.after(last.deliveries_since_reduction, &CONNECTION_STEPS));
@@ -127,9 +138,11 @@ impl Slowdown {
             _ if last.deliveries_since_reduction == 0 => {
                 rate = LearnedLimit { base: rate.base / 2.0, is_probing: true }
             }
+            // The host limits connections: allow those it has accepted, but fewer than before.
             Some(base) if base >= 1.0 => {
                 connections = Some(LearnedLimit { base, is_probing: false })
             }
+            // The host limits the rate: fall back to the measured one, within bounds.
             _ => {
                 let half = rate.base / 2.0;
                 let least = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
@@ -140,6 +153,7 @@ impl Slowdown {
             }
         }
         rate.base = rate.base.max(RATE_MIN);
+
         Some(Self {
             reduction_count,
             rate,

@@ -1,4 +1,7 @@
 //! Checks whether the detours of this node are still needed, and whether they are its own fault.
+//!
+//! A *detour* sends mail from the address of a peer, because the server has not accepted it from
+//! this node's own. It is identified by its [`Ends`]: our source address and the server's address.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,6 +23,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connections to one server from this node's address and from that of a peer.
 #[derive(Debug)]
 pub(crate) struct DetourConnections {
+    /// The host name of the server.
     pub(super) name: String,
     pub(super) direct: ConnectionKey,
     pub(super) borrowed: ConnectionKey,
@@ -35,7 +39,8 @@ impl Transmitter {
         self.detours.locked().report(self.clock.instant())
     }
 
-    /// Returns the detours that concern a name, or all if it is empty.
+    /// Returns the detours that concern a name, or all if it is empty. Also forgets them, unless
+    /// `recall` is [`DestinationAction::Show`].
     pub(crate) fn list_or_clear_detours(
         &self,
         name: &str,
@@ -69,6 +74,8 @@ impl Transmitter {
         self.detours.locked().begin_checks(self.clock.instant())
     }
 
+    /// Tries the server directly and, if that fails, through the peer. If only the peer succeeds,
+    /// that is evidence of a fault of this node.
     pub(crate) async fn check_detour(
         &self,
         Check { ends, way: target, .. }: Check<Arc<DetourConnections>>,
@@ -78,6 +85,7 @@ impl Transmitter {
         }
         let has_peer_passed = self.is_reachable(&target.borrowed, &target.name).await;
         if self.detours.locked().missed(ends, has_peer_passed) {
+            // The peer has recovered from a failure of its own, so the detour works again.
             self.down_hosts.retry_waiting_mail(ends.1);
         }
     }

@@ -1,4 +1,4 @@
-//! Decides who gets a report, and what it may contain.
+//! Decides who gets a report (a delivery status notification), and what it may contain.
 //!
 //! Anybody can name any return path, and a report to a forged one would carry a stranger's text to
 //! a victim under our signature. But a path that looks forged may be genuine, as with forwarded
@@ -19,7 +19,7 @@ pub enum Event {
 pub enum ReturnPath {
     /// Nothing speaks against it.
     Plausible,
-    /// A stranger has named it, and its domain denies that.
+    /// An outside client has given this path, and the SPF record of its domain excludes the client.
     Disowned,
 }
 
@@ -84,8 +84,8 @@ pub fn asks(notify: &str, event: Event) -> bool {
     notify.split(',').any(|word| word.trim().eq_ignore_ascii_case(event.word()))
 }
 
-/// Returns `NOTIFY` for the next hop, which must not send what we would not. `success` says whether
-/// it may report a success at all.
+/// Returns `NOTIFY` for the next hop, without the events that we would not report ourselves.
+/// `success` says whether the next hop may report a success at all.
 #[must_use]
 pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: ReturnPath) -> String {
     if envelope.sender.is_empty() {

@@ -64,7 +64,7 @@ impl Action {
         self.verb.is_about_recipients()
     }
 
-    /// Whether it must not reach more messages than were confirmed.
+    /// Whether the action must not affect more messages than the operator has confirmed.
     pub(crate) fn needs_exact_count(&self) -> bool {
         self.is_final() || self.verb == Verb::Release
     }
@@ -87,8 +87,9 @@ impl Action {
 pub(crate) struct Confirmation<'a> {
     pub(crate) selection: Selection<'a>,
     pub(crate) action: &'static Action,
+    /// When the matching messages were counted. Mail that arrives later is not affected.
     pub(crate) counted_ms: u64,
-    /// See `QueueFilter::remembered`.
+    /// The number under which the partition leaders remember the recipients that were counted.
     pub(crate) remembered: Option<u64>,
     pub(crate) found: &'a QueueGroups,
     pub(crate) problems: &'a [Problem],
@@ -96,7 +97,7 @@ pub(crate) struct Confirmation<'a> {
     pub(crate) has_grown: bool,
 }
 
-/// Describes the conditions, to continue "the mail".
+/// Describes the selection in words that complete the sentence "This covers the mail …".
 fn in_words(selection: Selection<'_>) -> Markup {
     html! {
         @for (place, (words, value)) in selection.conditions().into_iter().enumerate() {

@@ -26,7 +26,7 @@ pub(crate) struct Frame {
     pub(crate) visitor: Visitor,
     pub(crate) members: Vec<Member>,
     pub(crate) now_ms: u64,
-    /// All nodes know the condition `<>` for the user.
+    /// All nodes support the user filter `<>`, which selects mail that was sent without a login.
     pub(crate) can_select_no_user: bool,
 }
 
@@ -53,7 +53,8 @@ impl Frame {
         }
     }
 
-    /// Shows groups of messages. `link` returns where the name of one leads.
+    /// Renders a table of message groups, with all but the first few folded away. `link` returns
+    /// the URL to which the name of a group links, if any.
     pub(super) fn groups(
         &self,
         title: &str,

@@ -55,8 +55,9 @@ pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Markup {
     }
 }
 
-/// Returns the values of the whole cluster, the oldest first.
+/// Returns the value of each bar for the whole cluster, the oldest first.
 fn bars(samples: &[TrafficSample], series: &Series, period: &Period, now_ms: u64) -> Vec<u64> {
+    // Sum the samples of all nodes by minute. The index is the age, so 0 is the current minute.
     let mut minutes = vec![0_u64; (period.bars * period.minutes_per_bar) as usize];
     for sample in samples {
         let age = u64::checked_sub(now_ms / MINUTE_MS, sample.minute);
@@ -73,6 +74,7 @@ impl Series {
     }
 }
 
+/// Draws a bar chart as a single SVG path, in which each bar is a rectangle 0.85 units wide.
 fn chart(series: &Series, period: &Period, bars: &[u64]) -> Markup {
     let highest = bars.iter().copied().max().unwrap_or_default();
     let mut path = String::new();

@@ -1,4 +1,11 @@
 //! The actions in access tables and in the answers of policy services (Postfix's access(5)).
+//!
+//! An action is a keyword or a reply code with an optional argument, such as `REJECT text` or
+//! `450 text`. Anything else is read as a list of restrictions.
+//!
+//! In a pattern table, an action may contain *captures*: parts of the key, which the client
+//! chooses. Actions are therefore parsed from a [`Span`], which keeps these *values* apart from the
+//! text that the administrator has *written*. Its method `shown` returns both as plain text.
 
 use ppsw_mail::{
     AddrSpec,
@@ -15,14 +22,17 @@ use crate::language::{
 /// An action, which borrows from its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action<'a> {
-    /// Ends the current list of rules, which accepts.
+    /// Accepts, and so ends the current list of rules.
     Permit,
+    /// Makes no decision, so the next rule runs.
     Dunno,
     Reject(RefusalText<'a>),
     Defer(RefusalText<'a>),
     /// Refuses with this reply code.
     Reply(u16, RefusalText<'a>),
+    /// Goes on, but turns a later acceptance into a deferral.
     DeferIfPermit(RefusalText<'a>),
+    /// Goes on, but turns a later permanent refusal into a deferral.
     DeferIfReject(RefusalText<'a>),
     Effect(Effect<'a>),
     Prepend(Field<'a>),
@@ -105,7 +115,7 @@ impl Refusal {
         Self { reply, status: Enhanced::new(status), text }
     }
 
-    /// Returns the refusal with those of the codes that are given.
+    /// Overrides the reply code and the enhanced status code, where `codes` has them.
     pub(crate) fn with(self, codes: Codes) -> Self {
         let reply = codes.reply.unwrap_or(self.reply);
         Self { reply, status: codes.enhanced.unwrap_or(self.status), text: self.text }
@@ -129,6 +139,7 @@ impl<'a> Action<'a> {
         if let Some(effect) = Effect::parse(&keyword, rest)? {
             return Ok(Self::Effect(effect));
         }
+
         let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
         let code = word.parse().ok().filter(|code| word.len() == 3 && (400..600).contains(code));
         Ok(match (keyword.as_str(), code) {
@@ -142,10 +153,11 @@ impl<'a> Action<'a> {
             ("PREPEND", _) => Self::Prepend(Field::parse(rest.shown().trim())?),
             ("FILTER", _) => return Err(BadAction::Filter),
             ("HANGUP", _) => return Err(BadAction::Hangup),
-            // Programs for POP before SMTP write the time of the login.
+            // A bare number accepts, because POP-before-SMTP programs store the time of the login.
             _ if is_number && rest.is_empty() => Self::Permit,
             (_, Some(code)) => Self::Reply(code, RefusalText::parse(rest)),
             _ => {
+                // This is a list of restrictions. A capture must not expand to several items.
                 if let Some(value) = text.values().find(|it| it.text.contains(LIST_SEPARATORS)) {
                     return Err(BadAction::Misfit(Misfit::new(value.text, "the name of an acl")));
                 }
@@ -180,7 +192,7 @@ impl<'a> Effect<'a> {
             "BCC" => Self::Bcc(qualified_address(rest)?),
             // Without an argument, the word is the name of an ACL, as it was before labels existed.
             "LABEL" if !rest.is_empty() => {
-                // The client would choose a label that has a capture in it.
+                // Captures are refused, because they would let the client choose the label.
                 let name = rest.written().ok_or_else(|| BadLabel(text.to_owned()))?;
                 Self::Label(label::name(name)?)
             }
@@ -191,8 +203,10 @@ impl<'a> Effect<'a> {
 }
 
 impl<'a> RefusalText<'a> {
+    /// Splits off the enhanced status code, if the text begins with one.
     pub(super) fn parse(text: Span<'a>) -> Self {
-        // A capture that stands alone fills the slot of the whole text. No other may choose the status.
+        // A text that consists only of captures is parsed as if it had been written. Otherwise, a
+        // capture at the start is never taken for the status code.
         let text = if text.has_only_values() { text.shown().trim().into() } else { text };
         let (word, rest) = first_word(text);
         let status = Enhanced::parse(word).filter(|_| !text.written_start().is_empty());
@@ -236,8 +250,8 @@ fn qualified_address(text: Span<'_>) -> Result<Span<'_>, BadAction> {
     }
 }
 
-/// Trims an action. A capture that stands alone fills the slot of the whole action, unless it
-/// would choose a label.
+/// Trims an action. If it consists only of captures, it is treated as written text, so that it can
+/// be split into a keyword and an argument. `LABEL` is excepted: clients must not choose labels.
 pub(super) fn whole_action(text: Span<'_>) -> Span<'_> {
     let text = text.trim();
     let whole = Span::from(text.shown().trim());

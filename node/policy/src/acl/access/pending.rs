@@ -1,4 +1,7 @@
 //! Actions that are carried out in a later stage than the one that has ordered them.
+//!
+//! For example, an access table may answer `HOLD` at `HELO`, when there is no message to hold yet.
+//! Such actions are recorded in [`Pending`], and picked up by the stages `rcpt` and `data`.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -11,8 +14,9 @@ const EDITS_MAX: usize = 1_000;
 /// The actions that wait for the recipients or the content of a message.
 #[derive(Clone, Debug, Default)]
 pub struct Pending {
-    /// Those from before `MAIL`, which concern every message of the connection.
+    /// The actions from before `MAIL`, which concern every message of the connection.
     for_connection: Option<Box<Actions>>,
+    /// The actions for the current message. They begin as a copy of `for_connection`.
     for_message: Option<Box<Actions>>,
     /// Lets policy services recognize the requests that concern the same message.
     instance: Option<u64>,
@@ -29,7 +33,8 @@ pub(crate) struct Actions {
 }
 
 impl Actions {
-    /// Notes the route in a new recipient, and forgets those whose edits have been replaced.
+    /// Notes a new recipient whose local part contains a route, as in `user%host`. Forgets earlier
+    /// ones that no edit adds any more.
     pub(crate) fn note_route(&mut self, address: &str) {
         let edits = &self.edits;
         self.unchecked_routes
@@ -62,6 +67,8 @@ impl Pending {
         self.instance = None;
     }
 
+    /// Applies `change` to the actions of the current message, and before `MAIL` also to those of
+    /// the connection.
     pub(crate) fn record(&mut self, stage: Stage, change: impl Fn(&mut Actions)) {
         if stage < Stage::Mail {
             change(self.for_connection.get_or_insert_default());
@@ -69,6 +76,7 @@ impl Pending {
         change(self.for_message.get_or_insert_default());
     }
 
+    /// Returns the random id of the current message for policy services, creating it on first use.
     pub(crate) fn instance(&mut self) -> u64 {
         *self.instance.get_or_insert_with(|| RandomState::new().hash_one(()))
     }
@@ -76,6 +84,9 @@ impl Pending {
 
 /// Adds the change that an action orders, unless it is there already: the rules for recipients order
 /// it again for each of them.
+///
+/// A redirection or a label replaces any earlier one. Other changes beyond [`EDITS_MAX`] are
+/// dropped, and the message is held instead.
 pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
     match edit {
         Edit::Redirect(_) => edits.retain(|known| !is_redirect(known)),

@@ -10,7 +10,8 @@ use crate::{acl::dns_list::AnswerFilter, language::list::domain_literal};
 const LABEL_BYTES_MAX: usize = 63;
 const NAME_BYTES_MAX: usize = 255;
 
-/// A built-in restriction.
+/// A built-in restriction. [`RESTRICTIONS`] has the name of each one in Postfix. Most variants are
+/// named after what they reject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Restriction {
     Permit,

@@ -1,4 +1,8 @@
 //! The part of a `check` rule that says where its action comes from, and its compilation.
+//!
+//! A `check` rule has no fixed verdict. It gets a Postfix [`Action`] from a [`Source`], such as the
+//! access table in `check sender-access="TABLE"`. [`compile`] parses the source, makes sure that
+//! the stage knows the facts that it needs, and scans its tables for the ACLs that they call.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,7 +32,7 @@ const DEFAULT_ACTION: &str = "451 4.3.5 Server configuration problem";
 /// Longest time for a policy service. All rules for one command may take 285 seconds.
 const TIMEOUT_MAX: Duration = Duration::from_secs(280);
 
-/// The source of a rule's action.
+/// The compiled settings that are specific to a `check` rule.
 #[derive(Debug)]
 pub(crate) struct Check {
     pub(crate) source: Source,
@@ -52,13 +56,17 @@ impl Check {
     }
 }
 
+/// Where a `check` rule gets its action.
 #[derive(Debug)]
 pub(crate) enum Source {
+    /// Access tables, which are searched for this fact of the session.
     Table(Key, Search),
     /// The tables name the users who own each sender address.
     SenderLogins(Search, SenderLoginCheck),
     Service(PolicyService),
+    /// A fixed action that is written in the rule.
     Action(Box<str>),
+    /// Tables of patterns for the header fields and the lines of the body.
     Content(ContentTables),
     /// The tables are for the fields that filters have added or changed.
     MilterFields(Search),
@@ -67,7 +75,9 @@ pub(crate) enum Source {
 /// The fact that an access table is searched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Key {
+    /// The client's verified name, and then its address.
     Client,
+    /// The client's PTR name, even if it is unverified, and then its address.
     ReverseClient,
     Helo,
     Address(EnvelopeRole),
@@ -126,7 +136,8 @@ pub(crate) const WORDS: [&str; 17] = [
 
 const WARN_ONLY: &str = "warn-only";
 
-/// Compiles those settings of a rule that [`WORDS`] names. `span` is that of its verb.
+/// Compiles those settings of a rule that [`WORDS`] names. `span` locates the rule's verb, and
+/// `is_check` says whether that is `check`. With any other verb, these settings are errors.
 pub(crate) fn compile(
     settings: &[Setting<'_>],
     is_check: bool,
@@ -142,6 +153,8 @@ pub(crate) fn compile(
         }
         return None;
     }
+
+    // A rule has exactly one source, except that header and body checks can be combined.
     let (switches, sources): (Vec<_>, Vec<_>) =
         settings.iter().partition(|setting| setting.name == WARN_ONLY);
     let warns_only = switches.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
@@ -153,6 +166,7 @@ pub(crate) fn compile(
         compiler.errors.help(span, what, help);
         return None;
     }
+
     let setting = sources[0];
     let source = if is_content {
         Source::Content(ContentTables::compile(&sources, compiler))
@@ -165,11 +179,13 @@ pub(crate) fn compile(
         let what = format!("{:?} needs {needed}, which this stage does not have", setting.name);
         compiler.errors.at(setting.span, what);
     }
+
     let called_acls = called_acls(&source, compiler);
     let accepts_names = accepts_names(&source, compiler);
     Some(Box::new(Check { source, warns_only, called_acls, accepts_names }))
 }
 
+/// Whether a `client-access` table has an entry that may accept a client by its host name.
 fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
     let Source::Table(Key::Client, search) = source else { return false };
     for table in &search.tables {
@@ -188,6 +204,7 @@ fn is_client_name(key: &str) -> bool {
 }
 
 fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
+    // Access tables share the code after this match. All other sources return from within it.
     let (key, order): (Key, fn(Parents) -> Order) = match setting.name {
         "client-access" => (Key::Client, Order::Host),
         "reverse-client-access" => (Key::ReverseClient, Order::Host),
@@ -209,12 +226,14 @@ fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
             return compiler.patterns(names, setting.span).map(Source::MilterFields);
         }
         "policy-service" => return compile_service(setting, compiler).map(Source::Service),
+        // Only `action` is left.
         _ => {
             setting.only(&[], &mut compiler.errors);
             let entry = setting.value("an action", &mut compiler.errors)?;
             return check_action(entry, compiler).map(|text| Source::Action(text.into()));
         }
     };
+
     setting.only(&["dotted"], &mut compiler.errors);
     let is_dotted = setting.option("dotted").is_some_and(|entry| flag(entry, &mut compiler.errors));
     let parents = if is_dotted { Parents::Dotted } else { Parents::Bare };
@@ -256,6 +275,7 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
             return None;
         }
     };
+
     let mut timeout = TIMEOUT;
     if let Some(entry) = setting.option("timeout") {
         timeout = duration(entry, &mut compiler.errors)?;
@@ -366,6 +386,8 @@ fn missing_helo(stage: Stage) -> Option<&'static str> {
     if stage == Stage::Connect { Some("a HELO name") } else { None }
 }
 
+/// Returns the indexes of the ACLs that a source's actions name. The answers of a policy service
+/// are not known in advance, so only its default action counts.
 fn called_acls(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
     let mut found = BTreeSet::new();
     match source {

@@ -1,4 +1,8 @@
 //! Finds the actions of `check` rules in access tables.
+//!
+//! A rule names a kind of [`Key`], which expands to the texts to look up, such as the client's name
+//! and then its address. The first entry found supplies the action, which `actions.rs` carries out.
+//! A verdict of `None` means that the rule has not decided, so the next one runs.
 
 use std::net::IpAddr;
 
@@ -56,11 +60,13 @@ fn is_among(user: &str, owners: Span<'_>) -> bool {
     owners.split(&LIST_SEPARATORS).any(|owner| folded(owner.shown()) == folded(user))
 }
 
-/// Returns the value of an entry that was found for a key of this kind.
+/// Returns the value of an entry, with the captures of its pattern filled in. `key` determines
+/// whether they are treated as parts of a mail address.
 fn value_of(hit: &Hit<'_>, key: Key) -> Filled {
     let as_value = match key {
         _ if hit.found.captures.is_empty() => Filled::default(),
-        // The recipient is checked for routes, but not what a rule makes of it.
+        // Even a recipient counts as `OTHER`: it is checked for routes in its local part, but an
+        // address that a rule builds from its captures is not.
         Key::Address(_) | Key::Login => Filled::of_address(&hit.key, Origin::OTHER),
         Key::Client | Key::ReverseClient | Key::Helo | Key::Mx(_) => Filled::of_value(&hit.key),
     };
@@ -74,6 +80,8 @@ impl Evaluation<'_> {
         if check.accepts_names && self.lacks_client_name() {
             self.assume_no_name();
         }
+
+        // `warn-only` also covers the rules of any ACL that the action calls.
         let outer_warns_only = self.check_state.warns_only;
         self.check_state.warns_only |= check.warns_only;
         let verdict = match &check.source {
@@ -105,6 +113,7 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Searches the access tables of a rule, and carries out the action that is found.
     async fn look_up_access_table(
         &mut self,
         rule: &Rule,
@@ -114,6 +123,7 @@ impl Evaluation<'_> {
         if let Some(action) = self.guessed_action(rule, key, search) {
             return self.apply_action(rule, action.as_str().into(), key).await;
         }
+
         let keys = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
         let lacks_client_name = key == Key::Client && self.lacks_client_name();
@@ -130,13 +140,14 @@ impl Evaluation<'_> {
         self.explain_effect(|| {
             format!("{table}, line {}: {} {}", found.line, found.key, found.value)
         });
+
         let action = value_of(&hit, key);
         match self.apply_action(rule, action.span(), key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
                 let why = format!("{table}, line {} must not accept", found.line);
                 Some(self.defer_as_misconfigured(&why))
             }
-            // The entry is meant for the domain, not for the one to which the local part leads.
+            // An entry that accepts `domain` must not allow relaying to `user%elsewhere@domain`.
             Some(Verdict::Accept)
                 if key == Key::Address(EnvelopeRole::Recipient)
                     && keys.iter().any(|to| has_route(to)) =>
@@ -192,6 +203,7 @@ impl Evaluation<'_> {
         if mailbox.domain().is_empty() || self.context.is_simulation {
             return Vec::new();
         }
+
         let domain = mailbox.canonical_domain();
         let dns = self.context.dns;
         let hosts = match dns.mx(&domain).await {
@@ -199,6 +211,7 @@ impl Evaluation<'_> {
             Err(DnsError::NoRecord) => vec![domain.into_owned()],
             Err(DnsError::NoName | DnsError::Temporary(_)) => Vec::new(),
         };
+
         let hosts = hosts.into_iter().filter(|host| !host.is_empty()).take(limits::MX_HOSTS_MAX);
         let with_addresses = hosts.map(|host| async move {
             let addresses = dns.addresses(&host).await.unwrap_or_default();
@@ -224,6 +237,7 @@ impl Evaluation<'_> {
         let hit = self.acls.definitions.tables.search(search, sender);
         let owners = hit.map(|hit| value_of(&hit, Key::Address(EnvelopeRole::Sender)));
         let why = match (self.connection.authenticated.as_deref(), owners, which) {
+            // The sender needs no login, or this kind of check does not cover the case.
             (None, None, _)
             | (None, _, SenderLoginCheck::Authenticated)
             | (Some(_), _, SenderLoginCheck::Unauthenticated)

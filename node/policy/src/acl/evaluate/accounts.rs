@@ -4,6 +4,10 @@
 //! These checks follow the rules, and can only refuse or hold what the rules have accepted. The one
 //! thing that a user can loosen is the effect of a spam score, so no order of rules lets a user get
 //! around a virus scanner or DMARC.
+//!
+//! At `rcpt`, `load_choices` attaches the recipient's choices to their settings. At `data`,
+//! `apply_choices` softens the results of spam filters while the rules run, and `judge_message`
+//! applies the recipient's own thresholds afterwards.
 
 use ppsw_mail::{
     AddrSpec,
@@ -60,8 +64,8 @@ pub(super) fn may_apply(
     }
 }
 
-/// Other personalities serve mail programs, which cannot cope with recipients that need a
-/// transaction of their own.
+/// Whether recipients' spam choices apply, which they do only on an MX. Other personalities serve
+/// mail programs, which cannot cope with recipients that need a transaction of their own.
 fn has_spam_page(acls: Acls<'_>, personality: &Personality) -> bool {
     personality.role == Role::Mx && acls.definitions.options.user_pages.contains(&UserPage::Spam)
 }
@@ -102,9 +106,12 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Enforces all limits of an application password: the `From` field at `data`, and the envelope
+    /// sender and the rate at `rcpt`. Returns the refusal, if there is one.
     async fn check_password_rate(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
         let Transaction { sender, authors, .. } = self.transaction;
         if self.stage == Stage::Data {
+            // The forms after `Valid` are repeated, unreadable or excessive fields.
             if authors.form() > FromForm::Valid {
                 let text = "The message needs exactly one From field with a valid address";
                 return Some(Verdict::Deny(text.to_owned()));
@@ -116,9 +123,11 @@ impl Evaluation<'_> {
             }
             return None;
         }
+
         if !sender.is_empty() && !self.password_allows_sender(password, sender) {
             return Some(sender_refusal(sender));
         }
+
         let is_over = match password.rate() {
             Some(rate) => {
                 let key = format!("\0password {}", password.id());
@@ -143,13 +152,14 @@ impl Evaluation<'_> {
             || change.is_some_and(|it| self.password_allows_sender(password, &it.old))
     }
 
-    /// Whether a password may send as an address. A name with the site's delimiter in it may be
-    /// another person's.
+    /// Whether a password may send as an address. A subaddress of a permitted address counts only
+    /// if both have the same owner, because a name such as `anna-lena` may be another person's.
     fn password_allows_sender(&self, password: &ApplicationPassword, address: &str) -> bool {
         let (local, domain) = AddrSpec::new(address).parts_or("");
         if password.allows(address) {
             return true;
         }
+
         let delimiters = self.acls.definitions.options.delimiters();
         let Some((base, _)) = split_suffix(local, delimiters) else { return false };
         let base = format!("{base}@{domain}");
@@ -160,7 +170,8 @@ impl Evaluation<'_> {
         owner.is_some() && owner == self.context.verifier.owner_of(&base)
     }
 
-    /// Adds the recipient's choices to their settings. Returns a refusal of the envelope sender.
+    /// Adds the recipient's choices to their settings. Returns the text of a refusal instead if the
+    /// recipient has blocked the envelope sender.
     fn load_choices(&mut self) -> Option<&'static str> {
         if !has_spam_page(self.acls, self.personality) {
             return None;
@@ -175,13 +186,15 @@ impl Evaluation<'_> {
         None
     }
 
-    /// Applies the recipient's thresholds. Returns a refusal of the message.
+    /// Applies the recipient's blocked senders and score thresholds, which may mark or hold the
+    /// message. Returns the text of the refusal if they reject it.
     fn judge_message(&mut self) -> Option<&'static str> {
         let transaction = self.transaction;
         let choices = transaction.settings.choices.as_deref()?;
         if transaction.authors.addresses().iter().any(|author| choices.refuses(author)) {
             return Some(NOT_FROM_SENDER);
         }
+
         let score = self.score?;
         if !choices.thresholds().into_iter().any(|(_, max)| exceeds_choice(score, max)) {
             return None;
@@ -200,6 +213,8 @@ impl Evaluation<'_> {
         None
     }
 
+    /// Attributes a refusal to a built-in rule, and sets its codes. Such a rule is not in the
+    /// policy file, so its line number is 0.
     fn override_verdict(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
         let place = Place { line: 0, text: rule.into() };
         if let Some(notes) = &mut self.explanation_notes {
@@ -224,6 +239,8 @@ impl Evaluation<'_> {
         if !by_author && !choices.accepts(sender) {
             return false;
         }
+
+        // A DMARC pass proves the author. Otherwise, neither DMARC nor SPF may raise a doubt.
         let dmarc = checks.finding(Check::Dmarc).await.result_keywords;
         if dmarc.contains(&"pass") && by_author {
             return true;
@@ -241,6 +258,9 @@ impl Evaluation<'_> {
         if result.found_malware || result.hints_at_virus {
             return;
         }
+
+        // An accepted sender is exempt from refusals and holds for spam. For other senders, only
+        // the spam mark is removed, and only if the score is within the recipient's threshold.
         if self.is_accepted_sender {
             if result.found_spam {
                 result.verdict = Verdict::Accept;

@@ -1,4 +1,7 @@
 //! Carries out the actions of `check` rules.
+//!
+//! An action either gives a verdict or lets the next rule run, which the methods here express as
+//! `None`. Changes to a message that has not arrived yet wait in the connection's pending actions.
 
 use ppsw_mail::smtp::codes::Codes;
 
@@ -108,6 +111,7 @@ impl Evaluation<'_> {
         Refusal::new(reply, "5.7.1", text).with(codes)
     }
 
+    /// Runs a list of built-in restrictions and ACLs in order, until one of them gives a verdict.
     async fn apply_restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
         for (name, argument) in list_items(list) {
             let verdict = match (Restriction::named(name), self.acls.get(name)) {
@@ -133,6 +137,7 @@ impl Evaluation<'_> {
         {
             return Some(self.defer_for_client_name());
         }
+
         match effect {
             Effect::Log(text) => self.log(&cause_with_text(cause, text)),
             Effect::Label(label) => self.schedule_edit(&Edit::Label(label.to_owned())),
@@ -168,8 +173,8 @@ impl Evaluation<'_> {
         None
     }
 
-    /// Returns the edit that gives the message a new recipient. If the address cannot be used, people
-    /// must decide, so the edit holds the message.
+    /// Returns the edit that gives the message a new recipient. If the address cannot be used, the
+    /// edit holds the message instead, so that an operator can decide.
     pub(super) fn new_recipient(
         &mut self,
         address: Result<OneAddress, Misfit>,
@@ -222,6 +227,8 @@ impl Evaluation<'_> {
         Some(self.verdict_of_refusal(refusal))
     }
 
+    /// Notes a deferral that replaces a later acceptance. If a refusal would be deferred too, this
+    /// ends the ACL with `Accept`, which `stage_verdict` then turns into the deferral.
     pub(super) fn defer_if_permit(&mut self, refusal: Refusal) -> Option<Verdict> {
         if self.check_state.warns_only {
             self.log(&format!("would defer: {}", refusal.text));
@@ -231,6 +238,7 @@ impl Evaluation<'_> {
         if self.is_deferred_anyway() { Some(Verdict::Accept) } else { None }
     }
 
+    /// Like [`Self::defer_if_permit`], for a deferral that replaces a later permanent refusal.
     pub(super) fn defer_if_reject(&mut self, refusal: Refusal) -> Option<Verdict> {
         self.check_state.defer_if_reject.get_or_insert_with(|| Box::new(refusal));
         if self.is_deferred_anyway() { Some(Verdict::Accept) } else { None }
@@ -266,6 +274,7 @@ impl Evaluation<'_> {
         bounded(&format!("<{name}>: {kind} rejected: {text}"))
     }
 
+    /// Returns the value of a fact, and the label that Postfix gives it in replies.
     fn describe_subject(&self, about: Key) -> (String, &'static str) {
         let connection = &*self.connection;
         match about {

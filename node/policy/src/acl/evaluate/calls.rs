@@ -1,4 +1,12 @@
-//! Runs auxiliary ACLs, and ends lists of rules.
+//! Runs auxiliary ACLs, and turns the result of a list of rules into its final verdict.
+//!
+//! An auxiliary ACL is called in one of two ways. The condition `acl` converts its verdict into a
+//! truth value, and counts it as a refusal if no rule decides. An action calls it as a Postfix
+//! *restriction class*: its verdict becomes that of the calling rule, and without one the caller
+//! goes on.
+//!
+//! A verdict can still become a deferral at the end, because of `DEFER_IF_PERMIT`,
+//! `DEFER_IF_REJECT`, or a failed lookup of the client's name (see [`super::client_name`]).
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
@@ -23,7 +31,7 @@ const CLASS_CALLS_MAX: u32 = 1_000;
 pub(super) struct CheckState {
     /// Replaces an acceptance by the stage (`DEFER_IF_PERMIT`).
     pub(super) defer_if_permit: Option<Box<Refusal>>,
-    /// The rule that has ordered that.
+    /// The rule that has set `defer_if_permit`.
     pub(super) deferring_rule: Option<Box<Place>>,
     /// Replaces a permanent refusal by the current ACL (`DEFER_IF_REJECT`).
     pub(super) defer_if_reject: Option<Box<Refusal>>,
@@ -44,10 +52,12 @@ pub(super) struct CheckState {
     pub(super) warns_only: bool,
     /// The number of header fields and lines that were looked up.
     pub(super) lookup_count: usize,
+    /// The number of restriction classes that were called, which [`CLASS_CALLS_MAX`] limits.
     call_count: u32,
 }
 
-/// Returns the decision of a stage in which no rule runs.
+/// Returns the decision of a stage that needs no evaluation, because it has no rules or the message
+/// is already being discarded. Returns `None` if the stage has to be evaluated.
 pub(super) fn without_rules(
     stage: Stage,
     has_rules: bool,
@@ -61,6 +71,7 @@ pub(super) fn without_rules(
     if (Stage::Mail..=Stage::Data).contains(&stage) && actions.is_some_and(|all| all.discards) {
         return Some(Decision { verdict: Verdict::Discard, ..Decision::default() });
     }
+
     // A stage without rules accepts. Only recipients need a rule that accepts them.
     if has_rules || stage == Stage::Rcpt {
         return None;
@@ -101,7 +112,7 @@ impl Evaluation<'_> {
                     self.decision.rule = self.check_state.deferring_rule.take().map(|place| *place);
                     return self.verdict_of_refusal(*deferral);
                 }
-                // The rules for recipients may still refuse for good.
+                // Postpone the deferral until `rcpt`, whose rules may still refuse permanently.
                 self.connection.pending_actions.record(self.stage, |actions| {
                     actions.deferral.get_or_insert_with(|| (*deferral).clone());
                 });
@@ -136,7 +147,7 @@ impl Evaluation<'_> {
     /// Returns the verdict for a refusal, and sets its codes.
     pub(super) fn verdict_of_refusal(&mut self, refusal: Refusal) -> Verdict {
         self.codes = refusal.codes();
-        // RFC 7504 §3.
+        // The connection is closed after a 521 reply (RFC 7504 §3).
         self.check_state.hangs_up = refusal.reply == 521;
         match refusal.class() {
             Class::Later => Verdict::Defer(refusal.text),
@@ -152,6 +163,9 @@ impl Evaluation<'_> {
             self.decision.log.push(format!("acl {:?}: calls are nested too deeply", acl.name));
             return Truth::Later;
         }
+
+        // The called ACL has its own `DEFER_IF_REJECT` and its own dependence on the client's name,
+        // so the caller's are saved and restored.
         let outer = self.check_state.defer_if_reject.take();
         let outer_needs_name = std::mem::take(&mut self.check_state.needs_name);
         let was_speculative = self.check_state.is_speculative;
@@ -162,6 +176,7 @@ impl Evaluation<'_> {
         self.check_state.defer_if_reject = outer;
         self.check_state.is_speculative = was_speculative;
         let needs_name = std::mem::replace(&mut self.check_state.needs_name, outer_needs_name);
+
         match verdict {
             Verdict::Defer(_) if needs_name => {
                 self.reason = None;
@@ -225,10 +240,13 @@ impl Evaluation<'_> {
                 self.defer_as_misconfigured(&format!("acl {name:?}: calls are nested too deeply")),
             );
         }
+
         let noted = self.begin_note();
         self.depth += 1;
         let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
+
+        // An explanation shows the call as a condition of the calling rule.
         if let Some(mut outer) = noted {
             let (answer, why) = match &verdict {
                 Some(verdict) => ("yes", format!("its verdict is {}", verdict.name())),
@@ -239,6 +257,7 @@ impl Evaluation<'_> {
             outer.conditions.push(AskedCondition { text, answer, why, conditions: vec![], rules });
             self.explanation_notes = Some(outer);
         }
+
         match verdict {
             Some(Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text))
                 if self.check_state.warns_only =>

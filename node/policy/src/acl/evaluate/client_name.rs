@@ -4,13 +4,14 @@
 //! a rule accepts it. But some senders never repair their reverse DNS, so mail is deferred only if
 //! the name could change the verdict.
 //!
-//! The rules after a skipped `accept` are speculative. They may accept or hold the message, but they
-//! must not do what cannot be undone: refuse it for good, discard it or redirect it.
+//! An `accept` rule that depends on the name is skipped where possible, because a later rule may
+//! accept the client anyway. The rules after it are *speculative*. They may accept or hold the
+//! message, but must not do what cannot be undone: refuse it for good, discard it or redirect it.
 //!
 //! A client controls its reverse DNS, and must not escape `warn` rules by breaking it. They therefore
 //! run as if it had no name, and what they do on that assumption is speculative as well.
 //!
-//! The site's own clients get more: see [`super::waiver`].
+//! For the site's own clients, the need for a name can be waived: see [`super::waiver`].
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
@@ -80,8 +81,8 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether the client may have a name that is not available, and the current rule has to allow
-    /// for it.
+    /// Whether the lookup of the client's name has failed, and the current rule must treat the name
+    /// as unknown. This is false within `warn` rules, which assume that there is no name.
     pub(super) const fn awaits_client_name(&self) -> bool {
         self.connection.is_name_unavailable && !self.is_in_warn_rule
     }
@@ -91,6 +92,7 @@ impl Evaluation<'_> {
         if !self.check_state.warns_without_name {
             return;
         }
+
         // A variable that stays unset for lack of the name misleads later rules too.
         if rule.steps.iter().any(|step| matches!(step, Step::Set(..) | Step::Settings(_))) {
             self.note_stored();
@@ -103,6 +105,7 @@ impl Evaluation<'_> {
                 known.push(name.clone());
             }
         }
+
         // Only the outermost `warn` rule ends the assumption.
         if self.awaits_client_name() {
             self.check_state.warns_without_name = false;
@@ -112,7 +115,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Returns the verdict of a rule that depends on the name.
+    /// Defers the command because a rule depends on the name, or returns `None` to skip that rule.
     pub(super) async fn verdict_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
         self.begin_speculation();
         // A later rule may accept the client too, and then its name does not matter.

@@ -20,8 +20,11 @@ use crate::{
 };
 
 impl Evaluation<'_> {
+    /// Evaluates any condition. Besides returning the result, it may set `self.reason` and
+    /// `self.codes`, from which the reply is built if the rule refuses.
     pub(super) async fn evaluate_condition(&mut self, condition: &Condition) -> Truth {
         match condition {
+            // A simulation counts nothing, and assumes that the client behaves well.
             Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
                 Truth::No
             }
@@ -31,6 +34,8 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
+
+            // These may need the client's name, which the DNS has failed to give.
             Condition::InList(ListSubject::Client, list) if self.lacks_client_name() => {
                 Box::pin(self.hosts_without_name(list)).await
             }
@@ -45,6 +50,7 @@ impl Evaluation<'_> {
             {
                 Box::pin(self.text_without_name(condition)).await
             }
+
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser { on_behalf } => {
                 Box::pin(self.author_is_user(*on_behalf)).await
@@ -113,7 +119,8 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Evaluates conditions until one has the result `decisive`.
+    /// Evaluates conditions until one has the result `decisive`, which is `Yes` for the group
+    /// `any` and `No` for `all`. A temporary failure or a discard also ends the group.
     async fn evaluate_group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
         let mut result = decisive.negated();
         for test in tests {
@@ -128,7 +135,7 @@ impl Evaluation<'_> {
         result
     }
 
-    /// Evaluates a condition that asks nobody and counts nothing.
+    /// Evaluates a condition that needs no network request and has no side effects.
     pub(in crate::acl) fn evaluate_simple_condition(&self, condition: &Condition) -> bool {
         let connection = &*self.connection;
         let helo = connection.helo.as_deref().unwrap_or("");
@@ -168,7 +175,7 @@ impl Evaluation<'_> {
             Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
             Condition::BareRecipient => self.transaction.recipient_was_bare,
             Condition::DeferralPending => self.check_state.defer_if_permit.is_some(),
-            // `condition` handles these.
+            // `evaluate_condition` handles these.
             Condition::Any(_)
             | Condition::All(_)
             | Condition::Acl(_)
@@ -188,7 +195,8 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether a subject that `member` stands for has a property. A stage may have none.
+    /// Calls `has` with each value that the session has for `member`, until it returns true.
+    /// There may be several values, such as the names in a certificate, or none at all.
     fn any_subject(&self, member: ListSubject, mut has: impl FnMut(Subject<'_>) -> bool) -> bool {
         let connection = &*self.connection;
         let sender = &self.transaction.sender;
@@ -317,6 +325,8 @@ impl Evaluation<'_> {
                 None => "nobody authenticated".to_owned(),
             };
         }
+
+        // The closure always returns false, so that every subject is described.
         let mut places = Vec::new();
         self.any_subject(member, |subject| {
             let shown = match subject {

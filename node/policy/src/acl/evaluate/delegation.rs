@@ -1,4 +1,7 @@
 //! Describes the session to a policy service (Postfix's SMTPD_POLICY_README).
+//!
+//! A request consists of `name=value` lines and ends with an empty line. The service answers with
+//! an action like those in access tables, such as `REJECT`, or `DUNNO` for no decision.
 
 use super::{Evaluation, access::UNKNOWN};
 use crate::acl::{
@@ -68,6 +71,7 @@ impl Evaluation<'_> {
         let user = connection.authenticated.as_deref();
         let sasl_method =
             if user.is_some() { connection.mechanism.unwrap_or("EXTERNAL") } else { "" };
+
         let attributes: [(&str, &str); 29] = [
             ("request", "smtpd_access_policy"),
             ("protocol_state", state),
@@ -99,6 +103,7 @@ impl Evaluation<'_> {
             ("encryption_keysize", key_size),
             ("policy_context", &service.context),
         ];
+
         let mut request = String::new();
         for (name, value) in attributes {
             request.extend([name, "="]);

@@ -1,4 +1,7 @@
 //! Looks up the header fields and the lines of a message in tables of patterns.
+//!
+//! This corresponds to Postfix's `header_checks` and `body_checks`. Each field or line is a lookup
+//! key, and the matching entry gives an action that keeps it, changes it, or ends the checks.
 
 use std::collections::HashMap;
 
@@ -47,6 +50,7 @@ enum FieldOutcome {
 }
 
 impl Evaluation<'_> {
+    /// Checks the header and then the MIME parts. Returns `None` if no action gives a verdict.
     pub(super) async fn content_checks(
         &mut self,
         rule: &Rule,
@@ -54,6 +58,8 @@ impl Evaluation<'_> {
     ) -> Option<Verdict> {
         // An auxiliary ACL may run in a stage without a message.
         let checks = self.transaction.content_checks.clone()?;
+
+        // Check our own `Received` field (`trace`), and then the header as it arrived.
         let (trace, header) = checks.raw_header();
         let mut changes = HashMap::new();
         let mut ended = None;
@@ -79,6 +85,8 @@ impl Evaluation<'_> {
         if let Some(verdict) = ended {
             return verdict;
         }
+
+        // Check the headers of the MIME parts, and the first lines of their bodies.
         let excerpts = checks.parts().excerpts.as_ref()?;
         if !tables.reads_parts() {
             return None;
@@ -122,6 +130,8 @@ impl Evaluation<'_> {
                 }
             }
         }
+
+        // These fields exist only as pending edits, so a change replaces the edit.
         for edit in std::mem::take(&mut self.decision.edits) {
             match written_field(&edit).and_then(|field| changes.get(&field)) {
                 Some(new) => self.decision.edits.extend(replacement_edits(&edit, new)),
@@ -131,6 +141,7 @@ impl Evaluation<'_> {
         verdict
     }
 
+    /// Looks up one field or line, and carries out the action of the matching entry.
     async fn look_up(
         &mut self,
         rule: &Rule,
@@ -225,6 +236,9 @@ fn replacement_edits(edit: &Edit, new: &[u8]) -> Vec<Edit> {
         let mut halves = field.bytes.trim_ascii_end().splitn(2, |byte| *byte == b':');
         let name = String::from_utf8_lossy(halves.next().unwrap_or_default()).into_owned();
         let value = halves.next().unwrap_or_default().to_vec();
+
+        // By default, the field is appended to the header. If `edit` changes an existing field,
+        // the last new field replaces that one, and keeps its position if the names agree.
         let mut at = usize::MAX;
         match edit {
             Edit::InsertField { at: first, .. } => at = first.saturating_add(edits.len()),

@@ -1,4 +1,7 @@
 //! Conditions and modifiers that concern the content of a message.
+//!
+//! The methods of `Evaluation` run for each message. The free functions analyse the rules without
+//! running them, so that a session collects only the content that its ACL can ask for.
 
 use std::sync::Arc;
 
@@ -26,6 +29,7 @@ use crate::{
 const REASON_CHARS_MAX: usize = 200;
 
 impl Evaluation<'_> {
+    /// Whether a check such as SPF or DMARC has one of the results in `words`.
     pub(super) async fn evaluate_check(&mut self, check: Check, words: &[&'static str]) -> Truth {
         // An auxiliary ACL may run in a stage without a message.
         let Some(checks) = self.transaction.content_checks.clone() else { return Truth::No };
@@ -86,7 +90,8 @@ impl Evaluation<'_> {
         Truth::Yes
     }
 
-    /// Whether an opinion of one of the filters has a property.
+    /// Whether the result of any filter satisfies `property`. If none does, but a filter has
+    /// deferred the message without checking it, the result is `Later`.
     pub(super) async fn any_filter_has(
         &mut self,
         filters: &[Arc<Filter>],
@@ -128,8 +133,8 @@ impl Evaluation<'_> {
         score
     }
 
-    /// Returns what a filter thinks. `None` if there is no message in this stage, which an auxiliary
-    /// ACL cannot know.
+    /// Returns the result of a filter, and records its score and findings. Returns `None` if
+    /// this stage has no message, which can happen in an auxiliary ACL.
     async fn filter_result(&mut self, filter: &Arc<Filter>) -> Option<FilterResult> {
         let checks = self.transaction.content_checks.clone();
         let Some(checks) = checks else {
@@ -150,6 +155,8 @@ impl Evaluation<'_> {
         Some(filter_result)
     }
 
+    /// Records a change to the message, but only in the `data` stage. A change that takes the
+    /// message from a recipient is withheld if it depends on an unavailable client name.
     pub(super) fn add_edit(&mut self, edit: Edit) {
         let loses_recipient = edit.diverts() || matches!(edit, Edit::RemoveRecipient(_));
         if self.stage == Stage::Data && !(loses_recipient && self.must_withhold_action()) {
@@ -180,6 +187,7 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             _ => {}
         }
     }
+
     for check in rules.iter().filter_map(|rule| rule.check.as_deref()) {
         // Any action may change the message.
         wanted.content = true;
@@ -189,7 +197,8 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             wanted.needs.body |= tables.body.is_some();
         }
     }
-    // An accepted sender counts only if the message is not forged.
+
+    // A sender on a user's allowlist counts only if the message is not forged.
     wanted.needs.sender_authentication |= acls.definitions.offers_spam_page(acl)
         && wanted.needs.filters.iter().any(|filter| gives_scores(filter));
     if wanted.content { Some(wanted.needs) } else { None }
@@ -295,8 +304,10 @@ impl ContentNeeds {
     }
 }
 
+/// Accumulates the needs of the rules that [`inspects_content`] visits.
 #[derive(Default)]
 struct NeedsCollector {
+    /// Whether any rule reads or changes the message.
     content: bool,
     needs: ContentNeeds,
 }

@@ -44,6 +44,9 @@ pub(crate) fn session_milters(
 impl Evaluation<'_> {
     /// Returns the milters that a message has passed whichever rule accepts it.
     fn mandatory_milters(&self, rules: &[Rule]) -> Vec<Arc<Filter>> {
+        // `passed` has the milters that a message must have passed to reach the current rule.
+        // `mandatory` is the intersection of the milters passed at each rule that can accept,
+        // and is `None` before the first such rule.
         let mut passed: Vec<&Arc<Filter>> = Vec::new();
         let mut mandatory: Option<Vec<&Arc<Filter>>> = None;
         for rule in rules {
@@ -72,6 +75,8 @@ impl Evaluation<'_> {
                 Verb::Defer | Verb::Warn => {}
             }
         }
+
+        // Remove duplicates, but keep the order of the rules.
         let mut chain = Vec::new();
         for milter in mandatory.unwrap_or(passed) {
             if !chain.contains(milter) {

@@ -1,4 +1,8 @@
 //! Records the rule that decides, and replaces what an offline evaluation cannot know by guesses.
+//!
+//! An offline evaluation, such as the replay of a log, has no live client. The module `guess`
+//! enumerates the alternatives. Here, the memory address of a rule or condition identifies each
+//! guess, so that it gets the same answer throughout one evaluation.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +23,8 @@ use crate::{
 const ENTRIES_MAX: usize = 200;
 
 impl Evaluation<'_> {
-    /// Records the rule that has given a verdict. A rule that only passes on the verdict of an
-    /// auxiliary ACL leaves the rule of that ACL, which says more.
+    /// Records the rule that has given a verdict. If a rule only passes on the verdict of an
+    /// auxiliary ACL, the more informative rule inside that ACL stays recorded.
     pub(super) fn record_rule(&mut self, rule: &Rule, verdict: Option<&Verdict>) {
         if self.check_state.defer_if_permit.is_some() && self.check_state.deferring_rule.is_none() {
             self.check_state.deferring_rule = Some(Box::new(rule.place.clone()));

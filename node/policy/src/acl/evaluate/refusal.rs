@@ -14,8 +14,9 @@ const TRY_LATER: &str = "Temporary local problem, please try later";
 
 /// A failure of this system (X.3.0).
 pub(super) const SYSTEM: Enhanced = Enhanced::new("4.3.0");
-/// Another host did not answer (X.4.0), or the DNS did not (X.4.3).
+/// Another host did not answer (X.4.0).
 const NETWORK: Enhanced = Enhanced::new("4.4.0");
+/// The DNS did not answer (X.4.3).
 pub(super) const DIRECTORY: Enhanced = Enhanced::new("4.4.3");
 /// The client's address has no valid name (X.7.25, RFC 7372 §3.3).
 const NO_NAME: Enhanced = Enhanced::new("5.7.25");
@@ -41,7 +42,8 @@ const SENDER: VerificationCodes = VerificationCodes {
 };
 
 impl VerificationCodes {
-    /// Returns the equivalent of a code for a recipient, which is how routers see every address.
+    /// Translates a code for a recipient into the corresponding one of this set. Routers treat
+    /// every address as a recipient, even when a sender is verified.
     fn equivalent_code(&self, code: Enhanced) -> Enhanced {
         if code == RECIPIENT.mailbox {
             self.mailbox
@@ -114,6 +116,7 @@ impl Evaluation<'_> {
         };
         let is_sender = verify == Verify::Sender;
         let reason = self.reason.take().unwrap_or_default();
+
         // Codes at the start of a text count, as in Exim: `:fail: 550 5.1.6 text`.
         if let Some((codes, text)) = Codes::split(&reason) {
             self.reason = Some(text.to_owned());
@@ -125,6 +128,8 @@ impl Evaluation<'_> {
             self.reason = Some(text.to_owned());
             return Codes::of(status_codes.equivalent_code(code));
         }
+
+        // Otherwise, derive the code from the reply to the callout, or from the kind of failure.
         let remote_code = if has_callout { Enhanced::find(&reason) } else { None };
         self.reason = if reason.is_empty() { None } else { Some(reason) };
         Codes::of(match (truth, remote_code) {

@@ -1,4 +1,7 @@
 //! Evaluates the built-in restrictions, with the replies that Postfix gives by default.
+//!
+//! A restriction is a named check from Postfix, such as `reject_unknown_sender_domain`. The
+//! functions here return `None` if it makes no decision, so that the evaluation continues.
 
 use ppsw_mail::AddrSpec;
 
@@ -24,13 +27,18 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DnsPresence {
     Found,
+    /// The domain declares that it accepts no mail (RFC 7505).
     NullMx,
     Missing,
+    /// The lookup has failed temporarily.
     Unknown,
 }
 
 impl Evaluation<'_> {
     /// Applies a restriction. It does nothing in a stage that lacks the fact that it examines.
+    ///
+    /// `argument` is the DNS list for a restriction that takes one. `about` is the part of the
+    /// session that the reply names if the restriction has no subject of its own.
     pub(super) async fn apply_restriction(
         &mut self,
         rule: &Rule,
@@ -115,6 +123,7 @@ impl Evaluation<'_> {
         Some(self.postfix_refusal(about, 554, "5.7.1", "Blocked by a DNS list"))
     }
 
+    /// Returns a refusal if the HELO name lacks the syntax that the restriction demands.
     fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {
         let helo = self.connection.helo.as_deref()?;
         let (reply, text) = match restriction {
@@ -143,6 +152,7 @@ impl Evaluation<'_> {
         Some(Refusal::new(504, "5.5.2", text))
     }
 
+    /// Refuses a client without a verified name (`UnknownClient`), or without any PTR record.
     async fn unknown_client(&mut self, rule: &Rule, restriction: Restriction) -> Option<Verdict> {
         let (truth, status, name) = if restriction == Restriction::UnknownClient {
             (self.verify_reverse_host().await, "4.7.25", "hostname")
@@ -201,6 +211,7 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Looks up the MX records of a name, and falls back to its address records.
     async fn look_up_presence(&self, name: &str) -> DnsPresence {
         let name = name.strip_suffix('.').unwrap_or(name);
         let of_mx = match self.context.dns.mx(name).await {

@@ -60,6 +60,7 @@ impl Evaluation<'_> {
         (truth, false)
     }
 
+    /// Verifies the sender or the recipient. The result is like that of [`Self::verify`].
     async fn verify_address(
         &mut self,
         is_sender: bool,
@@ -67,6 +68,7 @@ impl Evaluation<'_> {
     ) -> (Truth, bool) {
         let verification =
             self.context.verifier.verify(&self.verification_request(is_sender), callout).await;
+        // The site's own clients often cannot retry, so their mail is queued if the DNS fails.
         let is_queued = matches!(verification, Verification::Unresolved(_))
             && self.connection.strictness.allows(Tolerance::Dns)
             && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await;
@@ -115,6 +117,8 @@ impl Evaluation<'_> {
         Truth::of(known.iter().any(|address| address.to_canonical() == client))
     }
 
+    /// Checks forward-confirmed reverse DNS: one of the client's PTR names must resolve to its
+    /// address. That name is stored in the connection.
     pub(super) async fn verify_reverse_host(&mut self) -> Truth {
         if self.connection.client_name.is_some() {
             return Truth::Yes;
@@ -139,8 +143,9 @@ impl Evaluation<'_> {
         truth
     }
 
-    /// Queries all lists in parallel. Of those that list the subject, the first with the highest
-    /// weight is named. A list that does not answer lists nobody.
+    /// Queries all DNS lists in parallel, and holds if the weights of the hits add up to at least
+    /// `threshold`. The reason names the first hit with the highest weight. A list that does not
+    /// answer counts as a miss.
     pub(super) async fn dns_lists(&mut self, lists: &[DnsList], threshold: i32) -> Truth {
         let client = self.connection.client.ip();
         let mut reverse_name = None;
@@ -159,6 +164,7 @@ impl Evaluation<'_> {
             }
         }))
         .await;
+
         let mut score = 0;
         let mut heaviest = None::<(&DnsList, String)>;
         for ((list, query), answers) in lists.iter().zip(queries).zip(answers) {
@@ -175,6 +181,7 @@ impl Evaluation<'_> {
         if score < threshold {
             return Truth::No;
         }
+
         // The text costs a query for each listed client, and lists limit or charge for queries.
         let texts = if self.acls.definitions.uses_dns_text || self.explanation_notes.is_some() {
             dns.texts(&name).await.unwrap_or_default()

@@ -1,5 +1,5 @@
-//! Lets the site's own clients send while the DNS cannot give their names, because they often have
-//! no queue.
+//! Waives the need for a client's host name during a DNS failure. The waiver is for the site's own
+//! clients, which often have no queue and so cannot retry a deferred message.
 //!
 //! Rules that refuse treat such a client as one without a name. If they would refuse it even so,
 //! the command is deferred. Rules that accept still need the name, unless they ask for a login.
@@ -14,12 +14,12 @@ use crate::{
     },
 };
 
-/// The state of the allowance during one stage.
+/// The state of the waiver during one stage.
 #[derive(Debug, Default)]
 pub(super) struct ClientNameWaiver {
     /// The current rule, or one that calls it, may do without the name.
     is_possible: bool,
-    /// That rule has done so.
+    /// That rule has actually needed the name, and has continued without it.
     pub(super) is_used: bool,
     /// The current rule of the stage has the verb `accept`.
     pub(super) is_in_accept_rule: bool,
@@ -38,10 +38,12 @@ impl Evaluation<'_> {
         if self.check_state.waiver.is_possible || would_grant || !may_do_without_name(rule) {
             return self.evaluate_rule(rule).await;
         }
+
         self.check_state.waiver.is_possible = true;
         let verdict = self.evaluate_rule(rule).await;
         self.check_state.waiver.is_possible = false;
         let was_used = std::mem::take(&mut self.check_state.waiver.is_used);
+
         match verdict {
             _ if !was_used => verdict,
             Some(Verdict::Accept) => verdict,
@@ -67,7 +69,7 @@ impl Evaluation<'_> {
         waives
     }
 
-    /// Whether the client gets the allowance. Ask only if it makes a difference.
+    /// Whether the client gets the waiver. This may run simulations, so call it only if needed.
     pub(super) async fn is_tolerated(&mut self) -> bool {
         if !self.connection.strictness.allows(Tolerance::Dns) {
             return false;
@@ -75,7 +77,7 @@ impl Evaluation<'_> {
         if self.is_own_client().await {
             return true;
         }
-        // Users could never log in if they were deferred before.
+        // Users could never log in if they were deferred before `AUTH`.
         let is_for_users =
             self.personality.role == Role::Submission || self.connection.service != Service::Smtp;
         let may_log_in = is_for_users && self.stage < Stage::Mail;
@@ -84,7 +86,7 @@ impl Evaluation<'_> {
     }
 
     async fn is_own_client(&mut self) -> bool {
-        // Simulations find out who is one, so they have to assume it.
+        // This question is answered by simulations, so they must not ask it recursively.
         if self.context.is_simulation {
             return true;
         }
@@ -99,7 +101,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// Whether a rule grants nothing because of the name.
+/// Whether the waiver may apply to a rule: it must be unable to accept a client without a login.
 fn may_do_without_name(rule: &Rule) -> bool {
     let is_harmless = match rule.verb {
         Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,
@@ -116,7 +118,7 @@ fn needs_login(step: &Step) -> bool {
     !test.negated && matches!(test.condition, Condition::InList(ListSubject::User, _))
 }
 
-/// Whether a rule withdraws the allowance. It may do so after the condition that needs the name.
+/// Whether a rule withdraws the waiver. It may do so after the condition that needs the name.
 pub(super) fn is_strict(rule: &Rule) -> bool {
     rule.steps.iter().any(|step| {
         matches!(step, Step::Control(Control::Strict(withdrawn))

@@ -1,5 +1,9 @@
 //! Divides the public addresses into classes that the networks of a policy do not tell apart. The
 //! rules then need to be searched only once for each class.
+//!
+//! This is a sweep-line algorithm. The boundaries of all networks cut the address space into
+//! segments. The sweep keeps a hash of what the lists and tables answer for the current segment,
+//! and segments with equal hashes form one class.
 
 use std::{
     cmp::Reverse,
@@ -80,6 +84,8 @@ pub(crate) struct AddressClass {
 
 /// Returns the classes of a family, the largest first. It sweeps once over the ends of all networks.
 pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressClass> {
+    // Collect the boundaries, each with the index of its network. Those without an index only
+    // separate public addresses from the others.
     let named = networks.iter().enumerate().map(|(index, network)| (network.net, Some(index)));
     let special = special_networks().chain([family.space()]).map(|net| (net, None));
     let mut ends = Vec::new();
@@ -89,6 +95,8 @@ pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressCl
         }
     }
     ends.sort_unstable();
+
+    // Each pair of neighbouring boundaries encloses one segment.
     let mut position = Position::default();
     let mut by_effects: HashMap<u64, AddressClass> = HashMap::new();
     for (&(start, index), &(end, _)) in ends.iter().zip(ends.iter().skip(1)) {
@@ -109,6 +117,7 @@ pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressCl
         class.size += end - start;
         class.segments.push(Segment { addresses: start..end, narrowest: position.narrowest() });
     }
+
     let mut classes: Vec<AddressClass> = by_effects.into_values().collect();
     classes.sort_by_key(|class| (Reverse(class.size), class.first));
     classes
@@ -117,9 +126,11 @@ pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressCl
 /// The networks that contain the address which the sweep has reached.
 #[derive(Default)]
 struct Position {
+    /// The indices of these networks.
     by_index: BTreeSet<usize>,
+    /// The same indices with their prefix lengths, the narrowest network first.
     by_prefix_len: BTreeSet<(Reverse<u8>, usize)>,
-    /// The exclusive or of the effects of the networks that count.
+    /// The XOR of [`Self::effect_of`] over all groups. It identifies the class.
     effects: u64,
 }
 
@@ -128,6 +139,8 @@ impl Position {
     fn cross(&mut self, networks: &[Network<'_>], index: usize) {
         let network = &networks[index];
         let key = (Reverse(network.net.prefix_len()), index);
+
+        // The first XOR removes the old effect of the group, and the second adds the new one.
         self.effects ^= self.effect_of(networks, network.group);
         if self.by_index.insert(index) {
             self.by_prefix_len.insert(key);
@@ -138,6 +151,7 @@ impl Position {
         self.effects ^= self.effect_of(networks, network.group);
     }
 
+    /// Returns the effect of the first network in a group that contains the address, or else 0.
     fn effect_of(&self, networks: &[Network<'_>], group: usize) -> u64 {
         match self.by_index.range(group..).next() {
             Some(&first) if networks[first].group == group => networks[first].effect,

@@ -5,6 +5,10 @@
 //! controls. If some sessions are accepted in the end, it looks for a HELO name, a sender and a
 //! recipient that give the answers which their path needs, and discards paths whose answers
 //! contradict each other (`solve`). Whatever it cannot rule out counts as possible.
+//!
+//! This is symbolic execution. A *stranger* is a client that the site has no reason to trust. A
+//! *text* is an input that it chooses, and a *question* is a yes-or-no test, mostly of one text.
+//! A session is described by its *answers* to all questions.
 
 pub(crate) mod address_classes;
 pub(crate) mod candidates;
@@ -98,6 +102,7 @@ pub(crate) fn find<'a>(
     let stranger =
         UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
     let repetitions = relevant_repetitions(acls);
+
     // Most policies are closed whatever their variables contain, which is much quicker to show.
     if repetitions > 0 {
         let mut walk =
@@ -106,6 +111,7 @@ pub(crate) fn find<'a>(
             return None;
         }
     }
+
     let mut walk = RelaySearch::new(&stranger, memory, Variables::unset(), routes_foreign_domains);
     let accepted = walk.relaying_sessions(repetitions);
     walk.consistent_path(accepted)
@@ -150,9 +156,13 @@ impl<'a> RelaySearch<'_, 'a> {
         self.stage_without_deferral(Stage::Rcpt, sessions)
     }
 
+    /// Returns the sessions that reach the final `RCPT`. Before each required command, the client
+    /// may send `repetitions` rounds of optional ones, whose rules can set variables.
     fn sessions_before_last_recipient(&mut self, repetitions: usize) -> SessionSet {
         let mut last_number = 0;
         let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
+
+        // Optional greetings and transactions come before the greeting that stays in force.
         for _ in 0..repetitions {
             self.latest_inputs.helo = next_number(&mut last_number);
             let greeting = self.split_by_free_choice(sessions).yes;
@@ -171,6 +181,8 @@ impl<'a> RelaySearch<'_, 'a> {
             self.latest_inputs.helo = helo;
             self.earlier_commands(sessions, next_number(&mut last_number));
         }
+
+        // The final transaction may have other recipients before the last one.
         self.variables.forget_message();
         self.latest_inputs.sender = next_number(&mut last_number);
         sessions = self.stage_without_deferral(Stage::Mail, sessions);
@@ -214,6 +226,8 @@ impl<'a> RelaySearch<'_, 'a> {
                 Err(conflict) => conflict,
             };
             conflicts += 1;
+
+            // Keep only the sessions that differ from the conflict in at least one answer.
             let mut consistent = SessionSet::NONE;
             for (question, truth) in conflict {
                 let other = self.sets.with_answer((question, !truth));
@@ -223,7 +237,7 @@ impl<'a> RelaySearch<'_, 'a> {
         }
     }
 
-    /// Finds texts that give some answers.
+    /// Finds a text for each input of the client, such that the questions get these answers.
     ///
     /// # Errors
     /// Returns answers that contradict each other.
@@ -232,6 +246,7 @@ impl<'a> RelaySearch<'_, 'a> {
         answers: &[Assignment],
         budget: &Cell<usize>,
     ) -> Result<HashMap<ClientInputId, String>, Vec<Assignment>> {
+        // Group the answers by the input that they concern. Each group is solved on its own.
         let mut problems: Vec<ConstraintProblem<'_, 'a>> = Vec::new();
         for answer in answers {
             let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
@@ -246,6 +261,7 @@ impl<'a> RelaySearch<'_, 'a> {
                 }),
             }
         }
+
         let mut texts = HashMap::new();
         for problem in problems {
             match problem.solve() {

@@ -1,4 +1,8 @@
 //! Collects the networks with which lists and tables compare the address of a client.
+//!
+//! The networks form *groups* in which the first match wins, such as the entries of a table or
+//! adjacent networks in a list. The module `address_classes` uses the groups to find the addresses
+//! that the rules treat alike.
 
 use std::{
     cmp::Reverse,
@@ -55,9 +59,13 @@ pub(crate) enum Origin<'a> {
 /// The aspect of a table entry that a rule reads. Entries that agree in it have the same effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Reading {
+    /// Whether there is an entry.
     Presence,
+    /// The kind of action in an access table.
     Ruling,
+    /// Whether the value counts as true for the condition `lookup`.
     Truth,
+    /// The whole value.
     Value,
 }
 
@@ -146,6 +154,7 @@ impl<'a> Collector<'a> {
                 Matcher::Search(search) => self.add_search(search, Reading::Presence),
                 _ => {}
             }
+            // Any item other than a network ends the current group.
             group = self.networks.len();
         }
     }
@@ -211,6 +220,7 @@ impl<'a> Collector<'a> {
         entries
     }
 
+    /// Adds a network to a group. `result` is what a rule sees if this network matches.
     fn push(&mut self, net: IpNet, origin: Origin<'a>, group: usize, result: impl Hash) {
         let mut hasher = DefaultHasher::new();
         (group, result).hash(&mut hasher);

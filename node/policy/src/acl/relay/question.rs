@@ -22,7 +22,8 @@ use crate::{
     tables::Search,
 };
 
-/// One text of a session. A client can repeat a command with another text, so they have numbers.
+/// Identifies an input that the client chooses, such as a sender. A command can be repeated with
+/// another argument, so `number` distinguishes the inputs for the same fact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ClientInputId {
     pub(super) fact: Fact,
@@ -40,6 +41,7 @@ pub(super) enum AccessRuling<'a> {
     DeferIfPermit,
     DeferIfReject,
     Discard,
+    /// The entry makes no decision.
     GoOn,
     Restrictions(&'a str),
 }
@@ -59,7 +61,7 @@ impl<'a> AccessRuling<'a> {
     }
 }
 
-/// The subject of a question.
+/// The test that a question makes, also called its topic.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum QuestionSubject<'a> {
     /// Whether a plain condition holds.
@@ -72,7 +74,8 @@ pub(super) enum QuestionSubject<'a> {
     OtherHostsName,
 }
 
-/// Identifies a topic. Equal topics in different rules count as different.
+/// Identifies a topic by the memory address of its condition, matcher or search, together with its
+/// parameters. Equal topics in different rules therefore count as different.
 pub(super) type QuestionSubjectId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
 
 impl<'a> QuestionSubject<'a> {
@@ -119,6 +122,7 @@ pub(super) struct UntrustedClient<'a> {
 impl UntrustedClient<'_> {
     /// Answers a question. `said` is the one fact that it reads and the stranger chooses, if any.
     pub(super) fn answer(&self, question: &Question<'_>, said: Option<(Fact, &Example)>) -> bool {
+        // Build a session that has the example as its input, and the variables of the question.
         let mut connection = self.connection.clone();
         let mut transaction = Transaction::default();
         if let Some((fact, example)) = said {
@@ -127,6 +131,7 @@ impl UntrustedClient<'_> {
                 Fact::Helo => connection.helo = Some(text),
                 Fact::Sender => transaction.sender = text,
                 Fact::Recipient => transaction.recipient = Some(text),
+                // The remaining input is the client's name. An empty text means that it has none.
                 _ if text.is_empty() => connection.client_name = None,
                 _ => connection.client_name = Some(text),
             }
@@ -136,6 +141,7 @@ impl UntrustedClient<'_> {
             let value = template.fill_variable(&evaluation);
             connection.variables.insert((*name).to_owned(), value);
         }
+
         let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
         match question.topic {
             QuestionSubject::Condition(condition) => {

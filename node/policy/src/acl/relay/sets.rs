@@ -11,7 +11,8 @@ const QUESTIONS_MAX: usize = 2_000;
 /// Maximum number of partial results. They need about 100 bytes each.
 const RESULTS_MAX: usize = 500_000;
 
-/// A set of sessions.
+/// A set of sessions, given by the root of its diagram. 0 and 1 are the terminal nodes, and any
+/// other number `n` refers to `nodes[n - 2]` in [`SessionSets`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SessionSet(usize);
 
@@ -41,10 +42,12 @@ enum Operation {
 #[derive(Default)]
 pub(super) struct SessionSets {
     nodes: Vec<Node>,
+    /// Finds existing nodes, so that equal sets always have the same number.
     by_node: HashMap<Node, SessionSet>,
+    /// The memoized results of [`Self::apply`].
     results: HashMap<(Operation, SessionSet, SessionSet), SessionSet>,
     questions: usize,
-    /// Some set is too large, so subtracting it would remove too much.
+    /// A limit was reached, so sets may contain extra sessions and must no longer be subtracted.
     has_overflowed: bool,
 }
 
@@ -120,6 +123,8 @@ impl SessionSets {
         move |set| contains[set.0]
     }
 
+    /// Combines two diagrams with Bryant's apply algorithm: it splits both on the topmost question
+    /// and combines the corresponding branches recursively.
     fn apply(&mut self, operation: Operation, a: SessionSet, b: SessionSet) -> SessionSet {
         use Operation::{And, Minus, Or};
         match (operation, a, b) {
@@ -132,6 +137,7 @@ impl SessionSets {
             (Minus, ..) if a == b => return SessionSet::NONE,
             _ => {}
         }
+
         if let Some(result) = self.results.get(&(operation, a, b)) {
             return *result;
         }
@@ -139,6 +145,7 @@ impl SessionSets {
             self.overflow();
             return if operation == Or { SessionSet::ALL } else { a };
         }
+
         let roots = [a, b].into_iter().filter_map(|set| self.node(set));
         let question = roots.map(|node| node.question).max().unwrap_or_default();
         let (a_if_false, a_if_true) = self.branches(a, question);
@@ -150,6 +157,7 @@ impl SessionSets {
         result
     }
 
+    /// Returns what remains of a set if the topmost `question` is false, and if it is true.
     fn branches(&self, set: SessionSet, question: usize) -> (SessionSet, SessionSet) {
         match self.node(set) {
             Some(node) if node.question == question => (node.if_false, node.if_true),
@@ -161,6 +169,7 @@ impl SessionSets {
         self.nodes.get(set.0.checked_sub(2)?).copied()
     }
 
+    /// Returns the unique set for a node. A node whose branches are equal is left out.
     fn intern(&mut self, node: Node) -> SessionSet {
         if node.if_false == node.if_true {
             return node.if_false;

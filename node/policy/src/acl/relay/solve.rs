@@ -2,6 +2,10 @@
 //!
 //! The rules ask about a sender or a name in many ways, and the diagrams treat these questions as
 //! independent. A path that needs contradictory answers is therefore no way through the rules.
+//!
+//! The solver generates and tests. It derives *candidates* for the text from the patterns and table
+//! keys of each question, and looks for one that meets all constraints. If there is none, it tries
+//! to prove that no other text does either. Without such a proof, the problem stays undecided.
 
 use super::{
     candidates::{self, Coverage},
@@ -20,6 +24,7 @@ const EXCEPTIONS_MAX: usize = 256;
 /// A question, and the answer that a path needs.
 pub(super) struct Constraint<'q, 'a> {
     pub(super) question: &'q Question<'a>,
+    /// The number of the question, and whether its answer must be yes.
     pub(super) answer: Assignment,
 }
 
@@ -28,12 +33,14 @@ pub(super) enum Solution {
     Text(Example),
     /// No text gives all these answers.
     Conflict(Vec<Assignment>),
+    /// Neither a text nor a contradiction was found, so the path counts as possible.
     Undecided,
 }
 
 /// The constraints on one text.
 pub(super) struct ConstraintProblem<'q, 'a> {
     pub(super) stranger: &'q UntrustedClient<'a>,
+    /// The input for which a text is sought.
     pub(super) slot: ClientInputId,
     pub(super) constraints: Vec<Constraint<'q, 'a>>,
     /// The number of steps that are left.
@@ -45,6 +52,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         if let Some(text) = self.find_text() {
             return Solution::Text(text);
         }
+
         let mut positive = self.constraints.iter().filter(|constraint| constraint.answer.1);
         let conflict = positive.find_map(|constraint| self.contradicting_constraints(constraint));
         match conflict.or_else(|| self.refute_defaults()) {
@@ -53,6 +61,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         }
     }
 
+    /// Looks for a text that meets all constraints, among the defaults and then the candidates.
     fn find_text(&self) -> Option<Example> {
         let defaults = candidates::default_texts(self.slot.fact, self.stranger);
         let mut found = defaults.into_iter().find(|text| self.satisfies_all(text));
@@ -79,9 +88,11 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         found
     }
 
-    /// Returns constraints that exclude every text which meets this one, together with this one.
+    /// Tries to prove that each text which meets `wanted` violates another constraint. On success,
+    /// returns the answers of all constraints involved, including that of `wanted`.
     fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Assignment>> {
         let mut conflict = vec![wanted.answer];
+        // The visitor returns false to abandon the proof.
         let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
             if !self.satisfies(wanted, text) {
                 return self.budget.get() > 0;

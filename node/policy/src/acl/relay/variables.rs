@@ -1,4 +1,8 @@
 //! The values that variables have in a stranger's sessions.
+//!
+//! The search follows many sessions at once, so a variable has several values, each in its own set
+//! of sessions. The values are symbolic: inputs that the stranger chooses stay placeholders. Before
+//! a template reads variables, the sessions are split into one [`Case`] per combination of values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +27,7 @@ enum Value {
 /// Sessions in which the variables of some templates have the same values.
 pub(super) struct Case<'a> {
     pub(super) sessions: SessionSet,
-    /// The number of each value. `None`: one of them may be anything.
+    /// Each variable with the number of its value, or `None` if one of them may be anything.
     pub(super) values: Option<Vec<(&'a str, usize)>>,
 }
 
@@ -119,9 +123,12 @@ impl<'a> RelaySearch<'_, 'a> {
 
     /// Sets a variable in some sessions.
     pub(super) fn assign(&mut self, name: &'a str, text: &'a Template, sessions: SessionSet) {
+        // After `Variables::unknown`, assignments are not tracked.
         if self.variables.values[0] == Value::Any {
             return;
         }
+
+        // Take these sessions away from the old values, and then add them to the new ones.
         let mut values = self.variables.values_of(name);
         for (_, having) in &mut values {
             *having = self.sets.minus(*having, sessions);
@@ -160,6 +167,8 @@ impl<'a> RelaySearch<'_, 'a> {
             }
         }
         let template = Template::of_pieces(pieces);
+
+        // Record which inputs the remaining placeholders refer to, for `is_current`.
         let mut slots = Vec::new();
         for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
             match self.latest_inputs.slot(fact) {

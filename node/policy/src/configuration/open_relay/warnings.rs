@@ -1,5 +1,9 @@
 //! Warns about personalities that are no open relays, but relay for more clients or to more domains
 //! than one site can have.
+//!
+//! The public addresses are divided into classes that the policy treats alike, and the open-relay
+//! search runs for the first and last address of each. A second search finds wildcards that cover
+//! a shared domain, below which anybody can get a name.
 
 use std::net::IpAddr;
 
@@ -80,6 +84,7 @@ impl<'a> Search<'a> {
         mut classes: Vec<AddressClass>,
     ) -> Relaying<'a> {
         classes.truncate(CLASSES_MAX);
+        // This upper bound on the number of relaying addresses falls with each refused class.
         let mut possible: u128 = classes.iter().map(|class| class.size).sum();
         let mut cache = TableCache::default();
         let mut segments = Vec::new();

@@ -56,12 +56,15 @@ impl Relaying<'_> {
         if self.size() < too_many(self.family) {
             return Vec::new();
         }
+
+        // Attribute each segment to the narrowest network that contains it, or to `None`.
         let mut shares: BTreeMap<Option<usize>, u128> = BTreeMap::new();
         for segment in &self.segments {
             *shares.entry(segment.narrowest).or_default() += segment.size();
         }
         let mut shares = Vec::from_iter(shares);
         shares.sort_by_key(|(_, share)| Reverse(*share));
+
         let mut warnings = Vec::new();
         for (index, share) in shares.into_iter().take(REPORTED_MAX) {
             if share < too_many(self.family) && !warnings.is_empty() {

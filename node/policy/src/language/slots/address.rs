@@ -47,6 +47,7 @@ impl NewAddress {
         if let Some(written) = text.written() {
             return Ok(Self::of_text(written));
         }
+
         let (local, domain) = match separator(text) {
             Some(at) => {
                 let (local, domain) = text.around(at, '@');
@@ -55,6 +56,7 @@ impl NewAddress {
             None if holds_whole_address(text) => return Self::of_whole_value(text),
             None => (text, None),
         };
+
         let mut new = Self { local: local_part(local)?, ..Self::default() };
         new.adds_route = local.values().any(|value| {
             value.text.contains(ROUTE_MARKS) && value.origin.is_some_and(|it| !it.is_recipient)
@@ -114,16 +116,21 @@ impl OneAddress {
 
 impl Meaning for OneAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        // Unquoted special characters in the written local part are the administrator's mistake.
         let text = text.trim();
         let end_of_local = separator(text).unwrap_or(text.len());
         let mut unquoted = text.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
         if text.is_empty() || unquoted.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4]))) {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
+
         let new = NewAddress::read(text)?;
         if new.domain.is_none() {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
+
+        // Decide whether a fault is due to the written text (`Invalid`) or to a value (`Misfit`).
+        // `written_domain` includes the `@`, so a dummy local part makes it an address.
         let address = new.text("");
         let written_domain = text.slice(end_of_local..text.len()).written();
         let is_wrong_anyway =
@@ -150,18 +157,22 @@ fn separator(text: Span<'_>) -> Option<usize> {
     Some(at)
 }
 
+/// Whether a value that was not split into local part and domain contains an `@`.
 fn holds_whole_address(text: Span<'_>) -> bool {
     text.values().any(|value| value.is(Role::Other) && value.text.contains('@'))
 }
 
-/// Returns a local part as it is sent.
+/// Returns a local part as it is sent. If it contains values, the quoting of its pieces is removed,
+/// and the result is quoted as a whole where necessary.
 fn local_part(text: Span<'_>) -> Result<String, Misfit> {
     if let Some(written) = text.written() {
         return Ok(written.to_owned());
     }
+
     let inner = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
     let mut meaning = String::new();
     for run in inner.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
+        // Written text between quotes may contain backslash escapes, which `unquoted` resolves.
         if run.origin.is_none() && inner.is_some() {
             meaning.push_str(&unquoted(&format!("\"{}\"", run.text)));
         } else {
@@ -171,6 +182,7 @@ fn local_part(text: Span<'_>) -> Result<String, Misfit> {
     if meaning.contains(char::is_control) {
         return Err(Misfit::new(&meaning, "a local part"));
     }
+
     // An address like `a..b@docomo.ne.jp` keeps its spelling, although the standard would quote it.
     let had_quotes = inner.is_some() || text.values().any(|value| value.is(Role::Quoting));
     let is_bare = !had_quotes && !has_specials(&meaning);

@@ -1,5 +1,8 @@
 //! Reads the domains and host names that templates make, and refuses values from the client that
 //! would add anything but labels.
+//!
+//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
+//! else was *written* by the administrator.
 
 use std::net::IpAddr;
 
@@ -66,14 +69,15 @@ fn is_of_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') || !c.is_ascii()
 }
 
-/// The name of a domain, a host or a program that contains a value.
+/// The name of a domain, a host or a program that contains a value, and so is open to the client's
+/// influence. In `mx.{local_part}.example.org`, the fixed `end` is `.example.org`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OpenName {
     /// The name up to the end of its last value.
     pub(crate) start: String,
     /// The written rest, which no value can change.
     pub(crate) end: String,
-    /// Nothing but dots is written in the name.
+    /// Values make up the whole name: nothing but dots is written in it.
     pub(crate) is_whole: bool,
 }
 
@@ -92,6 +96,7 @@ impl OpenName {
         Some(parts.find(|part| part.is_whole).unwrap_or(first))
     }
 
+    /// Splits `name` before its `written` suffix. If it lacks that suffix, `end` is empty.
     pub(super) fn ending_with(name: &str, written: &str) -> Self {
         let start = name.strip_suffix(written).unwrap_or(name);
         Self { start: start.to_owned(), end: name[start.len()..].to_owned(), is_whole: false }

@@ -59,6 +59,7 @@ pub(super) fn misplaced_mark(router: &Router, transports: &[Transport]) -> Optio
     ))
 }
 
+/// Returns the trimmed text of a setting. An invalid text is reported, but still returned.
 fn checked<'a>(
     setting: &Setting<'a>,
     expected: &str,
@@ -83,6 +84,7 @@ fn is_own_field(name: &str) -> bool {
     is_name && name.len() <= LABEL_BYTES_MAX && (name.starts_with("x-") || name == "envelope-to")
 }
 
+/// Reads the name of a `text` statement, and reports an error if the policy has no such text.
 fn text_name(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<String> {
     let name = setting.text("the name of a text", &mut compiler.errors)?.to_owned();
     if !compiler.text_names.contains(&name) {
@@ -92,13 +94,17 @@ fn text_name(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Strin
     Some(name)
 }
 
+/// Compiles the search in the tables that map authors to disclaimers, and checks that their values
+/// name known texts.
 fn disclaimers(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Search> {
     let names = setting.text("the name of a table", &mut compiler.errors)?;
-    // Unlike the tables of routers, this one does not say who has a mailbox.
+    // Unlike the tables of routers, this one does not say who has a mailbox. So suspend the
+    // compiler's recording of router tables for this search.
     let references = compiler.of_routers.take();
     let search = compiler.search(Order::Access(Parents::Bare), names, setting.span);
     compiler.of_routers = references;
     let search = search?;
+
     for table in &search.tables {
         for (_, name, line) in compiler.tables.values(table) {
             if name != NO_TEXT && !compiler.text_names.iter().any(|known| known == name) {

@@ -1,4 +1,7 @@
-//! Options of a transport for the SMTP client.
+//! Compiles the options of a transport for the SMTP client.
+//!
+//! [`TransportOptions::set`] reads one option at a time. Those for authentication and certificates
+//! depend on each other, so they are kept aside until [`TransportOptions::finish`] combines them.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -203,6 +206,7 @@ impl TransportOptions {
         Some(())
     }
 
+    /// Returns the transport's changes to messages, which are created on first use.
     pub(super) fn changes(&mut self) -> &mut Changes {
         Arc::make_mut(self.options.changes.get_or_insert_default())
     }
@@ -217,6 +221,7 @@ impl TransportOptions {
         self.checked(tls).map_err(|what| compiler.errors.at(node.name().span(), what)).ok()
     }
 
+    /// Builds the final options, or describes the first conflict among them.
     fn checked(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
         let auth = self.auth(tls)?;
         if self.certificate_name.is_some() && tls == Tls::Never {
@@ -262,6 +267,7 @@ impl TransportOptions {
     /// Combines `auth` and the `auth-*` options. An error says which of them do not go together.
     fn auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
         const PLAINTEXT: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
+
         let given = (self.mechanism, self.user.take(), self.password_file.take());
         if let Some(file) = self.credentials_file.take() {
             return match given {
@@ -275,6 +281,8 @@ impl TransportOptions {
                 _ => Err("auth-credentials-file needs auth=\"plain\" or auth=\"login\""),
             };
         }
+
+        // Without a credentials file, the transport has at most one login for all hosts.
         match given {
             _ if self.by_sender => Err("auth-by-sender needs auth-credentials-file"),
             (None, None, None) => Ok(None),

@@ -1,4 +1,7 @@
 //! Compiles the command of a `pipe` transport.
+//!
+//! The command is split into words here, and each word becomes a template of its own. The value of
+//! a placeholder therefore stays within one argument, whatever blanks or quotes it contains.
 
 use std::time::Duration;
 
@@ -53,6 +56,7 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         prefix: String::new(),
         suffix: String::new(),
     };
+
     let mut command = Vec::new();
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
@@ -88,6 +92,7 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         }
     }
 
+    // Words after `--` get another type, because the program cannot mistake them for options.
     let end_of_options = command.iter().position(|word| word.literal() == Some("--"));
     let operands = command.split_off(end_of_options.map_or(command.len(), |at| at + 1));
     let mut words = command.into_iter();
@@ -137,6 +142,7 @@ fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Tem
 fn interpreted_value(command: &[Template]) -> Option<&'static str> {
     let (_, program) = command.first()?.literal()?.rsplit_once('/')?;
     let mut arguments = command.iter().skip(1);
+    // `run` is the argument that gets executed: the script of a shell, or the program of a wrapper.
     let (run, fault) = match program {
         "sh" | "bash" | "dash" | "ksh" | "zsh" => (
             arguments.skip_while(|word| !word.literal().is_some_and(is_script_option)).nth(1)?,
@@ -149,12 +155,14 @@ fn interpreted_value(command: &[Template]) -> Option<&'static str> {
         ),
         _ => return None,
     };
+
     let mut pieces = run.pieces().iter();
     let has_value =
         pieces.any(|piece| matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty()));
     if has_value { Some(fault) } else { None }
 }
 
+/// Whether a word is a shell's `-c`, alone or combined with other options as in `-ec`.
 fn is_script_option(word: &str) -> bool {
     word.starts_with('-') && !word.starts_with("--") && word.contains('c')
 }
@@ -167,9 +175,10 @@ fn is_setting(word: &Template) -> bool {
 /// Splits a command into words and removes their quotes. Returns `None` if a quote is not closed.
 fn split(source: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
+    // This is `None` between words, so that `""` can make an empty word.
     let mut word: Option<String> = None;
     let mut quote = None;
-    // Blanks inside `{table:…}` belong to the field.
+    // The nesting depth of braces. Blanks inside `{table:…}` belong to the placeholder.
     let mut depth = 0_usize;
     for c in source.chars() {
         match (quote, c) {

@@ -1,4 +1,10 @@
 //! Builds the routers for all addresses of mailing lists, which one `lists` router stands for.
+//!
+//! Posts to `LIST` and commands such as `LIST-request` go to the list program. Approved posts go on
+//! to `LIST-outgoing`, which expands to the members. `LIST-owner`, `LIST-managers` and `owner-LIST`
+//! lead to the managers, and so does `LIST-moderators` if the list has no moderators.
+//!
+//! Each router removes its prefix or suffix, so `{local_part}` below is the name of the list.
 
 use kdl::KdlNode;
 use miette::SourceSpan;
@@ -65,12 +71,14 @@ struct Builder<'a, 'b> {
 }
 
 impl Builder<'_, '_> {
+    /// Builds all routers, in the order in which they are asked.
     fn all(&mut self) -> Option<Vec<Router>> {
         let bounces = "{local_part}-bounces@{domain}";
         let mut members = self.expansion("_members", &[OUTGOING], MEMBERS, bounces)?;
         members.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
 
-        // Otherwise the author of a post would be told that the list does not exist.
+        // `members` declines if the list is empty. Without this router, the author of a post would
+        // then be told that the list does not exist.
         let message = self.template("The list {local_part} has no members.")?;
         let mut empty = self.router("_empty", Action::Fail { message });
         empty.affix = Some(with_suffixes(&[OUTGOING]));
@@ -140,6 +148,7 @@ impl Builder<'_, '_> {
         Some(self.router(part, action))
     }
 
+    /// Returns the action that hands mail to the list program.
     const fn program(&self) -> Action {
         Action::Accept { transport: self.transport }
     }

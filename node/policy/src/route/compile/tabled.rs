@@ -1,5 +1,8 @@
 //! Compiles the routers that stand for the tables of Postfix: `aliases`, `relocated`, `bcc`,
-//! `discard` and `nexthop`. The router `forwarding` is here too, because it has no options either.
+//! `discard` and `nexthop`. The router `forwarding` is here too: like `discard`, it has no options.
+//!
+//! `relocated` and `bcc` have no action of their own. They are shorthands for a redirection: the
+//! former to `:fail:` with the new address in its text, and the latter for a blind copy.
 
 use miette::SourceSpan;
 
@@ -126,6 +129,7 @@ impl TabledRouter<'_> {
         Some(())
     }
 
+    /// Compiles the options of a `nexthop` router.
     fn next_hop(&self, options: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
         let order = match self.get("search") {
             Some(setting) => {
@@ -140,6 +144,7 @@ impl TabledRouter<'_> {
             }
             None => Order::Transport(Parents::Dotted),
         };
+
         let relayhost = self.get("relayhost").and_then(|setting| {
             let text =
                 setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
@@ -148,6 +153,7 @@ impl TabledRouter<'_> {
             }
             Some(text.trim().to_owned())
         });
+
         let tables_only =
             self.get("tables-only").is_some_and(|setting| setting.flag(&mut compiler.errors));
         if tables_only {
@@ -157,6 +163,7 @@ impl TabledRouter<'_> {
                 compiler,
             )?;
         }
+
         Some(NextHop {
             tables_only,
             routes: self.search("tables", order, compiler),
@@ -184,6 +191,8 @@ impl TabledRouter<'_> {
         self.get(name).is_none_or(|setting| setting.flag(&mut compiler.errors))
     }
 
+    /// Compiles a search in the tables and table sets that the option `name` lists. Returns `None`
+    /// if the option is absent or invalid.
     fn search(&self, name: &str, order: Order, compiler: &mut Compiler<'_>) -> Option<Search> {
         let setting = self.get(name)?;
         let names = setting.text("the names of tables", &mut compiler.errors)?;
@@ -191,6 +200,7 @@ impl TabledRouter<'_> {
         compiler.search(order, &names, setting.span)
     }
 
+    /// Compiles the required option `tables` as a search by address.
     fn tables(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
         self.required(self.get("tables"), "tables", compiler)?;
         self.search("tables", Order::Address, compiler)

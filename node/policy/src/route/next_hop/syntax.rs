@@ -46,13 +46,15 @@ pub(crate) enum BadValue {
 /// The way in which an entry disposes of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disposition {
+    /// Delivery by the transport with this index.
     Transport(usize),
     Error,
     Retry,
     Discard,
 }
 
-/// Splits `TRANSPORT:NEXTHOP`. Either part may be empty.
+/// Splits `TRANSPORT:NEXTHOP`. Either part may be empty; without a transport, the disposition is
+/// `None`.
 pub(crate) fn entry<'v>(
     value: Span<'v>,
     transports: &[Transport],
@@ -87,6 +89,7 @@ pub(crate) struct Hop {
     pub(crate) port: Option<u16>,
     /// The host is a domain whose MX records count.
     pub(crate) by_mx: bool,
+    /// The name or port, if it contains client input. The open-relay check examines it.
     pub(crate) open_name: Option<OpenName>,
 }
 
@@ -118,12 +121,15 @@ fn no_hop(word: Span<'_>) -> BadValue {
     }
 }
 
+/// Parses `DOMAIN`, `[HOST]` or `[ADDRESS]`, each with an optional `:PORT`. As in Postfix, brackets
+/// turn off the MX lookup.
 fn hop(text: &str) -> Option<Hop> {
     let (host, port) = split_port(text.strip_prefix("inet:").unwrap_or(text));
     let port = match port {
         None => None,
         Some(port) => Some(port_number(port)?),
     };
+
     let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let name = canonical(inner.unwrap_or(host));
     if let Ok(address) = name.strip_prefix("ipv6:").unwrap_or(&name).parse::<IpAddr>() {
@@ -181,6 +187,7 @@ pub(crate) struct TlsPolicy {
     pub(crate) ca_file: Option<PathBuf>,
 }
 
+/// Parses `LEVEL [match=NAMES] [tafile=/PATH]`. Only levels that verify may have the attributes.
 pub(crate) fn tls_policy(text: &str) -> Result<TlsPolicy, BadValue> {
     let mut words = text.split_whitespace();
     let level = level(words.next().unwrap_or_default())?;

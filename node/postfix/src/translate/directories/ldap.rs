@@ -1,4 +1,8 @@
 //! Turns the settings of ldap_table(5) into a call of `ldapsearch`.
+//!
+//! Postfix puts the lookup key into its filter, as in `(mail=%s)`. To list all entries, each
+//! such comparison becomes a presence test, `(mail=*)`. The search then returns the compared
+//! attributes, from which the keys of the table are built, along with the result attributes.
 
 use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
 use crate::read::text::words;
@@ -78,6 +82,7 @@ fn connection(settings: &Settings) -> Vec<String> {
     let urls: Vec<_> = hosts.into_iter().map(|host| server_url(host, port)).collect();
     let urls = urls.join(" ");
 
+    // Use a simple bind (`-x`), print plain LDIF (`-LLL`), and fetch pages of 500 entries (`-E`).
     let start = ["/usr/bin/ldapsearch", "-x", "-LLL", "-E", "pr=500/noprompt", "-H", &urls];
     let mut command = start.map(str::to_owned).to_vec();
     if settings.is_on("start_tls") {
@@ -92,6 +97,7 @@ fn connection(settings: &Settings) -> Vec<String> {
 }
 
 /// Moves the comparisons with the key into `matches`, and returns the conditions that remain.
+/// Returns `None` if the filter uses the key in a way that cannot be translated.
 fn without_key(filter: &str, depth: usize, matches: &mut Vec<Match>) -> Option<String> {
     if !filter.contains('%') {
         return Some(filter.to_owned());
@@ -128,7 +134,8 @@ fn comparison(filter: &str, depth: usize) -> Option<Match> {
     Some((Part::parse(value)?, vec![name.to_owned()]))
 }
 
-/// Splits a filter that begins with `start`. In values, parentheses are escaped (RFC 4515).
+/// Splits a filter into its operands, if it begins with `start`, which is `(&` or `(|`. Counting
+/// parentheses is enough, because those in values are escaped (RFC 4515).
 fn operands<'a>(filter: &'a str, start: &str) -> Option<Vec<&'a str>> {
     let inner = filter.strip_prefix(start)?.strip_suffix(')')?.trim();
     let mut depth = 0;

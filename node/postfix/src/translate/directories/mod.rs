@@ -48,6 +48,7 @@ impl Site<'_> {
                 | Role::RelayHosts
                 | Role::Transports
         );
+        // For Postfix, only a name that begins with `/` or `.` is a file with the table's settings.
         if !is_list && !keeps_values || !path.starts_with(['/', '.']) {
             return Err(TableError::Type(kind.to_owned()));
         }
@@ -91,10 +92,14 @@ impl Site<'_> {
         /// Stands for the result of the query while the format is translated.
         const RESULT: &str = "result.invalid";
 
+        // A format such as `smtp:[%s]` names its transport.
         if !format.starts_with('%') {
             let route = self.route_value(format.replace("%s", RESULT), origin);
             return route.replace(RESULT, "%s");
         }
+
+        // Otherwise the query may return any transport. Translating a dummy route for each SMTP or
+        // LMTP client defines its transport as a side effect.
         for service in self.services {
             if service.kind == "unix" && service.is_client() {
                 self.route_value(format!("{}:{RESULT}", service.name), origin);

@@ -1,4 +1,9 @@
 //! The parts that queries of LDAP and of SQL have in common.
+//!
+//! A Postfix query compares fields of a record with the lookup key (`%s`), its local part (`%u`) or
+//! its domain (`%d`). Each such comparison is parsed into a [`Match`]. An [`Export`] reverses the
+//! lookup: it lists all records, and builds their keys from the compared fields. In its templates
+//! for table entries, such as `{user}@{domain} {maildrop}`, braces enclose the name of a field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -158,6 +163,7 @@ impl Export {
     }
 }
 
+/// Returns the template `{FIELD}@domain` for each of the fields in `locals`.
 fn addresses(locals: &[String], domain: &str) -> Vec<String> {
     locals.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
 }

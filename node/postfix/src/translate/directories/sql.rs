@@ -1,6 +1,12 @@
 //! Turns the settings of mysql_table(5) and pgsql_table(5) into a call of `mysql` or `psql`.
 //!
 //! This recognizes one shape of query, `SELECT … FROM … WHERE … AND …`, and copies its parts.
+//! The comparisons with the lookup key are removed, and their fields are selected instead. In
+//! essence, `SELECT goto FROM alias WHERE address = '%s' AND active` becomes
+//! `SELECT goto, address FROM alias WHERE active`.
+//!
+//! There is no SQL parser: [`outline`] masks all that is in quotes or parentheses, and [`split`]
+//! cuts the query at the keywords that remain visible.
 
 use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
 use crate::read::text::words;
@@ -13,7 +19,8 @@ const KNOWN: &str = "hosts user password dbname query table select_field where_f
 const UNSUPPORTED: &str =
     "union intersect except group having order limit offset fetch between case xor on into";
 
-/// The functions that a result may call. Others might combine several rows.
+/// The functions that a result may call. Others might combine several rows. The empty name stands
+/// for plain parentheses.
 const FUNCTIONS: [&str; 7] =
     ["", "concat", "concat_ws", "lower", "coalesce", "trim", "substring_index"];
 
@@ -104,6 +111,7 @@ fn listing(settings: &Settings, is_list: bool) -> Result<(String, Export), Query
 /// Removes the comparisons with the key from a query, and selects the compared fields instead.
 /// Returns `None` if that might change the answers.
 fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
+    // `LIMIT 1` makes no difference if only the existence of a row matters.
     let query = match split(query, "limit")[..] {
         [query, "1"] if is_list => query,
         _ => query,
@@ -120,6 +128,7 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
     let mut conditions = Vec::new();
     without_key(filter, 0, &mut matches, &mut conditions)?;
 
+    // Collect the expressions of the result, without `DISTINCT` and column aliases.
     let mut result = split(result, "distinct").pop()?;
     if is_list && matches!(result, "*" | "'%s'") {
         result = "1";
@@ -132,10 +141,11 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
         }
         columns.push(expression.to_owned());
     }
-    // Postfix takes an empty result for none.
+    // Postfix treats an empty result as "not found".
     conditions.push(format!("CONCAT_WS('', {}) <> ''", columns.join(", ")));
 
-    // The export refers to columns by their numbers.
+    // Append the compared fields as further columns. The export refers to all columns by their
+    // numbers, from 1.
     let results = (1..=columns.len()).map(|number| number.to_string()).collect();
     for field in matches.iter_mut().flat_map(|(_, fields)| fields) {
         let number = columns.len() + 1;
@@ -155,7 +165,8 @@ fn has_unsupported_word(clause: &str) -> bool {
     words(UNSUPPORTED).iter().any(|word| split(clause, word).len() > 1)
 }
 
-/// Sorts the conditions into comparisons with the key, and others.
+/// Sorts the operands of `AND` into comparisons with the key (`matches`), and `others`. Returns
+/// `None` if the key is used in any other way.
 fn without_key(
     filter: &str,
     depth: usize,
@@ -201,6 +212,7 @@ fn is_operand(text: &str) -> bool {
     outline(text).chars().all(|c| is_word(c) || c == '?')
 }
 
+/// Whether a text has a placeholder such as `%s`. `%%` is a literal percent sign.
 fn uses_key(text: &str) -> bool {
     text.replace("%%", "").contains('%')
 }
@@ -216,7 +228,8 @@ fn ends_with_known_function(text: &str) -> bool {
     last_word.is_some_and(|name| FUNCTIONS.contains(&name))
 }
 
-/// Returns the text between the parentheses of `function(…)`.
+/// Returns the text between the parentheses of `function(…)`. With an empty `function`, this
+/// removes the parentheses around an expression.
 fn argument<'a>(text: &'a str, function: &str) -> Option<&'a str> {
     let is_call = outline(text).strip_prefix(function)?.chars().all(|c| c == '?');
     let inner = text[function.len()..].strip_prefix('(')?.strip_suffix(')')?;
@@ -240,7 +253,8 @@ fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
     pieces
 }
 
-/// Returns the text in lower case, with `?` for each byte in quotes or parentheses.
+/// Returns the text in lower case, with `?` for each byte in quotes or parentheses, including the
+/// delimiters. The length stays the same, so offsets in the result also apply to `text`.
 fn outline(text: &str) -> String {
     let mut quote = None;
     let mut depth = 0;

@@ -38,6 +38,7 @@ pub(super) struct Busy {
 pub(super) struct Transport {
     pub(super) web: Arc<dyn Call>,
     pub(super) ca_pem: String,
+    /// If set, this rewrites the request for a new account, to add what the library leaves out.
     pub(super) registration: Option<Arc<Registration>>,
 }
 
@@ -118,6 +119,7 @@ async fn checked_response(
         Ok(content) => {
             // The library takes a nonce only with this status, which RFC 8555 merely recommends.
             *response.status_mut() = StatusCode::OK;
+            // Only the directory is fetched with GET.
             if method == Method::GET {
                 checked_url(content["newNonce"].as_str().ok_or("a directory")?)?;
             }
@@ -130,7 +132,9 @@ async fn checked_response(
         Err(Error::Api(_)) if method == Method::POST => {}
         Err(error) => return Err(error),
     }
-    // The library adds this to the time without checking for overflow.
+
+    // Pass on a bounded pause, because the library adds it to the current time without checking
+    // for overflow.
     response.headers_mut().insert(header::RETRY_AFTER, pause.as_secs().max(1).into());
     Ok(response.map(Full::<Bytes>::from).into())
 }

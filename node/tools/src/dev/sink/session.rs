@@ -124,6 +124,7 @@ impl Session {
             return self.reply("555 5.5.4 SMTPUTF8 is not offered");
         }
         match path(argument, "FROM:") {
+            // `takes` has already sent the refusal.
             Some(sender) if !self.takes(sender) => {}
             Some(_) if self.sender.is_some() => self.reply("503 5.5.1 one MAIL at a time"),
             Some(sender) => {
@@ -167,6 +168,7 @@ impl Session {
         takes
     }
 
+    /// Receives the content, stores it unless all recipients are over quota, and replies.
     async fn data(&mut self) -> io::Result<()> {
         let taken = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
         let mut draft = self.maildir.begin(self.head());
@@ -201,7 +203,7 @@ impl Session {
         }
     }
 
-    /// Returns the lines before the message.
+    /// Returns the `X-Sink-*` lines that record the envelope at the top of the stored file.
     fn head(&self) -> Vec<u8> {
         let sender = self.sender.as_deref().unwrap_or_default();
         let mut head = format!("X-Sink-Envelope: <{sender}>\r\n");

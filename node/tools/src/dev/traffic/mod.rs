@@ -40,11 +40,13 @@ const HEADER_BYTES_MAX: u64 = 64 << 10;
 
 struct Traffic {
     plan: Plan,
+    /// The first example is sent repeatedly. After a failure, it moves to the end.
     examples: Vec<ExampleMail>,
     journal: File,
     tally: Tally,
     /// Names of the sink's files that have been counted.
     seen: HashSet<OsString>,
+    /// The node that was tried last, or 0 before the first message. Nodes are numbered from 1.
     last_node: u16,
     /// The last message was not accepted. Only the first failure of a series is explained.
     is_failing: bool,
@@ -125,6 +127,7 @@ impl Traffic {
         Err(io::Error::other(reasons.join("; ")))
     }
 
+    /// Adds the files that have appeared in the sink since the last call to the tally.
     fn read_sink(&mut self) -> io::Result<()> {
         let dir = self.plan.path("sink/new");
         for name in files::names(&dir)? {

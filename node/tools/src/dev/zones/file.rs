@@ -78,6 +78,7 @@ fn unfold(text: &str) -> Result<String, ZoneError> {
     if is_open { Err(ZoneError::UnclosedParenthesis) } else { Ok(unfolded) }
 }
 
+/// Turns the placeholders back into underscores, in owner names and in record data.
 fn with_underscores(records: Records) -> Records {
     let sets = records.into_iter().map(|(RrKey { name: owner, record_type }, set)| {
         let owner = restore_name(&owner);
