@@ -1,4 +1,7 @@
 //! The envelope of a message.
+//!
+//! An address can pass to another person while mail is queued. So the envelope also records the
+//! [`Owner`] of each address: the account that it belonged to when the message was accepted.
 
 use bytes::Bytes;
 
@@ -79,7 +82,8 @@ impl Envelope {
         }
     }
 
-    /// Returns the account ids of `recipients` and `replaced` for the log, or none if one is unknown.
+    /// Returns the account ids of `recipients` and `replaced` for the log. The list is empty if any
+    /// of them is unknown.
     #[must_use]
     pub fn logged_accounts(&self) -> Vec<String> {
         let all = self.recipients.iter().chain(&self.replaced);
@@ -177,7 +181,7 @@ impl Recipient {
     }
 }
 
-/// One expansion of a recipient into others.
+/// The replacement of one address, such as an alias or a mailing list, by further recipients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expansion {
     /// Index into `QueuedMessage::recipients`.

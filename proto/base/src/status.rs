@@ -147,6 +147,8 @@ impl Status {
             return status;
         }
 
+        // Map the last two digits of the reply code. For a recipient, 550 means that the mailbox is
+        // unavailable, 551 that the user has moved, and 553 that the mailbox name is invalid.
         let (subject, detail) = match code % 100 {
             50 if about_recipient && class == 5 => (2, 0),
             51 if about_recipient => (1, 6),
