@@ -43,6 +43,6 @@ jobs:
       - if: failure() || cancelled()
         uses: actions/upload-artifact@v4
         with:
-          name: logs
+          name: logs-${{ inputs.minutes }}-minutes
           overwrite: true
           path: logs.tar.gz
