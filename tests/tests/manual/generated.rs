@@ -31,6 +31,16 @@ fn escaped(text: &str) -> String {
     text.split('`').enumerate().map(escape).collect::<Vec<_>>().join("`")
 }
 
+/// Many queue commands select messages with the same options, which the page lists only once.
+fn without_repeated_selection(page: &str) -> String {
+    let (_, summary) = page.split_once("### `ppswctl queue summary`").unwrap();
+    let (_, options) = summary.split_once("Options:\n\n").unwrap();
+    let (selection, rest) = options.split_once("\n\n").unwrap();
+    let link =
+        "* The options of [`queue summary`](#ppswctl-queue-summary), which select the messages";
+    page.strip_suffix(rest).unwrap().to_owned() + &rest.replace(selection, link)
+}
+
 /// Appends the section of a command, and those of its subcommands.
 fn describe(verbs: &[&str], page: &mut String) {
     let help = run("ppswctl", &[verbs, &["--help"]].concat()).unwrap();
@@ -137,7 +147,7 @@ fn page_of_ppswctl_is_current() {
                         The global\noptions can be given with any command.";
     let mut body = String::new();
     describe(&[], &mut body);
-    assert_current("ppswctl", introduction, &body);
+    assert_current("ppswctl", introduction, &without_repeated_selection(&body));
 }
 
 #[test]
