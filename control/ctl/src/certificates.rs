@@ -51,19 +51,7 @@ pub(crate) async fn run(
             let stored = admin.set_certificate(request).await?.into_inner().certificates;
             wait_until_checked(admin, stored).await?
         }
-        CertificatesCommand::Order(order) => {
-            let wants_dns = order.challenge == Challenge::Dns;
-            let stored = admin.order_certificate(request(*order)?).await?.into_inner().certificates;
-
-            // An older node ignores `dns_challenge`, so check that the setting was stored.
-            let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
-            let mut settings = renewals.flat_map(|acme| &acme.settings);
-            if wants_dns && !settings.any(|settings| settings.dns_challenge) {
-                let why = "this node does not know dns-01, and orders with http-01: update all nodes, and repeat the command";
-                return Err(Failure::Usage(why.to_owned()));
-            }
-            stored
-        }
+        CertificatesCommand::Order(order) => place_order(admin, *order).await?,
         CertificatesCommand::List => list(admin).await?,
         CertificatesCommand::Remove { name, force } => {
             let removed =
@@ -74,6 +62,24 @@ pub(crate) async fn run(
     let report = Certificates { all: all.iter().map(Certificate::new).collect(), is_removal };
     crate::print(&report, as_json);
     Ok(())
+}
+
+/// Tells the cluster to obtain a certificate by ACME, without waiting for the CA.
+async fn place_order(
+    admin: &mut Admin,
+    order: CertificateOrder,
+) -> Result<Vec<ServerCertificate>, Failure> {
+    let wants_dns = order.challenge == Challenge::Dns;
+    let stored = admin.order_certificate(request(order)?).await?.into_inner().certificates;
+
+    // An older node ignores `dns_challenge`, so check that the setting was stored.
+    let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
+    let mut settings = renewals.flat_map(|acme| &acme.settings);
+    if wants_dns && !settings.any(|settings| settings.dns_challenge) {
+        let why = "this node does not know dns-01, and orders with http-01: update all nodes, and repeat the command";
+        return Err(Failure::Usage(why.to_owned()));
+    }
+    Ok(stored)
 }
 
 async fn list(admin: &mut Admin) -> Result<Vec<ServerCertificate>, Failure> {

@@ -46,8 +46,10 @@ async fn create(
     new.store(&reply.ca, reply.certificate).map_err(usage_error)?;
 
     let credential = reply.credential.unwrap_or_default();
-    let report =
-        Created { credential: Entry::new(&credential), directory: out.display().to_string() };
+    let report = Created {
+        credential: CredentialInfo::new(&credential),
+        directory: out.display().to_string(),
+    };
     crate::print(&report, as_json);
     Ok(())
 }
@@ -59,7 +61,7 @@ fn usage_error(error: impl fmt::Display) -> Failure {
 async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.list_credentials(ListCredentialsRequest {}).await?;
     let credentials = reply.into_inner().credentials;
-    crate::print(&Credentials(credentials.iter().map(Entry::new).collect()), as_json);
+    crate::print(&Credentials(credentials.iter().map(CredentialInfo::new).collect()), as_json);
     Ok(())
 }
 
@@ -93,7 +95,7 @@ pub(crate) async fn ca(
 }
 
 #[derive(Serialize)]
-struct Entry<'a> {
+struct CredentialInfo<'a> {
     name: &'a str,
     role: &'a str,
     state: &'a str,
@@ -105,7 +107,7 @@ struct Entry<'a> {
     ca: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> CredentialInfo<'a> {
     fn new(credential: &'a Credential) -> Self {
         Self {
             name: &credential.name,
@@ -124,24 +126,24 @@ impl<'a> Entry<'a> {
 #[derive(Serialize)]
 struct Created<'a> {
     #[serde(flatten)]
-    credential: Entry<'a>,
+    credential: CredentialInfo<'a>,
     directory: String,
 }
 
 impl fmt::Display for Created<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Entry { name, role, expires, .. } = self.credential;
+        let CredentialInfo { name, role, expires, .. } = self.credential;
         writeln!(
             f,
             "credential {name} ({role}) is in {}; expires {}",
             self.directory,
-            time(expires)
+            format_time(expires)
         )
     }
 }
 
 #[derive(Serialize)]
-struct Credentials<'a>(Vec<Entry<'a>>);
+struct Credentials<'a>(Vec<CredentialInfo<'a>>);
 
 impl fmt::Display for Credentials<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -153,7 +155,7 @@ impl fmt::Display for Credentials<'_> {
                 "revoked" => {
                     format!(
                         "revoked {} by {}",
-                        time(credential.revoked),
+                        format_time(credential.revoked),
                         credential.revoked_by.unwrap_or_default()
                     )
                 }
@@ -164,9 +166,9 @@ impl fmt::Display for Credentials<'_> {
                 credential.name.to_owned(),
                 credential.role.to_owned(),
                 state,
-                time(credential.created),
+                format_time(credential.created),
                 credential.by.to_owned(),
-                time(credential.expires),
+                format_time(credential.expires),
             ]);
         }
         writeln!(f, "{table}")
@@ -214,6 +216,6 @@ impl fmt::Display for CaRetired {
 }
 
 /// Formats a time, rounded down to whole seconds.
-fn time(at: Time) -> String {
+fn format_time(at: Time) -> String {
     Time(at.0 / 1000 * 1000).to_string()
 }

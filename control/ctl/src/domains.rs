@@ -88,16 +88,16 @@ pub(crate) async fn fetch(
     let request = FetchDomainRequest { domain: domain.to_owned(), force };
     let result = admin.fetch_domain(request).await?.into_inner().result;
     let report = match &result {
-        Some(Fetched::Live(live)) => Fetch {
+        Some(Fetched::Live(live)) => FetchReport {
             domain,
             result: if live.changed { "changed" } else { "unchanged" },
             live: Some(Live::new(live)),
             problem: None,
         },
         Some(Fetched::NotModified(_)) => {
-            Fetch { domain, result: "not-modified", live: None, problem: None }
+            FetchReport { domain, result: "not-modified", live: None, problem: None }
         }
-        Some(Fetched::Problem(problem)) => Fetch {
+        Some(Fetched::Problem(problem)) => FetchReport {
             domain,
             result: "problem",
             live: None,
@@ -121,7 +121,7 @@ pub(crate) async fn check(
 ) -> Result<(), Failure> {
     let request = CheckDomainRequest { domain: domain.to_owned(), mail };
     let reply = admin.check_domain(request).await?.into_inner();
-    crate::print(&Check::new(&reply, mail), as_json);
+    crate::print(&CheckReport::new(&reply, mail), as_json);
     Ok(())
 }
 
@@ -131,9 +131,9 @@ async fn query_domains(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo
     Ok(admin.list_domains(request).await?.into_inner().domains)
 }
 
-fn state(https: &Https<'_>) -> String {
+fn fetch_state(https: &HttpsSource<'_>) -> String {
     match (&https.problem, https.last_success) {
-        (Some(problem), _) => format!("{} since {}", problem.kind, time(problem.since)),
+        (Some(problem), _) => format!("{} since {}", problem.kind, format_time(problem.since)),
         (None, Time(0)) => "not fetched yet".to_owned(),
         (None, _) => "ok".to_owned(),
     }
@@ -150,7 +150,7 @@ impl fmt::Display for Domains<'_> {
         for info in &self.0 {
             let aliases = if info.live { info.aliases.to_string() } else { "none".to_owned() };
             let (fetched, state) = match &info.https {
-                Some(https) => (time(https.last_fetch), state(https)),
+                Some(https) => (format_time(https.last_fetch), fetch_state(https)),
                 None => ("-".to_owned(), String::new()),
             };
             table.add_row([
@@ -173,7 +173,7 @@ struct Domain<'a> {
     aliases: u64,
     addresses: u64,
     managers: u64,
-    https: Option<Https<'a>>,
+    https: Option<HttpsSource<'a>>,
 }
 
 impl<'a> Domain<'a> {
@@ -184,7 +184,7 @@ impl<'a> Domain<'a> {
             aliases: info.aliases,
             addresses: info.addresses,
             managers: info.managers,
-            https: info.https.as_ref().map(|https| Https::new(https, info.own_ca)),
+            https: info.https.as_ref().map(|https| HttpsSource::new(https, info.own_ca)),
         }
     }
 }
@@ -208,7 +208,7 @@ impl fmt::Display for Domain<'_> {
 
 /// The web server from which a domain's aliases are fetched, and the state of the fetches.
 #[derive(Serialize)]
-struct Https<'a> {
+struct HttpsSource<'a> {
     url: &'a str,
     user: &'a str,
     own_ca: bool,
@@ -225,7 +225,7 @@ struct Https<'a> {
     problem: Option<FetchProblem<'a>>,
 }
 
-impl<'a> Https<'a> {
+impl<'a> HttpsSource<'a> {
     fn new(https: &'a HttpsDomain, own_ca: bool) -> Self {
         Self {
             url: &https.url,
@@ -245,28 +245,28 @@ impl<'a> Https<'a> {
     }
 }
 
-impl fmt::Display for Https<'_> {
+impl fmt::Display for HttpsSource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let trust = if self.own_ca { "its own CA file" } else { "the public CAs" };
         writeln!(f, "  fetched from:  {}", self.url)?;
         writeln!(f, "  user:          {}\n  trusted CAs:   {trust}", self.user)?;
-        writeln!(f, "  set by:        {} on {}", self.by, time(self.set))?;
-        writeln!(f, "  last fetch:    {}", time(self.last_fetch))?;
-        writeln!(f, "  last success:  {}", time(self.last_success))?;
-        writeln!(f, "  last change:   {}", time(self.last_change))?;
-        writeln!(f, "  next fetch:    {}", time(self.next_fetch))?;
+        writeln!(f, "  set by:        {} on {}", self.by, format_time(self.set))?;
+        writeln!(f, "  last fetch:    {}", format_time(self.last_fetch))?;
+        writeln!(f, "  last success:  {}", format_time(self.last_success))?;
+        writeln!(f, "  last change:   {}", format_time(self.last_change))?;
+        writeln!(f, "  next fetch:    {}", format_time(self.next_fetch))?;
         if let Some(told) = self.told {
-            writeln!(f, "  notified:      {}", time(told))?;
+            writeln!(f, "  notified:      {}", format_time(told))?;
         }
         if let Some(problem) = &self.problem {
-            writeln!(f, "  problem:       {}, since {}", problem.kind, time(problem.since))?;
+            writeln!(f, "  problem:       {}, since {}", problem.kind, format_time(problem.since))?;
             for line in problem.text.lines() {
                 writeln!(f, "    {line}")?;
             }
         }
-        let remarks = self.live.iter().flat_map(|live| live.warnings);
-        for remark in remarks {
-            writeln!(f, "  warning:       {remark}")?;
+        let warnings = self.live.iter().flat_map(|live| live.warnings);
+        for warning in warnings {
+            writeln!(f, "  warning:       {warning}")?;
         }
         Ok(())
     }
@@ -343,14 +343,14 @@ impl fmt::Display for SourceUnset<'_> {
 }
 
 #[derive(Serialize)]
-struct Fetch<'a> {
+struct FetchReport<'a> {
     domain: &'a str,
     result: &'static str,
     live: Option<Live<'a>>,
     problem: Option<FetchProblem<'a>>,
 }
 
-impl fmt::Display for Fetch<'_> {
+impl fmt::Display for FetchReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { domain, result, live, problem } = self;
         match (live, problem) {
@@ -367,8 +367,8 @@ impl fmt::Display for Fetch<'_> {
                     counted(live.aliases, "alias"),
                     counted(live.addresses, "address")
                 )?;
-                for remark in live.warnings {
-                    writeln!(f, "  {remark}")?;
+                for warning in live.warnings {
+                    writeln!(f, "  {warning}")?;
                 }
             }
             (None, None) => writeln!(f, "{domain}: not modified since the last fetch")?,
@@ -378,7 +378,7 @@ impl fmt::Display for Fetch<'_> {
 }
 
 #[derive(Serialize)]
-struct Check<'a> {
+struct CheckReport<'a> {
     domain: &'a str,
     aliases: u64,
     warnings: &'a [String],
@@ -392,7 +392,7 @@ struct Check<'a> {
     mail: bool,
 }
 
-impl<'a> Check<'a> {
+impl<'a> CheckReport<'a> {
     fn new(reply: &'a CheckDomainReply, mail: bool) -> Self {
         Self {
             domain: &reply.domain,
@@ -406,7 +406,7 @@ impl<'a> Check<'a> {
     }
 }
 
-impl fmt::Display for Check<'_> {
+impl fmt::Display for CheckReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -437,6 +437,6 @@ impl fmt::Display for Check<'_> {
     }
 }
 
-fn time(at: Time) -> String {
+fn format_time(at: Time) -> String {
     rfc3339(at.0).as_str().unwrap_or("never").to_owned()
 }

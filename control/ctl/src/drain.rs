@@ -44,19 +44,25 @@ impl StepPrinter<'_> {
 
 pub(crate) async fn drain(
     cluster: &Cluster,
-    given: &str,
+    name_or_number: &str,
     time_limit: Duration,
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
-    let node = status::find_node(&status, given)?;
+    let node = status::find_node(&status, name_or_number)?;
     let name = names::label_of(&status, node);
 
     let printer = StepPrinter { node_name: &name, as_json };
-    let danger = drain_and_wait(cluster, node, time_limit, force, &printer).await?;
-    let drained = Drained { node, state: "drained", safe_to_stop: danger.is_none(), name, danger };
+    let unsafe_reason = drain_and_wait(cluster, node, time_limit, force, &printer).await?;
+    let drained = Drained {
+        node,
+        state: "drained",
+        safe_to_stop: unsafe_reason.is_none(),
+        name,
+        unsafe_reason,
+    };
     crate::print(&drained, as_json);
     Ok(())
 }
@@ -84,13 +90,13 @@ pub(crate) async fn drain_and_wait(
                 sleep(POLL).await;
                 continue;
             };
-            let (is_idle, text) = progress(&status, node);
+            let Handover { is_idle, text } = handover(&status, node);
             if text != shown {
                 printer.print(&text);
             }
             shown = text;
 
-            let is_late = last_safe.elapsed() > UNSAFE_MAX;
+            let is_unsafe_too_long = last_safe.elapsed() > UNSAFE_MAX;
             match Survival::of(&status).may_stop(node) {
                 Ok(()) if is_idle => {
                     let survival = Survival::without_drained(&status);
@@ -103,9 +109,9 @@ pub(crate) async fn drain_and_wait(
                 Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return Ok(Some(why)),
                 Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe = Instant::now(),
                 // Give the cluster time to settle, even with `force`.
-                Err(UnsafeStop::Unsettled(_)) if !is_late => {}
+                Err(UnsafeStop::Unsettled(_)) if !is_unsafe_too_long => {}
                 Err(why) if force && is_idle => return Ok(Some(why)),
-                Err(why) if !force && is_late => return Err(why),
+                Err(why) if !force && is_unsafe_too_long => return Err(why),
                 Err(_) => {}
             }
             sleep(POLL).await;
@@ -113,7 +119,7 @@ pub(crate) async fn drain_and_wait(
     };
 
     match timeout(time_limit, follow).await {
-        Ok(Ok(danger)) => Ok(danger),
+        Ok(Ok(unsafe_reason)) => Ok(unsafe_reason),
         Ok(Err(why)) => Err(Failure::Refused(format!(
             "node {node} must not be stopped: {why}. It stays out of service until you run `ppswctl undrain {node}`"
         ))),
@@ -125,13 +131,13 @@ pub(crate) async fn drain_and_wait(
 
 pub(crate) async fn undrain(
     cluster: &Cluster,
-    given: &str,
+    name_or_number: &str,
     time_limit: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
-    let node = status::find_node(&status, given)?;
+    let node = status::find_node(&status, name_or_number)?;
     if names::node_status(&status, node).is_some_and(|node| node.report.is_none()) {
         note!("ppswctl: waiting for {}, which is down: start it", names::label_of(&status, node));
     }
@@ -175,15 +181,22 @@ pub(crate) async fn poll_status(cluster: &Cluster) -> Option<StatusReply> {
     status::ask(&mut admin).await.ok()
 }
 
-/// Returns whether a node has handed over its work, and a description of its progress. A node that
-/// does not answer counts as done once other nodes lead all partitions.
-fn progress(status: &StatusReply, node: u64) -> (bool, String) {
+/// How far a draining node has got.
+struct Handover {
+    is_idle: bool,
+    /// The current step, in words for the operator.
+    text: String,
+}
+
+/// A node that does not answer counts as idle once other nodes lead all partitions.
+fn handover(status: &StatusReply, node: u64) -> Handover {
     let found = names::node_status(status, node);
     let leads = status.partitions.iter().any(|partition| partition.leader == node);
     match found.and_then(|node| node.report.as_ref()) {
         Some(report) => {
             let progress = report.drain.clone().unwrap_or_default();
-            (progress.phase() == Phase::Safe && !leads, describe(&progress))
+            let is_idle = progress.phase() == Phase::Safe && !leads;
+            Handover { is_idle, text: describe(&progress) }
         }
         None => {
             let leaderless = status.partitions.iter().find(|partition| partition.leader == 0);
@@ -193,7 +206,7 @@ fn progress(status: &StatusReply, node: u64) -> (bool, String) {
                     format!("does not answer; partition {} has no leader", partition.id)
                 }
             };
-            (leaderless.is_none() && !leads, text)
+            Handover { is_idle: leaderless.is_none() && !leads, text }
         }
     }
 }
@@ -211,8 +224,8 @@ async fn is_in_service(cluster: &Cluster, node: u64) -> bool {
     up && (leads || is_witness(&status, node))
 }
 
-fn describe(progress: &DrainProgress) -> String {
-    let mut text = match progress.phase() {
+fn describe_phase(progress: &DrainProgress) -> String {
+    match progress.phase() {
         Phase::None => "has not received the drain request yet".to_owned(),
         Phase::Sessions if progress.open_transactions == 0 => {
             "no SMTP transaction is open".to_owned()
@@ -242,8 +255,12 @@ fn describe(progress: &DrainProgress) -> String {
             format!("handing over {}", left.join(", "))
         }
         Phase::Safe => "leads no partition".to_owned(),
-    };
+    }
+}
 
+/// Describes the phase of a drain, and whatever holds it up.
+fn describe(progress: &DrainProgress) -> String {
+    let mut text = describe_phase(progress);
     if progress.unanswered_count > 0 {
         let named = progress
             .unanswered
@@ -270,13 +287,13 @@ struct Drained {
     name: String,
     /// Why stopping the node is unsafe, if it is.
     #[serde(skip)]
-    danger: Option<UnsafeStop>,
+    unsafe_reason: Option<UnsafeStop>,
 }
 
 impl fmt::Display for Drained {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;
-        match &self.danger {
+        match &self.unsafe_reason {
             Some(UnsafeStop::OnlyWay(why)) => writeln!(f, "{name}: drained, but {why}"),
             Some(why) => writeln!(f, "{name}: drained, but stopping it halts mail: {why}"),
             None => writeln!(f, "{name}: drained, safe to stop"),

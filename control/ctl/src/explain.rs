@@ -61,12 +61,12 @@ pub(crate) async fn session(
         }
     };
 
-    let mut all = Vec::new();
+    let mut json_steps = Vec::new();
     let mut awaits_content = false;
     while let Some(step) = steps.try_next().await? {
         awaits_content = step.reply.last().is_some_and(|line| line.starts_with("354"));
         if as_json {
-            all.push(step);
+            json_steps.push(step);
         } else {
             crate::print(&Step::new(&step), false);
         }
@@ -78,7 +78,7 @@ pub(crate) async fn session(
             "this node cannot check a file: update ppswd there".to_owned(),
         ));
     }
-    crate::print(&Dialogue(all.iter().map(Step::new).collect()), as_json);
+    crate::print(&Dialogue(json_steps.iter().map(Step::new).collect()), as_json);
     Ok(())
 }
 
@@ -118,18 +118,18 @@ fn read_inputs(
     mut message: Option<File>,
     send: impl Fn(Input) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut sent = false;
+    let mut is_message_sent = false;
     for line in io::stdin().lock().lines() {
         let line = line?;
         let is_data = line.trim().eq_ignore_ascii_case("DATA");
         send(Input::Line(line))?;
         if let Some(file) = message.as_mut().filter(|_| is_data) {
             send_file(file, &send)?;
-            sent = true;
+            is_message_sent = true;
         }
     }
     match &mut message {
-        Some(file) if !sent => {
+        Some(file) if !is_message_sent => {
             send(Input::Line("DATA".to_owned()))?;
             send_file(file, &send)
         }
@@ -220,8 +220,8 @@ impl<'a> Stage<'a> {
 
 impl fmt::Display for Stage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let none = if self.rules.is_empty() { ": no rules" } else { ":" };
-        writeln!(f, "    {} of acl {:?}{none}", self.stage, self.acl)?;
+        let ending = if self.rules.is_empty() { ": no rules" } else { ":" };
+        writeln!(f, "    {} of acl {:?}{ending}", self.stage, self.acl)?;
         write_rules(f, &self.rules, 4)?;
         if self.delay_ms > 0 {
             writeln!(f, "    waits {} s", self.delay_ms / 1000)?;

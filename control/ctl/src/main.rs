@@ -182,19 +182,22 @@ fn main() -> ExitCode {
 
     match runtime.block_on(run(args)) {
         Ok(code) => code,
-        Err(failure) => {
-            // Nodes do not know the name of the command, so insert it into their message.
-            let name = format!("`{}` needs", command_name(&matches));
-            let text = failure.to_string().replacen("this command needs", &name, 1);
-            // If a result has been printed, a second object would make the output invalid JSON.
-            if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_)) {
-                let code = failure.exit_code();
-                say!("{}", serde_json::json!({ "error": text, "code": code }));
-            }
-            note!("ppswctl: {text}");
-            ExitCode::from(failure.exit_code())
-        }
+        Err(failure) => report_failure(&failure, &matches, json),
     }
+}
+
+/// Prints why the command has failed, and returns its exit code.
+fn report_failure(failure: &Failure, matches: &ArgMatches, json: bool) -> ExitCode {
+    // Nodes do not know the name of the command, so insert it into their message.
+    let name = format!("`{}` needs", command_name(matches));
+    let text = failure.to_string().replacen("this command needs", &name, 1);
+    // If a result has been printed, a second object would make the output invalid JSON.
+    if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_)) {
+        let code = failure.exit_code();
+        say!("{}", serde_json::json!({ "error": text, "code": code }));
+    }
+    note!("ppswctl: {text}");
+    ExitCode::from(failure.exit_code())
 }
 
 fn write_line(text: fmt::Arguments<'_>) {

@@ -102,7 +102,7 @@ impl Preview {
             silent: Vec::new(),
             gaps: Gaps::default(),
         };
-        let selected = RecipientFilter::new(filter);
+        let recipient_filter = RecipientFilter::new(filter);
         let request = QueueRequest { filter: Some(filter.clone()), ..QueueRequest::default() };
         let mut pages = admin.queue(request).await?.into_inner();
         while let Some(page) = pages.message().await? {
@@ -110,7 +110,7 @@ impl Preview {
             // Messages in partitions without a majority cannot be changed.
             for item in page.items.into_iter().filter(|item| !item.unconfirmed) {
                 preview.missing.retain(|id| *id != item.id);
-                preview.add(&selected, item);
+                preview.add(&recipient_filter, item);
             }
         }
         preview.gaps = before.gaps(admin, filter.node, &preview.silent).await;
@@ -118,9 +118,9 @@ impl Preview {
         Ok(preview)
     }
 
-    fn add(&mut self, selected: &RecipientFilter, item: QueueItem) {
+    fn add(&mut self, recipient_filter: &RecipientFilter, item: QueueItem) {
         let recipients =
-            item.recipients.iter().filter(|recipient| selected.matches(recipient)).count();
+            item.recipients.iter().filter(|recipient| recipient_filter.matches(recipient)).count();
         if recipients > 0 {
             self.messages += 1;
             self.recipients += u64::try_from(recipients).unwrap_or(u64::MAX);
@@ -160,8 +160,8 @@ impl Preview {
     /// Prints what would be changed, and returns the exit code that the change would probably have.
     pub(crate) fn print(&self, plan: Plan<'_>, as_json: bool) -> ExitCode {
         crate::print(&DryRun::new(self, plan), as_json);
-        let is_whole = self.gaps.is_empty() && self.missing.is_empty();
-        if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        let is_complete = self.gaps.is_empty() && self.missing.is_empty();
+        if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     /// Asks the user to confirm, unless nothing would be changed.
@@ -174,12 +174,12 @@ impl Preview {
 
     /// Excludes messages that have arrived since the count.
     pub(crate) fn exclude_newer(&self, filter: &mut QueueFilter) {
-        let passed = SystemClock.instant().saturating_duration_since(self.counted_at);
-        let passed = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
+        let elapsed = SystemClock.instant().saturating_duration_since(self.counted_at);
+        let elapsed = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         if filter.ids.is_empty() {
             let older = filter.older_than_ms.unwrap_or(0);
-            filter.older_than_ms = Some(older.saturating_add(passed));
-            filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(passed));
+            filter.older_than_ms = Some(older.saturating_add(elapsed));
+            filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(elapsed));
         }
     }
 }
@@ -197,14 +197,14 @@ impl RecipientFilter {
             recipient: filter.recipient.as_deref().map(Pattern::new),
             domain: filter.domain.as_deref().map(Pattern::new),
             // `held` is a state of messages, not of recipients.
-            state: filter.state.clone().filter(|state| PENDING.contains(&state.as_str())),
+            state: filter.state.clone().filter(|state| PENDING_STATES.contains(&state.as_str())),
         }
     }
 
     fn matches(&self, recipient: &QueueRecipient) -> bool {
         let QueueRecipient { address, state, .. } = recipient;
         let domain = AddrSpec::new(address).domain();
-        PENDING.contains(&state.as_str())
+        PENDING_STATES.contains(&state.as_str())
             && self.state.as_ref().is_none_or(|wanted| wanted == state)
             && self.recipient.as_ref().is_none_or(|pattern| pattern.matches(address))
             && self.domain.as_ref().is_none_or(|pattern| pattern.matches(domain))
@@ -212,7 +212,7 @@ impl RecipientFilter {
 }
 
 /// States of recipients that are still to be delivered.
-const PENDING: [&str; 2] = ["new", "deferred"];
+const PENDING_STATES: [&str; 2] = ["new", "deferred"];
 
 #[derive(Serialize)]
 struct DryRun<'a> {
@@ -280,13 +280,13 @@ mod tests {
             silent: Vec::new(),
             gaps: Gaps::default(),
         };
-        let selected = RecipientFilter::new(filter);
+        let recipient_filter = RecipientFilter::new(filter);
         for item in [
             item("a@x", &[("b@Y.example", "new"), ("c@z.example", "deferred")]),
             item("a@x", &[("d@y.example", "deferred")]),
             item("", &[("e@y.example", "delivered"), ("f@z.example", "new")]),
         ] {
-            preview.add(&selected, item);
+            preview.add(&recipient_filter, item);
         }
         preview
     }

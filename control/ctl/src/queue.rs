@@ -44,10 +44,10 @@ pub(crate) async fn summary(
     let mut tries = 0;
     let (summary, gaps) = loop {
         tries += 1;
-        let (before, filter) = prepare(admin, filter.clone()).await?;
+        let (leaders, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
         let summary = admin.summarise(request(filter)).await?.into_inner();
-        let gaps = before.gaps(admin, node, &summary.silent).await;
+        let gaps = leaders.gaps(admin, node, &summary.silent).await;
         if !gaps.is_transient || tries == TRIES {
             break (summary, gaps);
         }
@@ -86,8 +86,8 @@ struct Summary<'a> {
     slowed: Vec<Slowdown<'a>>,
 }
 
-impl fmt::Display for Summary<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Summary<'_> {
+    fn domain_table(&self) -> Table {
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
         table.set_header([
@@ -113,7 +113,13 @@ impl fmt::Display for Summary<'_> {
                 domain.last_error.unwrap_or_default().to_owned(),
             ]);
         }
-        writeln!(f, "{table}")?;
+        table
+    }
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.domain_table())?;
 
         let unconfirmed = match self.totals.unconfirmed {
             0 => String::new(),
@@ -168,7 +174,7 @@ pub(crate) async fn groups(
     filter: Filter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (before, filter) = prepare(admin, filter).await?;
+    let (leaders, filter) = prepare(admin, filter).await?;
     let mut request = BrowseRequest { filter: Some(filter), ..<_>::default() };
     request.set_grouping(match by {
         Grouping::Destination => browse_request::Grouping::Destination,
@@ -179,7 +185,7 @@ pub(crate) async fn groups(
     crate::print(&report, as_json);
     if !report.missing_partitions.is_empty() {
         // Prefer an error that says why they are missing. There is none if they are back already.
-        before.gaps(admin, 0, &[]).await.check()?;
+        leaders.gaps(admin, 0, &[]).await.check()?;
     }
     let missing =
         report.missing_partitions.iter().map(|id| format!("partition {id} was not searched"));
@@ -242,7 +248,6 @@ impl Serialize for Message<'_> {
 impl fmt::Display for Message<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let item = self.0;
-        let origin = item.origin.clone().unwrap_or_default();
         let unconfirmed = if item.unconfirmed { " (unconfirmed)" } else { "" };
         writeln!(
             f,
@@ -255,6 +260,16 @@ impl fmt::Display for Message<'_> {
             writeln!(f, "  held       {reason}")?;
         }
 
+        self.write_arrival(f)?;
+        self.write_delivery_state(f)
+    }
+}
+
+impl Message<'_> {
+    /// Writes who has sent the message, and how it was received.
+    fn write_arrival(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let item = self.0;
+        let origin = item.origin.clone().unwrap_or_default();
         writeln!(f, "  sender     <{}>", item.sender)?;
         if !item.sent_by.is_empty() {
             writeln!(f, "  sent by    {}", item.sent_by)?;
@@ -284,8 +299,12 @@ impl fmt::Display for Message<'_> {
             origin.helo,
             origin.client,
             origin.personality
-        )?;
+        )
+    }
 
+    /// Writes the retry schedule, and the state of each recipient.
+    fn write_delivery_state(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let item = self.0;
         if let Some(state) = scheduler_state(item) {
             writeln!(f, "  scheduler  {state}")?;
         }
@@ -327,7 +346,7 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
     let mut tries = 0;
     loop {
         tries += 1;
-        let (before, filter) = prepare(admin, filter.clone()).await?;
+        let (leaders, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
         let mut pages = admin.queue(request(filter)).await?.into_inner();
         let mut items = Vec::new();
@@ -336,7 +355,7 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
             silent.extend(page.silent);
             items.extend(page.items);
         }
-        let gaps = before.gaps(admin, node, &silent).await;
+        let gaps = leaders.gaps(admin, node, &silent).await;
         if gaps.is_transient && tries < TRIES {
             continue;
         }

@@ -39,6 +39,30 @@ pub(crate) struct Options {
     pub(crate) step_timeout: Duration,
 }
 
+/// Returns the nodes in the order of their restarts. Fails if `--exec` needs an unknown host name.
+fn select_nodes(status: &StatusReply, options: &Options) -> Result<Vec<u64>, Failure> {
+    let nodes: Vec<u64> = match options.nodes.as_slice() {
+        // Go site by site, so that a fault which shows only later reaches as few sites as possible.
+        [] => Layout::of_status(status).sites().flat_map(|(_, nodes)| nodes).copied().collect(),
+        given => given
+            .iter()
+            .map(|given| status::find_node(status, given))
+            .collect::<Result<_, Failure>>()?,
+    };
+
+    if options.exec.contains(HOST_NAME) {
+        for node in &nodes {
+            let member = require_node(status, *node)?.member.as_ref();
+            if member.is_none_or(|member| member.host_name.is_empty()) {
+                return Err(Failure::Refused(format!(
+                    "--exec needs the name of node {node}, which the cluster does not know yet: use {{host}}, or update ppswd on all nodes"
+                )));
+            }
+        }
+    }
+    Ok(nodes)
+}
+
 /// Restarts the nodes one by one. An error tells the operator how to continue.
 pub(crate) async fn restart(
     cluster: &Cluster,
@@ -47,25 +71,7 @@ pub(crate) async fn restart(
 ) -> Result<(), Failure> {
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
-    let nodes: Vec<u64> = match options.nodes.as_slice() {
-        // Go site by site, so that a fault which shows only later reaches as few sites as possible.
-        [] => Layout::of_status(&status).sites().flat_map(|(_, nodes)| nodes).copied().collect(),
-        given => given
-            .iter()
-            .map(|given| status::find_node(&status, given))
-            .collect::<Result<_, Failure>>()?,
-    };
-
-    if options.exec.contains(HOST_NAME) {
-        for node in &nodes {
-            let member = require_node(&status, *node)?.member.as_ref();
-            if member.is_none_or(|member| member.host_name.is_empty()) {
-                return Err(Failure::Refused(format!(
-                    "--exec needs the name of node {node}, which the cluster does not know yet: use {{host}}, or update ppswd on all nodes"
-                )));
-            }
-        }
-    }
+    let nodes = select_nodes(&status, options)?;
 
     let excused = unconfigured(&status);
     for (done, node) in nodes.iter().enumerate() {
@@ -180,15 +186,15 @@ async fn wait_until_healthy(
     time_limit: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut last = "no node answered".to_owned();
+    let mut last_problem = "no node answered".to_owned();
     let healthy = async {
         let mut since = Instant::now();
         let mut is_reported = false;
         loop {
             if let Some(status) = poll_status(cluster).await {
                 let Some(problem) = first_problem(&status, excused) else { return };
-                if problem != last {
-                    last = problem;
+                if problem != last_problem {
+                    last_problem = problem;
                     since = Instant::now();
                     is_reported = false;
                 }
@@ -196,14 +202,14 @@ async fn wait_until_healthy(
             if !is_reported && since.elapsed() >= REPORT_AFTER {
                 is_reported = true;
                 if !as_json {
-                    say!("waiting: {last}");
+                    say!("waiting: {last_problem}");
                 }
             }
             sleep(POLL).await;
         }
     };
     let waited = timeout(time_limit, healthy).await;
-    waited.map_err(|_| Failure::TimedOut(format!("the cluster is not healthy: {last}")))
+    waited.map_err(|_| Failure::TimedOut(format!("the cluster is not healthy: {last_problem}")))
 }
 
 fn require_node(status: &StatusReply, node: u64) -> Result<&NodeStatus, Failure> {

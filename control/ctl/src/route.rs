@@ -51,7 +51,7 @@ pub(crate) async fn route(
                 let request = RouteRequest { directory: directory.clone(), ..request };
                 admin.route(request).await?.into_inner()
             }
-            Explainer::Offline(simulator) => offline(simulator, &request).await?,
+            Explainer::Offline(simulator) => route_offline(simulator, &request).await?,
         };
         let code = reply.targets.iter().map(exit_code).max().unwrap_or(EXIT_UNROUTABLE);
         worst = worst.max(code);
@@ -71,7 +71,10 @@ pub(crate) async fn route(
 }
 
 /// Routes an address in the simulator, and returns the result in the form of a node's reply.
-async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteReply, Failure> {
+async fn route_offline(
+    simulator: &Simulator,
+    request: &RouteRequest,
+) -> Result<RouteReply, Failure> {
     if request.tls {
         return Err(Failure::Usage(
             "--tls needs the DNS: leave it out, or use a cluster".to_owned(),
@@ -84,8 +87,12 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
     let (targets, stops) =
         route::explain(routes, simulator.dns(), &context, address, *verify).await;
     let mut reply = wire::route(targets, stops);
+    hide_assumed_address(&mut reply);
+    Ok(reply)
+}
 
-    // Hide the simulator's placeholder address, which could be mistaken for a real one.
+/// Hides the simulator's placeholder IP address, which could be mistaken for a real one.
+fn hide_assumed_address(reply: &mut RouteReply) {
     let assumed = ASSUMED_ADDRESS.to_string();
     let routers = reply.stops.iter_mut().flat_map(|stop| &mut stop.routers);
     let hosts = reply.targets.iter_mut().flat_map(|target| match &mut target.fate {
@@ -96,7 +103,6 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
     for text in lookups.chain(hosts.flat_map(|host| &mut host.addresses)) {
         *text = text.replace(&assumed, "assumed");
     }
-    Ok(reply)
 }
 
 /// The exit code for one target. Copies do not count.

@@ -179,7 +179,7 @@ impl<'a> Rule<'a> {
         let filter = order.and_then(|order| order.filter.clone()).unwrap_or_default();
         Self {
             id: rule.id,
-            verb: verb(rule),
+            verb: describe_verb(rule),
             destination: non_empty(&rule.destination),
             personality: rule.shed.as_ref().map(|shed| shed.personality.as_str()),
             percent: rule.shed.as_ref().map(|shed| shed.percent),
@@ -193,13 +193,13 @@ impl<'a> Rule<'a> {
             until: Time(rule.until_ms),
             by: &rule.by,
             reason: &rule.reason,
-            scope: scope(rule),
+            scope: describe_scope(rule),
         }
     }
 }
 
 /// Names the action of a rule. The kind of a rule follows from which of its fields are set.
-fn verb(rule: &StandingRule) -> String {
+fn describe_verb(rule: &StandingRule) -> String {
     let verb = match rule.order.as_ref().map(OperateRequest::verb) {
         None if rule.shed.is_some() => "shed",
         None if rule.soft_bounce => "soft-bounce",
@@ -215,7 +215,7 @@ fn verb(rule: &StandingRule) -> String {
 }
 
 /// Returns the scope of a rule, written as on the command line.
-fn scope(rule: &StandingRule) -> String {
+fn describe_scope(rule: &StandingRule) -> String {
     if let Some(shed) = &rule.shed {
         return format!("{} {}%", shed.personality, shed.percent);
     }

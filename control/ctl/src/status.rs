@@ -35,7 +35,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     let unknown = unknown_partitions(&status);
     crate::print(&Status::new(&status), as_json);
     if !as_json {
-        warn_of_control(&status);
+        warn_if_control_is_leaderless(&status);
     }
     Failure::if_unknown(&unknown)
 }
@@ -58,7 +58,7 @@ pub(crate) async fn traffic(
 pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
     crate::print(&NodeList::new(&status), as_json);
-    warn_of_control(&status);
+    warn_if_control_is_leaderless(&status);
     Ok(())
 }
 
@@ -69,7 +69,7 @@ fn open_relays(status: &StatusReply) -> BTreeSet<&str> {
 }
 
 /// Only the control group knows for sure which nodes and partitions there are.
-fn warn_of_control(status: &StatusReply) {
+fn warn_if_control_is_leaderless(status: &StatusReply) {
     if let Some(why) = status.control.as_ref().and_then(|control| no_leader(control, status)) {
         note!(
             "ppswctl: {why}. Nodes and partitions are shown as node {} last knew them",
@@ -326,12 +326,16 @@ impl<'a> NodeList<'a> {
 impl fmt::Display for NodeList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", node_table(self.reply))?;
-        for gone in &self.reply.removed {
-            let name = match gone.host_name.as_str() {
+        for removal in &self.reply.removed {
+            let name = match removal.host_name.as_str() {
                 "" => String::new(),
                 name => format!(" ({name})"),
             };
-            writeln!(f, "node {}{name} was removed by {} ({})", gone.node, gone.by, gone.reason)?;
+            writeln!(
+                f,
+                "node {}{name} was removed by {} ({})",
+                removal.node, removal.by, removal.reason
+            )?;
         }
         Ok(())
     }
@@ -383,22 +387,23 @@ impl<'a> Node<'a> {
             state: &node.state,
             control: member.control,
             http: member.http,
-            version: report.map(|r| r.version.as_str()),
-            not_ready: report.map(|r| r.not_ready.as_slice()),
-            shedding: report.and_then(|r| r.shedding.as_ref()).map(Shedding::new),
-            certificates: report.map(|r| r.certificates.iter().map(Certificate::new).collect()),
+            version: report.map(|report| report.version.as_str()),
+            not_ready: report.map(|report| report.not_ready.as_slice()),
+            shedding: report.and_then(|report| report.shedding.as_ref()).map(Shedding::new),
+            certificates: report
+                .map(|report| report.certificates.iter().map(Certificate::new).collect()),
             clock_offset_seconds: report
-                .and_then(|r| r.clock_offset_ms)
+                .and_then(|report| report.clock_offset_ms)
                 .map(|ms| ms as f64 / 1000.0),
             may_stop: needed.is_none(),
             needed,
             defects: survival.defects(member.id),
-            faults: report.map(|r| r.faults.iter().map(NodeFault::new).collect()),
-            stands_aside: report.map(|r| r.stands_aside),
-            returns_at: report.and_then(|r| r.returns_at_ms).map(Time),
-            feature_level: report.map(|r| r.feature_level),
-            kept: report.map(|r| r.kept.iter().map(|copy| copy.path.as_str()).collect()),
-            damaged: report.map(|r| r.damaged.iter().map(Damaged::new).collect()),
+            faults: report.map(|report| report.faults.iter().map(NodeFault::new).collect()),
+            stands_aside: report.map(|report| report.stands_aside),
+            returns_at: report.and_then(|report| report.returns_at_ms).map(Time),
+            feature_level: report.map(|report| report.feature_level),
+            kept: report.map(|report| report.kept.iter().map(|copy| copy.path.as_str()).collect()),
+            damaged: report.map(|report| report.damaged.iter().map(Damaged::new).collect()),
             obstacle: non_empty(&node.obstacle),
             away_since: node.away.as_ref().map(|away| away.since_ms),
             removing: node.removal.as_ref().map(|removal| Removing::new(removal, &node.groups)),

@@ -16,7 +16,8 @@ use ppsw_control::{client, report::Time, versions::is_table_path};
 use ppsw_mail::canonical_path;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
 use ppsw_proto::control::{
-    self as pb, activate_reply::Result as Done, activation::Kind, file_diff::Kind as FileKind,
+    self as pb, activate_reply::Result as ActivationResult, activation::Kind,
+    file_diff::Kind as FileKind,
 };
 use serde::Serialize;
 use tonic::{Response, Streaming};
@@ -45,12 +46,12 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     crate::policy::warn_before_push(&files).await;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
-    if let Done::Activated(done) = &pushed.done
+    if let ActivationResult::Activated(done) = &pushed.done
         && !allow_open_relay
     {
         crate::policy::warn_of_open_relays(&done.open_relays);
     }
-    let sent = Sent { files: pushed.sent_files, bytes: pushed.sent_bytes };
+    let sent = Uploaded { files: pushed.sent_files, bytes: pushed.sent_bytes };
     if !as_json && pushed.sent_files > 0 {
         say!("sent {}, {}", counted(pushed.sent_files, "file"), counted(pushed.sent_bytes, "byte"));
     }
@@ -65,7 +66,7 @@ pub(crate) async fn roll_back(
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut done = request_rollback(admin, request.clone()).await?;
-    if let Done::Unconfirmed(revived) = &done {
+    if let ActivationResult::Unconfirmed(revived) = &done {
         let version = request.version;
         preview::ask(&format!("version {version} would bring back:\n{}", Revived::new(revived)))
             .await?;
@@ -78,7 +79,7 @@ pub(crate) async fn roll_back(
 async fn request_rollback(
     admin: &mut Admin,
     request: pb::RollbackRequest,
-) -> Result<Done, Failure> {
+) -> Result<ActivationResult, Failure> {
     admin.rollback(request).await?.into_inner().result.ok_or_else(|| {
         Failure::Refused("the node sent an empty reply; is it older than this ppswctl?".to_owned())
     })
@@ -168,9 +169,13 @@ fn table_path(place: &str, table: &str) -> String {
 
 /// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure,
 /// because they catch up by themselves.
-fn print_activation(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> {
+fn print_activation(
+    done: ActivationResult,
+    sent: Option<Uploaded>,
+    as_json: bool,
+) -> Result<(), Failure> {
     let done = match done {
-        Done::Refused(pb::Refusal { lines, forcible, open_relay }) => {
+        ActivationResult::Refused(pb::Refusal { lines, forcible, open_relay }) => {
             let more = if open_relay {
                 "\nIf this is intended, use --allow-open-relay rather than --force"
             } else if forcible {
@@ -180,17 +185,17 @@ fn print_activation(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(),
             };
             return Err(Failure::Refused(format!("{}{more}", lines.join("\n"))));
         }
-        Done::Unchanged(pb::Activated { generation, version }) => {
+        ActivationResult::Unchanged(pb::Activated { generation, version }) => {
             let report = Unchanged { changed: false, version, generation };
             crate::print(&report, as_json);
             return Ok(());
         }
-        Done::Unconfirmed(_) => {
+        ActivationResult::Unconfirmed(_) => {
             return Err(Failure::Refused(
                 "nothing was changed: the node wants a confirmation".into(),
             ));
         }
-        Done::Activated(done) => done,
+        ActivationResult::Activated(done) => done,
     };
     crate::print(&Activated::new(&done, sent), as_json);
     Ok(())
@@ -198,7 +203,7 @@ fn print_activation(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(),
 
 /// What a push has had to upload.
 #[derive(Serialize)]
-struct Sent {
+struct Uploaded {
     files: usize,
     bytes: u64,
 }
@@ -229,7 +234,7 @@ struct Activated<'a> {
     prepared_ms: u64,
     took_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    sent: Option<Sent>,
+    sent: Option<Uploaded>,
     #[serde(skip_serializing_if = "Option::is_none")]
     impact: Option<Impact<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -239,7 +244,7 @@ struct Activated<'a> {
 }
 
 impl<'a> Activated<'a> {
-    fn new(done: &'a pb::ActivatedEverywhere, sent: Option<Sent>) -> Self {
+    fn new(done: &'a pb::ActivatedEverywhere, sent: Option<Uploaded>) -> Self {
         Self {
             changed: true,
             version: done.version,
@@ -285,8 +290,8 @@ impl fmt::Display for Activated<'_> {
                 self.kept.len()
             )?;
         }
-        for left in &self.behind {
-            writeln!(f, "node {} does not run it yet: {}", left.node, left.why)?;
+        for lagging in &self.behind {
+            writeln!(f, "node {} does not run it yet: {}", lagging.node, lagging.why)?;
         }
         if let Some(impact) = &self.impact {
             write!(f, "{impact}")?;
@@ -308,8 +313,8 @@ struct Behind<'a> {
 }
 
 impl<'a> Behind<'a> {
-    fn new(left: &'a pb::LeftBehind) -> Self {
-        Self { node: left.node, why: &left.why }
+    fn new(lagging: &'a pb::LeftBehind) -> Self {
+        Self { node: lagging.node, why: &lagging.why }
     }
 }
 
@@ -374,7 +379,7 @@ struct Version {
     entries: u64,
     forced: bool,
     #[serde(flatten)]
-    credit: Credit,
+    credit: Attribution,
 }
 
 impl Version {
@@ -387,7 +392,7 @@ impl Version {
             bytes: content.bytes,
             entries: content.entries,
             forced: content.forced,
-            credit: Credit::new(version.credit.clone().unwrap_or_default()),
+            credit: Attribution::new(version.credit.clone().unwrap_or_default()),
         }
     }
 }
@@ -401,7 +406,7 @@ struct Change<'a> {
     source: &'static str,
     generation: u64,
     #[serde(flatten)]
-    credit: Credit,
+    credit: Attribution,
 }
 
 impl<'a> Change<'a> {
@@ -412,7 +417,7 @@ impl<'a> Change<'a> {
             bytes: change.bytes,
             source: if change.source() == pb::Source::Https { "https" } else { "edit" },
             generation: change.generation,
-            credit: Credit::new(change.credit.clone().unwrap_or_default()),
+            credit: Attribution::new(change.credit.clone().unwrap_or_default()),
         }
     }
 }
@@ -424,7 +429,7 @@ struct Activation<'a> {
     kind: &'static str,
     paths: &'a [String],
     #[serde(flatten)]
-    credit: Credit,
+    credit: Attribution,
 }
 
 impl<'a> Activation<'a> {
@@ -439,21 +444,21 @@ impl<'a> Activation<'a> {
             version: activation.version,
             kind,
             paths: &activation.paths,
-            credit: Credit::new(activation.credit.clone().unwrap_or_default()),
+            credit: Attribution::new(activation.credit.clone().unwrap_or_default()),
         }
     }
 }
 
 /// Who made a change, when and why.
 #[derive(Serialize)]
-struct Credit {
+struct Attribution {
     by: String,
     author: String,
     reason: String,
     at: Time,
 }
 
-impl Credit {
+impl Attribution {
     fn new(credit: pb::Credit) -> Self {
         Self { by: credit.by, author: credit.author, reason: credit.reason, at: Time(credit.at_ms) }
     }

@@ -25,10 +25,10 @@ use crate::{
 };
 
 /// Period without `--since`.
-const PERIOD: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// A node writes its mail log with a delay of some milliseconds.
-const WRITING_TIME: Duration = Duration::from_millis(300);
+const LOG_WRITE_DELAY: Duration = Duration::from_millis(300);
 
 /// Prints the newest messages and rejections that match, and warns if the result may be incomplete.
 pub(crate) async fn log(
@@ -37,36 +37,26 @@ pub(crate) async fn log(
     as_json: bool,
 ) -> Result<(), Failure> {
     let LogFilter { limit, accepted, rejected, .. } = filter;
-    let mut answer = search(admin, query(filter, now_ms())).await.map_err(search_failure)?;
+    let mut results = search(admin, query(filter, now_ms())).await.map_err(search_failure)?;
     if rejected {
         // Older nodes ignore this condition, and send accepted messages too.
-        answer.histories.clear();
+        results.histories.clear();
     }
 
-    let histories = answer.histories.iter().map(Entry::Accepted);
+    let histories = results.histories.iter().map(Entry::Accepted);
     let mut entries: Vec<Entry<'_>> =
-        histories.chain(answer.rejections.iter().map(Entry::Rejected)).collect();
-    if !answer.rejections.is_empty() {
+        histories.chain(results.rejections.iter().map(Entry::Rejected)).collect();
+    if !results.rejections.is_empty() {
         entries.sort_by_key(Entry::time);
     }
     let older = entries.drain(..entries.len().saturating_sub(limit as usize)).count();
 
-    if answer.more || older > 0 {
+    if results.more || older > 0 {
         note!(
             "ppswctl: older messages match, too, but only the newest {limit} are shown: use --limit, or more conditions"
         );
     }
-    for problem in &answer.problems {
-        note!("ppswctl: {problem}");
-    }
-    if !answer.silent.is_empty() {
-        let nodes: Vec<String> = answer.silent.iter().map(u64::to_string).collect();
-        note!(
-            "ppswctl: the mail log of node {} was not searched, and no replica knows all of it: messages may be missing or \
-             incomplete. The node is down, or older than this command",
-            nodes.join(", ")
-        );
-    }
+    results.warn_of_gaps();
 
     // The last events of a partition without a leader may be known only to nodes that are down.
     let status = status::ask(admin).await?;
@@ -122,7 +112,7 @@ impl<'a> Entry<'a> {
 pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool {
     let mut ended = find_end(admin, id).await;
     if ended.is_none() {
-        sleep(WRITING_TIME).await;
+        sleep(LOG_WRITE_DELAY).await;
         ended = find_end(admin, id).await;
     }
     let Some(history) = ended else { return false };
@@ -133,8 +123,8 @@ pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool
 
 async fn find_end(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
     let query = MailLogQuery { ids: vec![id.to_owned()], ..MailLogQuery::default() };
-    let answer = search(admin, query).await.ok()?;
-    answer.histories.into_iter().find(MessageHistory::has_ended)
+    let results = search(admin, query).await.ok()?;
+    results.histories.into_iter().find(MessageHistory::has_ended)
 }
 
 /// Messages, and what may be missing.
@@ -150,19 +140,36 @@ struct SearchResults {
     silent: BTreeSet<u64>,
 }
 
+impl SearchResults {
+    /// Warns of the logs that could not be searched completely.
+    fn warn_of_gaps(&self) {
+        for problem in &self.problems {
+            note!("ppswctl: {problem}");
+        }
+        if !self.silent.is_empty() {
+            let nodes: Vec<String> = self.silent.iter().map(u64::to_string).collect();
+            note!(
+                "ppswctl: the mail log of node {} was not searched, and no replica knows all of it: messages may be missing or \
+                 incomplete. The node is down, or older than this command",
+                nodes.join(", ")
+            );
+        }
+    }
+}
+
 async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<SearchResults, tonic::Status> {
     let mut pages = admin.search_mail_log(query).await?.into_inner();
-    let mut answer = SearchResults::default();
+    let mut results = SearchResults::default();
     let mut collected = Collected::default();
     while let Some(page) = pages.message().await? {
-        answer.more |= page.more;
-        answer.problems.extend(page.problems);
-        answer.silent.extend(page.silent);
+        results.more |= page.more;
+        results.problems.extend(page.problems);
+        results.silent.extend(page.silent);
         collected.add(&page.lines);
     }
-    answer.histories = collected.messages.into_values().filter_map(MessageHistory::new).collect();
-    answer.rejections = collected.rejections;
-    Ok(answer)
+    results.histories = collected.messages.into_values().filter_map(MessageHistory::new).collect();
+    results.rejections = collected.rejections;
+    Ok(results)
 }
 
 fn unix_ms(time: Time, now_ms: u64) -> u64 {
@@ -179,7 +186,7 @@ fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     let since_ms = match filter.since {
         Some(since) => unix_ms(since, now_ms),
         None if !filter.id.is_empty() => 0,
-        None => end_ms.saturating_sub(millis(PERIOD)),
+        None => end_ms.saturating_sub(millis(DEFAULT_PERIOD)),
     };
 
     MailLogQuery {

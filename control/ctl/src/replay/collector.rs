@@ -150,29 +150,29 @@ pub(super) struct Collector<'a> {
     pub(super) line_bytes: usize,
     server: Option<IpAddr>,
     /// Receives each finished record.
-    each: &'a mut dyn FnMut(Record),
+    on_record: &'a mut dyn FnMut(Record),
     tally: Tally,
     open: HashMap<String, Box<OpenMessage>>,
     /// The keys of the open messages, the oldest first.
     by_age: BTreeMap<u64, String>,
     /// The number of messages that have been opened so far.
-    count: u64,
+    opened_count: u64,
     /// The estimated memory of all open messages.
     bytes: usize,
 }
 
 impl<'a> Collector<'a> {
     /// `server` replaces the server addresses in the logs.
-    pub(super) fn new(server: Option<IpAddr>, each: &'a mut dyn FnMut(Record)) -> Self {
+    pub(super) fn new(server: Option<IpAddr>, on_record: &'a mut dyn FnMut(Record)) -> Self {
         Self {
             place: Place::default(),
             line_bytes: 0,
             server,
-            each,
+            on_record,
             tally: Tally::default(),
             open: HashMap::new(),
             by_age: BTreeMap::new(),
-            count: 0,
+            opened_count: 0,
             bytes: 0,
         }
     }
@@ -196,7 +196,7 @@ impl<'a> Collector<'a> {
     /// Adds a refusal that cannot be replayed.
     pub(super) fn unseen(&mut self, fact: Unknown) {
         self.used();
-        (self.each)(Record { place: self.place, body: Body::Unseen(fact) });
+        (self.on_record)(Record { place: self.place, body: Body::Unseen(fact) });
     }
 
     /// Adds a refusal before the content.
@@ -227,11 +227,11 @@ impl<'a> Collector<'a> {
             self.close(&oldest);
         }
         let open = self.open.entry(key.to_owned()).or_insert_with(|| {
-            self.count += 1;
-            self.by_age.insert(self.count, key.to_owned());
+            self.opened_count += 1;
+            self.by_age.insert(self.opened_count, key.to_owned());
             Box::new(OpenMessage {
                 place: self.place,
-                number: self.count,
+                number: self.opened_count,
                 ..OpenMessage::default()
             })
         });
@@ -334,7 +334,7 @@ impl<'a> Collector<'a> {
         let mut envelope = match (envelope, unseen) {
             (Some(_), Some(fact)) => {
                 self.tally.used += lines;
-                return (self.each)(Record { place, body: Body::Unseen(fact) });
+                return (self.on_record)(Record { place, body: Body::Unseen(fact) });
             }
             (Some(envelope), _) if accepted.sender.is_some() => envelope,
             _ => {
@@ -381,7 +381,7 @@ impl<'a> Collector<'a> {
     fn emit(&mut self, place: Place, mut logged: Logged) {
         let client = &mut logged.envelope.client;
         client.server = self.server.or(client.server);
-        (self.each)(Record { place, body: Body::Seen(Box::new(logged)) });
+        (self.on_record)(Record { place, body: Body::Seen(Box::new(logged)) });
     }
 }
 

@@ -109,8 +109,22 @@ impl Comparison {
     }
 }
 
-/// A kind of change, and its cause. Without one, the routers are the cause.
-type Difference = (Kind, Option<String>);
+/// How the policy departs from the log for one recipient.
+struct Difference {
+    kind: Kind,
+    /// `None` if a router is the cause, and it is not known yet which one.
+    cause: Option<String>,
+}
+
+impl Difference {
+    const fn caused_by(kind: Kind, cause: String) -> Self {
+        Self { kind, cause: Some(cause) }
+    }
+
+    const fn in_routing(kind: Kind) -> Self {
+        Self { kind, cause: None }
+    }
+}
 
 /// The logged deliveries of one recipient, each with its final address if the log names that.
 type Ends<'a> = Vec<(Option<&'a str>, &'a End)>;
@@ -125,7 +139,7 @@ struct Sides<'a> {
 }
 
 /// Returns the form in which addresses are compared.
-fn key(address: &str) -> String {
+fn address_key(address: &str) -> String {
     AddrSpec::new(address).key()
 }
 
@@ -138,23 +152,24 @@ pub(super) fn compare(
     let mut sides =
         Sides { logged, outcome, logged_addresses: BTreeSet::new(), targets: BTreeMap::new() };
     for target in outcome.targets() {
-        sides.targets.entry(key(&target.address)).or_default().push(target);
+        sides.targets.entry(address_key(&target.address)).or_default().push(target);
     }
 
-    let given: BTreeSet<String> = envelope.recipients.iter().map(|address| key(address)).collect();
+    let given: BTreeSet<String> =
+        envelope.recipients.iter().map(|address| address_key(address)).collect();
     let mut ends: BTreeMap<String, Ends<'_>> = BTreeMap::new();
     for ((recipient, address), end) in &logged.deliveries {
-        sides.logged_addresses.extend(address.as_deref().map(key));
+        sides.logged_addresses.extend(address.as_deref().map(address_key));
         // Copies, and recipients that the server has rewritten, count for the first one.
-        let owner = given.get(&key(recipient)).or_else(|| given.first()).cloned();
+        let owner = given.get(&address_key(recipient)).or_else(|| given.first()).cloned();
         ends.entry(owner.unwrap_or_default()).or_default().push((address.as_deref(), end));
     }
 
     let mut comparison = Comparison::default();
     for (address, recipient) in envelope.recipients.iter().zip(&outcome.recipients) {
-        let ends = ends.get(&key(address)).map_or(&[][..], Vec::as_slice);
+        let ends = ends.get(&address_key(address)).map_or(&[][..], Vec::as_slice);
         let mut by_mx = Vec::new();
-        let Some((kind, cause)) = sides.difference(recipient, ends, &mut by_mx) else {
+        let Some(Difference { kind, cause }) = sides.difference(recipient, ends, &mut by_mx) else {
             for delivery in by_mx {
                 comparison.by_mx.push(ByMx { recipient: address.clone(), ..delivery });
             }
@@ -196,7 +211,9 @@ impl Sides<'_> {
             (Fate::Discarded, ..) => return Some(by_rule(Kind::Discarded, recipient)),
             (_, Handling::Discarded, _) => return Some(by_rule(Kind::Kept, recipient)),
             (_, Handling::Held, None) => return Some(by_rule(Kind::Released, recipient)),
-            (_, Handling::Queued, Some(reason)) => return Some((Kind::Held, Some(reason.clone()))),
+            (_, Handling::Queued, Some(reason)) => {
+                return Some(Difference::caused_by(Kind::Held, reason.clone()));
+            }
             _ => {}
         }
 
@@ -209,7 +226,7 @@ impl Sides<'_> {
         let added = self.outcome.added.iter().flat_map(Recipient::targets);
         let mut targets = recipient.targets().iter().chain(added);
         if self.logged.is_complete && targets.any(|target| self.is_new_target(target, ends)) {
-            return Some((Kind::Addresses, None));
+            return Some(Difference::in_routing(Kind::Addresses));
         }
 
         // Without deliveries, as for a held message, Postfix logs the sender only before rewriting.
@@ -218,7 +235,7 @@ impl Sides<'_> {
         }
         let sender = self.logged.sender.as_ref()?;
         if sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender) {
-            return Some((Kind::Sender, Some("the rewriting rules".to_owned())));
+            return Some(Difference::caused_by(Kind::Sender, "the rewriting rules".to_owned()));
         }
         None
     }
@@ -235,11 +252,12 @@ impl Sides<'_> {
             // The log does not say which of the final addresses it was, so any of them will do.
             let is_routed = own_targets(recipient).any(|to| is_delivered(to) || is_discarded(to));
             if *end == End::Local && !is_routed {
-                return Some((Kind::Undeliverable, None));
+                return Some(Difference::in_routing(Kind::Undeliverable));
             }
             return None;
         };
-        let Some([first, others @ ..]) = self.targets.get(&key(address)).map(Vec::as_slice) else {
+        let Some([first, others @ ..]) = self.targets.get(&address_key(address)).map(Vec::as_slice)
+        else {
             return missing_target_difference(recipient, end);
         };
 
@@ -270,12 +288,12 @@ fn missing_target_difference(recipient: &Recipient, end: &End) -> Option<Differe
     } else {
         Kind::Undeliverable
     };
-    Some((kind, None))
+    Some(Difference::in_routing(kind))
 }
 
 /// Returns a difference whose cause is the ACL rule that decided about the recipient.
 fn by_rule(kind: Kind, recipient: &Recipient) -> Difference {
-    (kind, Some(recipient.cause()))
+    Difference::caused_by(kind, recipient.cause())
 }
 
 /// Returns the targets of a recipient without the copies that the policy adds.
@@ -302,19 +320,34 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
     // First compare whether the mail is delivered at all, and then the next hop.
     let to = match (&target.result, end) {
         (_, End::Discarded | End::Local) if is_discarded(target) => return None,
-        _ if is_discarded(target) => return Some((Kind::Discarded, None)),
-        (_, End::Discarded) => return Some((Kind::Kept, None)),
-        (RouteResult::Deliver(_), End::Unroutable) => return Some((Kind::Deliverable, None)),
+        _ if is_discarded(target) => return Some(Difference::in_routing(Kind::Discarded)),
+        (_, End::Discarded) => return Some(Difference::in_routing(Kind::Kept)),
+        (RouteResult::Deliver(_), End::Unroutable) => {
+            return Some(Difference::in_routing(Kind::Deliverable));
+        }
         (RouteResult::Deliver(to), _) => to,
         (RouteResult::Defer(_), End::Waiting) | (_, End::Unroutable | End::Failed) => return None,
-        _ => return Some((Kind::Undeliverable, None)),
+        _ => return Some(Difference::in_routing(Kind::Undeliverable)),
     };
+    if check_next_hop(end, target, &to.hosts, by_mx) {
+        return None;
+    }
 
-    let is_same = match end {
+    let hosts = if to.hosts.iter().any(|host| assumed_mx(host).is_some()) {
+        "uses MX records".to_owned()
+    } else {
+        describe(target)
+    };
+    Some(Difference::caused_by(Kind::NextHop, format!("router {}: the mail {hosts}", to.router)))
+}
+
+/// Returns whether the `hosts` of a target agree with the log. A route by MX records passes for
+/// now, and is added to `by_mx`.
+fn check_next_hop(end: &End, target: &Target, hosts: &[Host], by_mx: &mut Vec<ByMx>) -> bool {
+    match end {
         End::Host { name, address, port } => {
             let name = name.trim_end_matches('.').to_ascii_lowercase();
-            let mut on_port =
-                to.hosts.iter().filter(|host| port.is_none_or(|port| port == host.port));
+            let mut on_port = hosts.iter().filter(|host| port.is_none_or(|port| port == host.port));
             if on_port.clone().any(|host| is_same_host(host, &name, *address)) {
                 true
             } else if let Some(domain) = on_port.find_map(assumed_mx) {
@@ -331,23 +364,13 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
         }
         // Local mailboxes must have moved to another host. Any route will do, except the MX records
         // of their own domain, which lead back to us.
-        End::Local => !to.hosts.iter().any(|host| {
+        End::Local => !hosts.iter().any(|host| {
             assumed_mx(host).is_some_and(|domain| {
                 domain.eq_ignore_ascii_case(AddrSpec::new(&target.address).domain())
             })
         }),
         _ => true,
-    };
-    if is_same {
-        return None;
     }
-
-    let hosts = if to.hosts.iter().any(|host| assumed_mx(host).is_some()) {
-        "uses MX records".to_owned()
-    } else {
-        describe(target)
-    };
-    Some((Kind::NextHop, Some(format!("router {}: the mail {hosts}", to.router))))
 }
 
 /// Says what the log shows for a recipient.

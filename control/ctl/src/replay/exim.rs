@@ -135,6 +135,21 @@ fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<
         return parse_discard(what, envelope, unknown, collector);
     }
 
+    let is_permanent = verb == " rejected ";
+    record_refusal(id, what, is_permanent, envelope, unknown, collector);
+    Some(())
+}
+
+/// Passes a refusal to `collector`. `what` follows the word "rejected", and names the command and
+/// the reason, as in `RCPT <a@example.org>: unknown user`.
+fn record_refusal(
+    id: &str,
+    what: &str,
+    is_permanent: bool,
+    mut envelope: Envelope,
+    unknown: Unknowns,
+    collector: &mut Collector<'_>,
+) {
     let (stage, text) = if let Some((recipient, text)) = bracketed(what, "RCPT ") {
         envelope.recipients.push(recipient.to_owned());
         (Stage::Rcpt, text)
@@ -156,12 +171,10 @@ fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<
         } else {
             collector.unrelated()
         }
-        return Some(());
+        return;
     };
     let text = text.trim_start_matches([':', ' ']);
-    let is_permanent = verb == " rejected ";
     collector.refusal(envelope, unknown, stage, is_permanent, text);
-    Some(())
 }
 
 /// Reads the rest of `RCPT <ADDRESS>: discarded by …`, and records it as a message of its own.

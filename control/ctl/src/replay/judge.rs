@@ -60,6 +60,16 @@ pub(super) struct Judgement {
     pub(super) depends_on: Option<Unknown>,
 }
 
+/// The result of replaying one message or refusal.
+enum Replay {
+    /// The policy gives the logged result.
+    Unchanged,
+    /// The differences that no guess removes, and the deliveries that depend on MX records.
+    Compared(Comparison),
+    /// A fact that the log omits may explain the difference.
+    DependsOn(Unknown),
+}
+
 /// Runs a logged message or refusal through the simulator's policy, and compares the results.
 pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     let Logged { mut envelope, unknown, result } = match record.body {
@@ -73,12 +83,17 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
         .and(Unknowns::of(&ALWAYS_UNKNOWN))
         .with(Unknown::Helo, envelope.helo.is_none())
         .with(Unknown::Size, envelope.size.is_none());
-    let (comparison, depends_on) = match &result {
+    let replay = match &result {
         Ok(accepted) => {
             judge_message(simulator, &mut envelope, unknown.with(Unknown::Content, true), accepted)
                 .await
         }
         Err(refused) => judge_refusal(simulator, &mut envelope, unknown, refused).await,
+    };
+    let (comparison, depends_on) = match replay {
+        Replay::Unchanged => (Comparison::default(), None),
+        Replay::Compared(comparison) => (comparison, None),
+        Replay::DependsOn(fact) => (Comparison::default(), Some(fact)),
     };
 
     let origin = if comparison.is_empty() { String::new() } else { describe_origin(&envelope) };
@@ -88,14 +103,13 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     Judgement { recipients: envelope.recipients.len(), deliveries, origin, comparison, depends_on }
 }
 
-/// Replays an accepted message. Returns the changes, or else the unknown fact that may explain a
-/// difference.
+/// Replays an accepted message.
 async fn judge_message(
     simulator: &Simulator,
     envelope: &mut Envelope,
     unknown: Unknowns,
     logged: &Accepted,
-) -> (Comparison, Option<Unknown>) {
+) -> Replay {
     let guesses = simulator.guesses();
     envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
     guesses.begin(unknown);
@@ -106,7 +120,7 @@ async fn judge_message(
     }
     let mut best = compare::compare(envelope, logged, &outcome);
     if best.changes.is_empty() {
-        return (best, None);
+        return Replay::Compared(best);
     }
 
     // Try other guesses, and remember the result that comes closest to the log.
@@ -118,7 +132,7 @@ async fn judge_message(
         let other = simulator.run(envelope).await;
         let comparison = compare::compare(envelope, logged, &other);
         if comparison.changes.is_empty() {
-            return (Comparison::default(), guesses.changed().pop());
+            return guesses.changed().pop().map_or(Replay::Unchanged, Replay::DependsOn);
         }
         // If the same rules get further now, the earlier refusal was only due to a default.
         let is_further = guesses.facts_asked() > reached
@@ -135,17 +149,21 @@ async fn judge_message(
     }
 
     if let Some(fact) = explaining_fact(&best.changes, envelope, logged, &outcome) {
-        return (Comparison::default(), Some(fact));
+        return Replay::DependsOn(fact);
     }
+    name_routers(simulator, &outcome, &mut best.changes).await;
+    Replay::Compared(best)
+}
 
-    for change in &mut best.changes {
+/// Fills in the responsible router as the cause of each change that is due to routing.
+async fn name_routers(simulator: &Simulator, outcome: &SimulationResult, changes: &mut [Change]) {
+    for change in changes {
         if let Some(address) = change.routed.take()
-            && let Some(router) = simulator.router_of(&outcome, &address).await
+            && let Some(router) = simulator.router_of(outcome, &address).await
         {
             change.cause = format!("policy.kdl:{}: router {}", router.place.line, router.name);
         }
     }
-    (best, None)
 }
 
 /// Returns a fact that no guess can reproduce, but that would explain all the `changes`.
@@ -247,24 +265,23 @@ fn complete_envelope(envelope: &mut Envelope, refused_at: Stage, qualify_domain:
     }
 }
 
-/// Replays a refusal. The result has the same meaning as that of [`judge_message`].
+/// Replays a refusal, first with the default guesses and then with others.
 async fn judge_refusal(
     simulator: &Simulator,
     envelope: &mut Envelope,
     unknown: Unknowns,
     logged: &Refused,
-) -> (Comparison, Option<Unknown>) {
+) -> Replay {
     complete_envelope(envelope, logged.stage, &simulator.configuration().options().qualify_domain);
 
     let guesses = simulator.guesses();
-    let same = Comparison::default();
     guesses.begin(unknown);
     let is_refused = match simulator.refusal(envelope).await {
         // This later refusal may be due to the invented addresses.
         Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
-            return (same, Some(Unknown::Envelope));
+            return Replay::DependsOn(Unknown::Envelope);
         }
-        Some((_, reply)) if is_same_class(reply.code(), logged) => return (same, None),
+        Some((_, reply)) if is_same_class(reply.code(), logged) => return Replay::Unchanged,
         refusal => refusal.is_some(),
     };
 
@@ -283,15 +300,20 @@ async fn judge_refusal(
             && changed.iter().all(|fact| CLIENT_FACTS.contains(fact))
             && (status.is_none() || status == Enhanced::find(&reply.summary()));
         if is_same_class(reply.code(), logged) && (is_named || suspect.is_some() || is_other_path) {
-            return (same, suspect.or_else(|| changed.last()).copied());
+            let fact = suspect.or_else(|| changed.last()).copied();
+            return fact.map_or(Replay::Unchanged, Replay::DependsOn);
         }
     }
 
-    // No guess reproduces the refusal, so describe what the policy does instead.
-    let first = with_best_content(simulator, envelope).await;
-    let Some(recipient) = first.recipients.first() else { return (same, None) };
+    compare_refusal(simulator, envelope, logged).await
+}
+
+/// Finds out what the policy does instead of a refusal that no guess has reproduced.
+async fn compare_refusal(simulator: &Simulator, envelope: &Envelope, logged: &Refused) -> Replay {
+    let outcome = with_best_content(simulator, envelope).await;
+    let Some(recipient) = outcome.recipients.first() else { return Replay::Unchanged };
     let (kind, cause) = match &recipient.fate {
-        Fate::Refused(_, reply) if is_same_class(reply.code(), logged) => return (same, None),
+        Fate::Refused(_, reply) if is_same_class(reply.code(), logged) => return Replay::Unchanged,
         Fate::Refused(..) => (Kind::OtherRefusal, recipient.cause()),
         _ => {
             let reason = reason::general(&logged.text, envelope);
@@ -306,10 +328,10 @@ async fn judge_refusal(
         cause,
         recipient: address,
         was,
-        now: compare::describe_simulated(recipient, &first),
+        now: compare::describe_simulated(recipient, &outcome),
         routed: None,
     };
-    (Comparison { changes: vec![change], ..same }, None)
+    Replay::Compared(Comparison { changes: vec![change], ..Comparison::default() })
 }
 
 /// Returns the outcome for a content that the rules accept, if there is any.

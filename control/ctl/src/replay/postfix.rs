@@ -31,7 +31,7 @@ use super::{
 const SESSIONS_MAX: u64 = 20_000;
 
 /// Recipients of a held or discarded message that a session remembers.
-const NOTED_MAX: usize = 100;
+const PENDING_MAX: usize = 100;
 
 /// Longest line from which a session keeps anything. Postfix cuts its lines at 2,000 bytes.
 const LINE_BYTES_MAX: usize = 4_096;
@@ -57,7 +57,7 @@ struct Session {
     helo: Option<String>,
     user: Option<String>,
     /// Actions that came before the message had an id.
-    noted: Vec<Action>,
+    pending: Vec<Action>,
     /// The recipient that the previous line has added to a message with an id.
     just_added: Option<String>,
 }
@@ -106,7 +106,7 @@ impl Postfix {
                     Unknown::History
                 });
             }
-            "smtpd" => return self.smtpd(line, service, id, text, collector),
+            "smtpd" => return self.parse_smtpd(line, service, id, text, collector),
             "cleanup" => match first {
                 "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
                 | "milter-discard" | "milter-hold" => {
@@ -131,7 +131,7 @@ impl Postfix {
     }
 
     /// Reads a line of smtpd(8), which reports an arrival or the action of a restriction.
-    fn smtpd(
+    fn parse_smtpd(
         &mut self,
         line: &Syslog<'_>,
         service: &str,
@@ -146,16 +146,7 @@ impl Postfix {
         let just_added = session.just_added.take();
 
         if let Some(text) = text.strip_prefix("client=") {
-            let (client, rest) = parse_client(text)?;
-            session.user = field_value(rest, "sasl_username=").map(str::to_owned);
-            // The submission services require a login, so other mail must have come to port 25.
-            let service =
-                if session.user.is_none() { service.or(Some(Service::Smtp)) } else { service };
-            let client = Client { service, user: session.user.clone(), ..client };
-            let envelope = Envelope { helo: session.helo.clone(), ..Envelope::new(client) };
-            let open = collector.arrival(&key, envelope, Unknowns::of(&[Unknown::Tls]));
-            session.noted.drain(..).for_each(|action| action.apply(open));
-            return Some(());
+            return session.parse_arrival(&key, text, service, collector);
         }
 
         let (action, rest) = text.split_once(": ").unwrap_or((text, ""));
@@ -187,12 +178,7 @@ impl Postfix {
         let recipient = command.recipient.map(str::to_owned);
         match handling.map(|handling| Action { handling, sender, recipient }) {
             Some(action) if id == "NOQUEUE" => {
-                // Actions for another sender belong to an earlier transaction.
-                session
-                    .noted
-                    .retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
-                session.noted.truncate(NOTED_MAX);
-                session.noted.push(action);
+                session.add_pending(action);
                 collector.used();
             }
             Some(action) => {
@@ -200,11 +186,7 @@ impl Postfix {
                 action.apply(collector.message(&key));
             }
             None => {
-                // An earlier hold or discard still applies to the message, but the rejected address
-                // is not one of its recipients.
-                for action in &mut session.noted {
-                    action.recipient.take_if(|noted| Some(noted.as_str()) == command.recipient);
-                }
+                session.forget_recipient(command.recipient);
                 if let Some(recipient) = just_added
                     && command.verb == "RCPT"
                     && command.recipient == Some(&recipient)
@@ -215,6 +197,42 @@ impl Postfix {
             }
         }
         Some(())
+    }
+}
+
+impl Session {
+    /// Reads the text after `client=`, opens the message, and applies the pending actions to it.
+    fn parse_arrival(
+        &mut self,
+        key: &str,
+        text: &str,
+        service: Option<Service>,
+        collector: &mut Collector<'_>,
+    ) -> Option<()> {
+        let (client, rest) = parse_client(text)?;
+        self.user = field_value(rest, "sasl_username=").map(str::to_owned);
+        // The submission services require a login, so other mail must have come to port 25.
+        let service = if self.user.is_none() { service.or(Some(Service::Smtp)) } else { service };
+        let client = Client { service, user: self.user.clone(), ..client };
+        let envelope = Envelope { helo: self.helo.clone(), ..Envelope::new(client) };
+        let open = collector.arrival(key, envelope, Unknowns::of(&[Unknown::Tls]));
+        self.pending.drain(..).for_each(|action| action.apply(open));
+        Some(())
+    }
+
+    /// Remembers an action until its message gets an id.
+    fn add_pending(&mut self, action: Action) {
+        // Actions for another sender belong to an earlier transaction.
+        self.pending.retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
+        self.pending.truncate(PENDING_MAX);
+        self.pending.push(action);
+    }
+
+    /// Removes a rejected address from the pending actions, which still apply to the message.
+    fn forget_recipient(&mut self, rejected: Option<&str>) {
+        for action in &mut self.pending {
+            action.recipient.take_if(|recipient| Some(recipient.as_str()) == rejected);
+        }
     }
 }
 

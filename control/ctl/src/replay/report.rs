@@ -86,19 +86,25 @@ impl Report {
         for change in &comparison.changes {
             self.add_change(place, &origin, change, 1);
         }
-        for ByMx { domain, host, host_address, recipient } in comparison.by_mx {
-            self.mx_unchecked += 1;
-            let key = (domain, host);
-            if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
-                let usage = self.by_mx.entry(key).or_insert_with(|| MxUse {
-                    count: 0,
-                    host_address,
-                    place,
-                    origin: origin.clone(),
-                    recipient,
-                });
-                usage.count += 1;
-            }
+        for delivery in comparison.by_mx {
+            self.add_mx_delivery(place, &origin, delivery);
+        }
+    }
+
+    /// Counts a delivery by MX records and, if there is room, keeps its host for `--check-mx`.
+    fn add_mx_delivery(&mut self, place: Place, origin: &str, delivery: ByMx) {
+        let ByMx { domain, host, host_address, recipient } = delivery;
+        self.mx_unchecked += 1;
+        let key = (domain, host);
+        if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
+            let usage = self.by_mx.entry(key).or_insert_with(|| MxUse {
+                count: 0,
+                host_address,
+                place,
+                origin: origin.to_owned(),
+                recipient,
+            });
+            usage.count += 1;
         }
     }
 

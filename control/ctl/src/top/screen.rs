@@ -26,8 +26,6 @@ enum Order {
 }
 
 impl Order {
-    const ALL: [Self; 4] = [Self::Recipients, Self::Deferred, Self::Oldest, Self::Name];
-
     const fn word(self) -> &'static str {
         match self {
             Self::Recipients => "recipients",
@@ -37,11 +35,22 @@ impl Order {
         }
     }
 
-    /// The next or previous order, with wrap-around.
-    fn next(self, forward: bool) -> Self {
-        let position = Self::ALL.iter().position(|order| *order == self).unwrap_or(0);
-        let step = if forward { 1 } else { Self::ALL.len() - 1 };
-        Self::ALL[(position + step) % Self::ALL.len()]
+    const fn next(self) -> Self {
+        match self {
+            Self::Recipients => Self::Deferred,
+            Self::Deferred => Self::Oldest,
+            Self::Oldest => Self::Name,
+            Self::Name => Self::Recipients,
+        }
+    }
+
+    const fn previous(self) -> Self {
+        match self {
+            Self::Recipients => Self::Name,
+            Self::Deferred => Self::Recipients,
+            Self::Oldest => Self::Deferred,
+            Self::Name => Self::Oldest,
+        }
     }
 }
 
@@ -49,13 +58,13 @@ pub(super) struct Screen {
     view: View,
     order: Order,
     /// Number of destinations scrolled past.
-    skipped: usize,
+    scroll_offset: usize,
     error: Option<String>,
 }
 
 impl Screen {
     pub(super) fn new(view: View) -> Self {
-        let mut screen = Self { view, order: Order::Recipients, skipped: 0, error: None };
+        let mut screen = Self { view, order: Order::Recipients, scroll_offset: 0, error: None };
         screen.sort();
         screen
     }
@@ -78,11 +87,11 @@ impl Screen {
 
     pub(super) fn press(&mut self, key: KeyCode) {
         match key {
-            KeyCode::Right | KeyCode::Char('s') => self.order = self.order.next(true),
-            KeyCode::Left => self.order = self.order.next(false),
-            KeyCode::Down => self.skipped += 1,
-            KeyCode::Up => self.skipped = self.skipped.saturating_sub(1),
-            KeyCode::Home => self.skipped = 0,
+            KeyCode::Right | KeyCode::Char('s') => self.order = self.order.next(),
+            KeyCode::Left => self.order = self.order.previous(),
+            KeyCode::Down => self.scroll_offset += 1,
+            KeyCode::Up => self.scroll_offset = self.scroll_offset.saturating_sub(1),
+            KeyCode::Home => self.scroll_offset = 0,
             _ => {}
         }
         self.sort();
@@ -101,14 +110,14 @@ impl Screen {
             };
             first.then_with(|| a.domain.cmp(&b.domain))
         });
-        self.skipped = self.skipped.min(domains.len().saturating_sub(1));
+        self.scroll_offset = self.scroll_offset.min(domains.len().saturating_sub(1));
     }
 
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let nodes = &self.view.status.nodes;
         let groups: Vec<&GroupStatus> = self.view.groups().collect();
         let busy = self.view.busy().count();
-        let [head, upper, middle, lower, senders, foot] = Layout::vertical([
+        let [head, nodes_area, groups_area, queue_area, senders, foot] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(height(nodes.len())),
             Constraint::Length(height(groups.len())),
@@ -119,11 +128,11 @@ impl Screen {
         .areas(frame.area());
 
         frame.render_widget(self.head(), head);
-        frame.render_widget(self.nodes(), upper);
-        frame.render_widget(group_table(&groups), middle);
-        frame.render_widget(self.destinations(), lower);
+        frame.render_widget(self.node_table(), nodes_area);
+        frame.render_widget(group_table(&groups), groups_area);
+        frame.render_widget(self.destination_table(), queue_area);
         if busy > 0 {
-            frame.render_widget(self.senders(), senders);
+            frame.render_widget(self.sender_table(), senders);
         }
         frame.render_widget(self.foot(), foot);
     }
@@ -156,8 +165,8 @@ impl Screen {
         }
     }
 
-    fn nodes(&self) -> Table<'_> {
-        let rows = self.view.status.nodes.iter().take(ROWS_MAX).map(|node| self.node(node));
+    fn node_table(&self) -> Table<'_> {
+        let rows = self.view.status.nodes.iter().take(ROWS_MAX).map(|node| self.node_row(node));
         let widths = [
             Constraint::Fill(2),
             Constraint::Length(9),
@@ -170,7 +179,7 @@ impl Screen {
         framed(Table::new(rows, widths).header(header(&head)), "nodes".to_owned())
     }
 
-    fn node(&self, node: &NodeStatus) -> Row<'static> {
+    fn node_row(&self, node: &NodeStatus) -> Row<'static> {
         let member = node.member.clone().unwrap_or_default();
         let colour = match node.state.as_str() {
             "up" => Color::Green,
@@ -188,7 +197,7 @@ impl Screen {
         ])
     }
 
-    fn senders(&self) -> Table<'_> {
+    fn sender_table(&self) -> Table<'_> {
         let rows = self.view.busy().map(|(kind, sender)| {
             Row::new([kind.to_owned(), sender.name.clone(), format!("{:>10}", sender.recipients)])
         });
@@ -197,8 +206,8 @@ impl Screen {
         framed(Table::new(rows, widths).header(header(&head)), "mail in the last hour".to_owned())
     }
 
-    fn destinations(&self) -> Table<'_> {
-        let rows = self.view.queue.domains.iter().skip(self.skipped).map(|domain| {
+    fn destination_table(&self) -> Table<'_> {
+        let rows = self.view.queue.domains.iter().skip(self.scroll_offset).map(|domain| {
             let DomainSummary { domain: name, recipients, deferred, oldest_ms, .. } = domain;
             Row::new([
                 name.clone(),

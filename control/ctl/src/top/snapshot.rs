@@ -104,7 +104,7 @@ impl View {
     }
 
     /// Returns the partitions that the queue summary lacks, because no leader answered for them.
-    fn missing(&self) -> Vec<u32> {
+    fn missing_partitions(&self) -> Vec<u32> {
         let silent = &self.queue.silent;
         let groups = self.status.partitions.iter();
         let missing = groups.filter(|group| group.leader == 0 || silent.contains(&group.leader));
@@ -140,7 +140,7 @@ impl<'a> Printout<'a> {
             nodes: view.status.nodes.iter().map(|node| Node::new(node, view)).collect(),
             partitions: view.status.partitions.iter().map(Partition::new).collect(),
             control: view.status.control.as_ref().map(|group| group.leader),
-            queue: queue::Totals::new(&view.queue, &view.missing()),
+            queue: queue::Totals::new(&view.queue, &view.missing_partitions()),
             busy: Busy::new(view.status.busy.as_ref()),
             view,
         }
