@@ -1,13 +1,13 @@
 //! Orders the certificates that are due. This runs only on the leader of the control group.
 //!
 //! The state of each renewal is replicated, so a new leader continues the same order. That state is
-//! called *sealed* while its keys are encrypted, and *opened* once they are decrypted.
+//! called *sealed* while its keys are encrypted.
 //!
 //! An issued certificate is stored as `next`. The module `rollover` later makes it `active`.
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_base::{Clock as _, SystemClock, levels::ACME_LEVEL};
+use ppsw_base::{Clock as _, SystemClock, UnixMs, levels::ACME_LEVEL};
 use ppsw_client::https::{Call, FetchLimits};
 use ppsw_control::{
     Plane, PlaneError,
@@ -28,7 +28,7 @@ pub const FETCH: FetchLimits = FetchLimits {
 };
 
 /// The interval between two checks for certificates that are due.
-const TURN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after the first failure. Each further pause is four times as long, so that at most
 /// five orders fail in the first hour, which is the limit of Let's Encrypt.
@@ -75,7 +75,7 @@ impl RenewalError {
 /// Orders certificates as they become due, one at a time. Never returns.
 pub async fn renew(plane: Plane, web: Arc<dyn Call>, dns_command: Option<Vec<String>>) {
     let store = plane.certificates();
-    let mut job = OnLeader::every(TURN, || plane.leads_control());
+    let mut job = OnLeader::every(CHECK_INTERVAL, || plane.leads_control());
     loop {
         job.turn().await;
         // The one that has waited longest comes first, so that none can keep the others waiting.
@@ -133,8 +133,11 @@ async fn attempt(
     });
     begun.await?;
 
-    let old = due_with_old_key(certificate, SystemClock.now().0);
-    let Err(failure) = order(plane, web, dns_command, name, sealed, old).await else {
+    let key = match due_with_old_key(certificate, SystemClock.now().0) {
+        Some(active) => OrderKey::OfActive(active),
+        None => OrderKey::Configured,
+    };
+    let Err(failure) = order(plane, web, dns_command, name, sealed, key).await else {
         tracing::info!(name, "TLS certificate issued");
         return Ok(());
     };
@@ -155,43 +158,52 @@ async fn attempt(
     recorded.await
 }
 
+/// The private key for which a certificate is ordered.
+#[derive(Clone, Copy)]
+enum OrderKey<'a> {
+    /// The key of the stored renewal. This is the usual case.
+    Configured,
+    /// The key of this active certificate, which needs renewing while one with a new key still
+    /// waits for activation. The result replaces the waiting certificate. The new key then counts
+    /// as not issued, so it is ordered again once the result is in use.
+    OfActive(&'a pb::IssuedCertificate),
+}
+
 /// Orders a certificate, and stores it as the next one.
-///
-/// `old` is the active certificate if it needs renewing while one with a new key still waits for
-/// activation. The order then uses the old key, and its result replaces the waiting certificate.
-/// The new key counts as not issued, so it is ordered again once this certificate is in use.
 async fn order(
     plane: &Plane,
     web: &Arc<dyn Call>,
     dns_command: Option<&[String]>,
     name: &str,
     sealed: &pb::AcmeRenewal,
-    old: Option<&pb::IssuedCertificate>,
+    key: OrderKey<'_>,
 ) -> Result<(), RenewalError> {
     // Decrypt the keys, and check that the settings are still those of `sealed`.
     let store = plane.certificates();
-    let opened = store.open().await?.into_iter().find(|certificate| certificate.name == name);
-    let pb::ServerCertificate { acme: opened, active, next, .. } =
-        opened.ok_or(RenewalError::Changed)?;
-    let mut opened =
-        opened.filter(|acme| acme.settings == sealed.settings).ok_or(RenewalError::Changed)?;
-    if let Some(old) = old {
-        let same = active.as_ref().filter(|active| active.chain == old.chain);
-        opened.key = same.ok_or(RenewalError::Changed)?.key.clone();
+    let found = store.open().await?.into_iter().find(|certificate| certificate.name == name);
+    let pb::ServerCertificate { acme, active, next, .. } = found.ok_or(RenewalError::Changed)?;
+    let mut decrypted =
+        acme.filter(|acme| acme.settings == sealed.settings).ok_or(RenewalError::Changed)?;
+    if let OrderKey::OfActive(due) = key {
+        let still_active = active.as_ref().filter(|active| active.chain == due.chain);
+        decrypted.key = still_active.ok_or(RenewalError::Changed)?.key.clone();
     }
 
     // Open or resume the order. It names the certificate that it replaces only if the CA has
     // suggested a time for that certificate's renewal (RFC 9773).
-    let settings = opened.settings.as_ref().ok_or(RenewalError::Changed)?;
-    let renewed = old.or(next.as_ref()).or(active.as_ref());
+    let settings = decrypted.settings.as_ref().ok_or(RenewalError::Changed)?;
+    let renewed = match key {
+        OrderKey::Configured => next.as_ref().or(active.as_ref()),
+        OrderKey::OfActive(due) => Some(due),
+    };
     let replaces = renewed.filter(|renewed| sealed.issued && renewed.suggested_renewal_ms != 0);
     let attempt =
-        OrderAttempt { web: Arc::clone(web), settings, acme: &opened, replaces, dns_command };
+        OrderAttempt { web: Arc::clone(web), settings, acme: &decrypted, replaces, dns_command };
     let order = attempt.open().await?;
 
     // Store the URL, so that the next attempt or leader resumes this order. CAs limit duplicates.
     let url = order.url();
-    if plane.supports(ACME_LEVEL) && url != opened.order_url && url.len() <= URL_BYTES_MAX {
+    if plane.supports(ACME_LEVEL) && url != decrypted.order_url && url.len() <= URL_BYTES_MAX {
         let stored = store.change(name, |certificate| {
             let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
             acme.order_url = url.to_owned();
@@ -203,26 +215,40 @@ async fn order(
     // Get the chain and check it against the decrypted key, but store it with the encrypted one.
     let chain = attempt.complete(order).await?;
     let now = SystemClock.now();
-    let mut issued = read(&settings.names, chain.as_bytes(), &opened.key, now.0)?;
-    issued.key = old.map_or(&sealed.key, |old| &old.key).clone();
-
-    let stored = store.change(name, |certificate| {
-        let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
-        acme.attempts = 0;
-        acme.retry_ms = now.plus(BACKOFF_MIN).0;
-        acme.error.clear();
-        acme.order_url.clear();
-        if old.is_some() && certificate.next.is_none() {
-            // The new key has come into use during the order.
-            return true;
-        }
-        acme.issued = old.is_none();
-        certificate.next = Some(issued.clone());
-        certificate.use_from_ms = 0;
-        certificate.waits_for.clear();
-        true
-    });
+    let mut received = read(&settings.names, chain.as_bytes(), &decrypted.key, now.0)?;
+    received.key = match key {
+        OrderKey::Configured => sealed.key.clone(),
+        OrderKey::OfActive(due) => due.key.clone(),
+    };
+    let stored =
+        store.change(name, |certificate| record_success(certificate, sealed, key, &received, now));
     Ok(stored.await?)
+}
+
+/// Ends the order, and makes `received` the next certificate. Returns whether anything has changed.
+fn record_success(
+    certificate: &mut pb::ServerCertificate,
+    sealed: &pb::AcmeRenewal,
+    key: OrderKey<'_>,
+    received: &pb::IssuedCertificate,
+    now: UnixMs,
+) -> bool {
+    let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
+    acme.attempts = 0;
+    acme.retry_ms = now.plus(BACKOFF_MIN).0;
+    acme.error.clear();
+    acme.order_url.clear();
+
+    let has_configured_key = matches!(key, OrderKey::Configured);
+    if !has_configured_key && certificate.next.is_none() {
+        // The new key has come into use during the order.
+        return true;
+    }
+    acme.issued = has_configured_key;
+    certificate.next = Some(received.clone());
+    certificate.use_from_ms = 0;
+    certificate.waits_for.clear();
+    true
 }
 
 #[cfg(test)]

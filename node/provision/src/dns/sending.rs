@@ -74,8 +74,8 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             let finding = Finding::error(
                 "The SPF record, or one that it includes, allows everybody to send.",
             );
-            let is_own = terms.iter().any(|term| matches!(*term, "all" | "+all"));
-            return Ok(vec![if is_own {
+            let has_pass_all = terms.iter().any(|term| matches!(*term, "all" | "+all"));
+            return Ok(vec![if has_pass_all {
                 finding.fix(zone::spf_with(domain, &all_sources, &terms))
             } else {
                 finding
@@ -92,9 +92,21 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         _ => {}
     }
 
+    spf_source_problems(dns, site, domain, &sender, &terms).await
+}
+
+/// Checks that a valid SPF record, which consists of `terms`, allows all our source addresses.
+async fn spf_source_problems(
+    dns: &dyn Dns,
+    site: &Site,
+    domain: &str,
+    sender: &str,
+    terms: &[&str],
+) -> Checked {
+    let lookup = Records(dns);
     let mut missing = Vec::new();
     for source in &site.sources {
-        let query = Query { client: source.address, helo: domain, sender: &sender };
+        let query = Query { client: source.address, helo: domain, sender };
         if spf::check(&lookup, query).await.result != SpfResult::Pass {
             missing.push(source);
         }
@@ -103,7 +115,7 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     // if all missing addresses belong to one node.
     if let [source, others @ ..] = missing.as_slice()
         && others.iter().all(|other| other.node == source.node)
-        && allows_by_name(dns, domain, &terms, &source.helo_name).await
+        && allows_by_name(dns, domain, terms, &source.helo_name).await
         && let Some(finding) = local_override(dns, source, &source.helo_name).await
     {
         return Ok(vec![finding]);
@@ -114,12 +126,12 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             missing.iter().map(|source| format!("{} (node {})", source.address, source.node)),
         );
         Finding::error(format!("The SPF record does not allow {}.", named.join(", ")))
-    } else if has_mechanism_after_all(&terms) {
+    } else if has_mechanism_after_all(terms) {
         Finding::warning("The SPF record has terms after all, which are never read.")
     } else {
         return Ok(Vec::new());
     };
-    Ok(vec![finding.fix(zone::spf_with(domain, &missing, &terms))])
+    Ok(vec![finding.fix(zone::spf_with(domain, &missing, terms))])
 }
 
 /// Modifiers, which contain `=`, may follow `all`. Mechanisms after it are ignored.
@@ -154,7 +166,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let mut findings = Vec::new();
     for key in &keys {
         let is_spare = key.retired_ms != 0 || key.signing_ms == 0 && any_signs;
-        findings.push(key_record(dns, key).await?.error_only_if(!is_spare));
+        findings.push(check_key_record(dns, key).await?.error_only_if(!is_spare));
     }
     if keys.iter().all(|key| key.algorithm != "rsa" || key.retired_ms != 0) {
         findings.push(Finding::warning(format!(
@@ -182,7 +194,7 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 }
 
 /// Checks the TXT record that publishes one DKIM key.
-async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
+async fn check_key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
     let name = format!("{}._domainkey.{}", key.selector, key.domain);
     let texts = or_empty(dns.texts(&name).await)?;
     let ours = texts.iter().find(|text| is_published(&key.value, std::slice::from_ref(*text)));
@@ -239,7 +251,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         }
         policy => format!("The policy is {}.", policy.word()),
     })];
-    findings.extend(first.split(';').filter(|tag| is_faulty(tag)).map(|faulty| {
+    findings.extend(first.split(';').filter(|tag| is_malformed_tag(tag)).map(|faulty| {
         Finding::warning(format!(
             "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
             faulty.trim()
@@ -302,7 +314,7 @@ async fn check_report_consent(dns: &dyn Dns, owner: &str, receiver: &str) -> Opt
 }
 
 /// Whether an optional tag of a DMARC record is malformed.
-fn is_faulty(tag: &str) -> bool {
+fn is_malformed_tag(tag: &str) -> bool {
     let tag = tag.trim().to_ascii_lowercase();
     let Some((name, value)) = tag.split_once('=') else { return !tag.is_empty() };
     let value = value.trim();

@@ -75,19 +75,12 @@ pub(super) async fn mta_sts(
             "The policy has changed, but its id is still {id}, so senders keep the old one. Change the id."
         )));
     }
-    let web_server = format!("mta-sts.{domain}");
-    let addresses = or_empty(dns.addresses(&web_server).await)?;
-    findings.extend(unreachable(site, &web_server, &addresses));
-    if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
-        findings.push(Finding::warning(format!(
-            "The policy could not be fetched with only the public CAs, which senders trust. \
-             Check the certificate of {web_server}."
-        )));
-    }
+    findings.extend(web_server_problems(dns, sts, public_web, ca_file, site, domain).await?);
 
-    let listed = if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
+    let mx_hosts =
+        if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
     let authorities = verifier(ca_file);
-    for host in &listed {
+    for host in &mx_hosts {
         if !published.allows(&host.name) {
             findings.push(Finding::error(format!(
                 "The policy lacks the line \"mx: {}\". Add it, and change the id.",
@@ -105,12 +98,33 @@ pub(super) async fn mta_sts(
     if findings.is_empty() {
         findings.push(match published.mode {
             Mode::None => Finding::ok("The policy has the mode none."),
-            _ if listed.is_empty() => {
+            _ if mx_hosts.is_empty() => {
                 Finding::warning("There is no MX host to compare with the policy.")
             }
             Mode::Enforce => policy_is_satisfied(site, "enforce", ca_file),
             Mode::Testing => policy_is_satisfied(site, "testing", ca_file),
         });
+    }
+    Ok(findings)
+}
+
+/// Checks that senders can reach and trust the web server from which we have fetched the policy.
+async fn web_server_problems(
+    dns: &dyn Dns,
+    sts: &StsPolicies,
+    public_web: &dyn Fetch,
+    ca_file: Option<&Path>,
+    site: &Site,
+    domain: &str,
+) -> Checked {
+    let web_server = format!("mta-sts.{domain}");
+    let addresses = or_empty(dns.addresses(&web_server).await)?;
+    let mut findings = Vec::from_iter(unreachable(site, &web_server, &addresses));
+    if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
+        findings.push(Finding::warning(format!(
+            "The policy could not be fetched with only the public CAs, which senders trust. \
+             Check the certificate of {web_server}."
+        )));
     }
     Ok(findings)
 }
@@ -139,11 +153,11 @@ pub(super) fn certificate_problems(
     }
     let mut findings = missing_certificates(site, host, name);
     for shown in all {
-        let start = format!("{required}, but that of node {}", shown.node);
+        let prefix = format!("{required}, but that of node {}", shown.node);
         if let Err(error) = verify_chain(shown, &host.name, authorities, now) {
-            findings.push(Finding::error(format!("{start} {}", explain_rejection(&error))));
+            findings.push(Finding::error(format!("{prefix} {}", explain_rejection(&error))));
         } else if expires_soon(shown, now) {
-            findings.push(Finding::warning(format!("{start} expires soon. Renew it.")));
+            findings.push(Finding::warning(format!("{prefix} expires soon. Renew it.")));
         }
     }
     findings
@@ -155,9 +169,9 @@ fn verify_chain(
     authorities: &dyn ServerCertVerifier,
     now: UnixTime,
 ) -> Result<(), Error> {
-    let (own, intermediates) = shown.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (leaf, intermediates) = shown.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let server = ServerName::try_from(host).map_err(|_| Error::UnsupportedNameType)?;
-    authorities.verify_server_cert(own, intermediates, &server, &[], now).map(|_| ())
+    authorities.verify_server_cert(leaf, intermediates, &server, &[], now).map(|_| ())
 }
 
 /// Completes the sentence "the certificate …" with the problem and its repair.
@@ -181,11 +195,12 @@ fn explain_rejection(error: &Error) -> String {
 }
 
 /// Short-lived certificates are always near their end, so only the last fifth of a lifetime counts.
+/// A certificate for 90 days gets the full notice of 14 days, and one for 5 days gets 1 day.
 fn expires_soon(shown: &NodeCertificate, now: UnixTime) -> bool {
-    let own = shown.chain.first().and_then(|own| parse_x509_certificate(own).ok());
-    own.is_some_and(|(_, own)| {
-        let end = own.validity().not_after.timestamp();
-        let lifetime = end - own.validity().not_before.timestamp();
+    let leaf = shown.chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
+    leaf.is_some_and(|(_, leaf)| {
+        let end = leaf.validity().not_after.timestamp();
+        let lifetime = end - leaf.validity().not_before.timestamp();
         end.saturating_sub_unsigned(now.as_secs()) < NOTICE_SECONDS.min(lifetime / 5)
     })
 }

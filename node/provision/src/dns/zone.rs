@@ -19,7 +19,7 @@ use super::{
 
 /// Returns all records. Those that belong in another zone, or need preparation, are comments.
 pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String {
-    let (own_zone, other_zones) = address_records(site, domain);
+    let AddressRecords { own_zone, other_zones } = address_records(site, domain);
     let sections = [
         ("THESE RECORDS ARE INCOMPLETE", missing_addresses(site)),
         (
@@ -53,8 +53,13 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
     join_lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
 }
 
-/// Returns the A and AAAA records of our hosts: first those within `domain`, then the others.
-fn address_records(site: &Site, domain: &str) -> (String, String) {
+/// The A and AAAA records of our hosts, divided by whether their names are within the domain.
+struct AddressRecords {
+    own_zone: String,
+    other_zones: String,
+}
+
+fn address_records(site: &Site, domain: &str) -> AddressRecords {
     let mut hosts = BTreeSet::new();
     for (name, addresses) in &site.exchangers {
         hosts.extend(addresses.iter().map(|ip| (name, *ip)));
@@ -75,7 +80,7 @@ fn address_records(site: &Site, domain: &str) -> (String, String) {
             outside.push(address(name, ip));
         }
     }
-    (inside.join("\n"), outside.join("\n"))
+    AddressRecords { own_zone: inside.join("\n"), other_zones: outside.join("\n") }
 }
 
 fn dkim_records(site: &Site, domain: &str) -> String {

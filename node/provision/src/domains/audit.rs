@@ -44,7 +44,7 @@ pub(crate) struct Audit {
 struct Finding {
     warnings: Vec<String>,
     /// Whether some DNS question had no answer.
-    unknown: bool,
+    has_dns_failure: bool,
 }
 
 /// Checks the live copy of a domain. Returns `None` if it has none.
@@ -70,40 +70,7 @@ pub(crate) async fn audit(
     }
 
     let checker = Checker { configuration, dns, domain };
-    let work = async {
-        let enabled = checker.is_enabled(&aliases).await;
-        if !enabled {
-            audit.incomplete.push(format!(
-                "no router uses the aliases of {domain} yet, so loops were not checked"
-            ));
-        }
-
-        let mut findings = stream::iter(0..aliases.len())
-            .map(|number| checker.check_alias(aliases[number], enabled))
-            .buffered(CHECK_CONCURRENT);
-        let mut done = 0_usize;
-        let mut unknown = 0_usize;
-        while let Some(finding) = findings.next().await {
-            done += 1;
-            unknown += usize::from(finding.unknown);
-            audit.warnings.extend(finding.warnings);
-            if audit.warnings.len() > CHECK_WARNINGS_MAX {
-                audit.warnings.truncate(CHECK_WARNINGS_MAX);
-                let left = aliases.len() - done;
-                audit.incomplete.push(format!(
-                    "there are more than {} warnings; {left} aliases were not checked",
-                    CHECK_WARNINGS_MAX
-                ));
-                break;
-            }
-        }
-        if unknown > 0 {
-            audit.incomplete.push(format!(
-                "{unknown} aliases could not be checked, because DNS did not answer"
-            ));
-        }
-    };
-    if timeout(CHECK_TIME, work).await.is_err() {
+    if timeout(CHECK_TIME, checker.check_all(&aliases, &mut audit)).await.is_err() {
         audit.incomplete.push(format!(
             "the check stopped after {} s, before all aliases were checked",
             CHECK_TIME.as_secs()
@@ -120,6 +87,42 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// Adds the warnings to `audit` as they are found, so that a timeout does not lose them.
+    async fn check_all(&self, aliases: &[(&str, &str)], audit: &mut Audit) {
+        let enabled = self.is_enabled(aliases).await;
+        if !enabled {
+            audit.incomplete.push(format!(
+                "no router uses the aliases of {} yet, so loops were not checked",
+                self.domain
+            ));
+        }
+
+        let mut findings = stream::iter(0..aliases.len())
+            .map(|number| self.check_alias(aliases[number], enabled))
+            .buffered(CHECK_CONCURRENT);
+        let mut done = 0_usize;
+        let mut dns_failures = 0_usize;
+        while let Some(finding) = findings.next().await {
+            done += 1;
+            dns_failures += usize::from(finding.has_dns_failure);
+            audit.warnings.extend(finding.warnings);
+            if audit.warnings.len() > CHECK_WARNINGS_MAX {
+                audit.warnings.truncate(CHECK_WARNINGS_MAX);
+                let left = aliases.len() - done;
+                audit.incomplete.push(format!(
+                    "there are more than {} warnings; {left} aliases were not checked",
+                    CHECK_WARNINGS_MAX
+                ));
+                break;
+            }
+        }
+        if dns_failures > 0 {
+            audit.incomplete.push(format!(
+                "{dns_failures} aliases could not be checked, because DNS did not answer"
+            ));
+        }
+    }
+
     /// Whether routers use the domain's aliases. They do not while the domain is being prepared. A
     /// single alias proves nothing, because another router may take its mail first, as for
     /// `postmaster` and `abuse`.
@@ -149,7 +152,7 @@ impl Checker<'_> {
     /// Routes one alias. If no router uses the aliases yet (`enabled` is false), its targets are
     /// routed directly.
     async fn check_alias(&self, (alias, value): (&str, &str), enabled: bool) -> Finding {
-        let mut finding = Finding { warnings: Vec::new(), unknown: false };
+        let mut finding = Finding { warnings: Vec::new(), has_dns_failure: false };
         if is_blackhole(value) {
             return finding;
         }
@@ -170,28 +173,28 @@ impl Checker<'_> {
                 route::route_to_mailboxes(self.configuration.routes(), self.dns, &context, start)
                     .await
             {
-                self.judge(alias, &target, &mut finding);
+                self.check_target(alias, &target, &mut finding);
             }
         }
         finding
     }
 
     /// Adds a warning to `finding` if mail for this target of an alias cannot be delivered.
-    fn judge(&self, alias: &str, target: &Target, finding: &mut Finding) {
+    fn check_target(&self, alias: &str, target: &Target, finding: &mut Finding) {
         let address = &target.address;
         let why = match &target.result {
             // `Expand` does not occur, because `route` follows expansions to their end.
             RouteResult::Deliver(_) | RouteResult::Expand(_) => return,
             RouteResult::Fail(why) => {
-                if let Some(way) = self.find_loop(target) {
-                    finding.warnings.push(one_line(&format!("{alias}: loops ({way})")));
+                if let Some(chain) = self.find_loop(target) {
+                    finding.warnings.push(one_line(&format!("{alias}: loops ({chain})")));
                     return;
                 }
                 why
             }
             RouteResult::Defer(why) if target.is_misconfigured() => why,
             RouteResult::Defer(_) => {
-                finding.unknown = true;
+                finding.has_dns_failure = true;
                 return;
             }
         };
@@ -205,12 +208,12 @@ impl Checker<'_> {
     fn find_loop(&self, target: &Target) -> Option<String> {
         let (local, domain) = AddrSpec::new(&target.address).parts()?;
         let value = self.configuration.tables().get(&table_name(domain), local)?;
-        let mut way: Vec<&str> = target.parents.iter().map(String::as_str).collect();
-        way.push(&target.address);
+        let mut chain: Vec<&str> = target.parents.iter().map(String::as_str).collect();
+        chain.push(&target.address);
         let again = addresses_of(value)
-            .find(|address| way.iter().any(|passed| AddrSpec::new(passed).is_same(address)))?;
-        way.push(again);
-        Some(way.join(" → "))
+            .find(|address| chain.iter().any(|passed| AddrSpec::new(passed).is_same(address)))?;
+        chain.push(again);
+        Some(chain.join(" → "))
     }
 }
 

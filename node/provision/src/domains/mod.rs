@@ -154,16 +154,10 @@ impl Domains {
     ) -> Result<FetchResult, DomainError> {
         let began = self.now();
         let started = self.clock.instant();
-        let outcome = self.attempt(domain, may_shrink).await;
+        let outcome = self.fetch_and_publish(domain, may_shrink).await;
 
-        let label = match &outcome {
-            Ok(FetchResult::Live(live)) if live.changed => "changed",
-            Ok(FetchResult::Live(_)) => "unchanged",
-            Ok(FetchResult::NotModified(_)) => "not-modified",
-            Ok(FetchResult::Problem(problem)) => problem_label(problem),
-            Err(_) => "internal",
-        };
-        metrics::counter!("ppsw_https_fetches_total", "result" => label).increment(1);
+        metrics::counter!("ppsw_https_fetches_total", "result" => result_label(&outcome))
+            .increment(1);
         let took = self.clock.instant().saturating_duration_since(started);
         metrics::histogram!("ppsw_https_fetch_seconds").record(took.as_secs_f64());
 
@@ -191,7 +185,7 @@ impl Domains {
     }
 
     /// Fetches and reviews a domain's file, and makes it the live copy if it has changed.
-    async fn attempt(
+    async fn fetch_and_publish(
         &self,
         domain: &pb::HttpsDomain,
         may_shrink: bool,
@@ -204,10 +198,10 @@ impl Domains {
             ca_pem: domain.ca_pem.clone(),
         };
         let copy = self.live.find(name).await?;
-        let before = copy.map(|copy| copy.hash);
+        let live_hash = copy.map(|copy| copy.hash);
 
         // A forced fetch is unconditional, so that the file is always reviewed again.
-        let known = if may_shrink { None } else { cache_validators(domain, before) };
+        let known = if may_shrink { None } else { cache_validators(domain, live_hash) };
         let (content, validators) = match self.fetcher.fetch(&source, known.as_ref()).await {
             Ok(Fetched::NotModified) => return Ok(FetchResult::NotModified(true)),
             Ok(Fetched::File { content, validators }) => (content, validators),
@@ -222,11 +216,11 @@ impl Domains {
         };
 
         let hash = BlobHash::of(reviewed.table.as_bytes());
-        let changed = before != Some(hash);
+        let changed = live_hash != Some(hash);
         if changed {
             // Publish first and record later. If the leader fails in between, the next one fetches
             // the same content again, which changes nothing.
-            self.live.publish(name, reviewed.table, before).await?;
+            self.live.publish(name, reviewed.table, live_hash).await?;
         }
         Ok(FetchResult::Live(pb::LiveFile {
             etag: validators.etag,
@@ -281,6 +275,17 @@ fn domain_info(name: &str, tables: &Tables, fetched: &[Arc<pb::HttpsDomain>]) ->
 fn domain_of_table(table: &str) -> Option<&str> {
     let (domain, _) = table.strip_prefix("domains/")?.split_once('/')?;
     Some(domain)
+}
+
+/// Returns the metrics label for the result of a fetch.
+fn result_label(outcome: &Result<FetchResult, DomainError>) -> &'static str {
+    match outcome {
+        Ok(FetchResult::Live(live)) if live.changed => "changed",
+        Ok(FetchResult::Live(_)) => "unchanged",
+        Ok(FetchResult::NotModified(_)) => "not-modified",
+        Ok(FetchResult::Problem(problem)) => problem_label(problem),
+        Err(_) => "internal",
+    }
 }
 
 /// Returns the kind of a problem as a metrics label, from a fixed set.

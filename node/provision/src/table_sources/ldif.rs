@@ -33,15 +33,15 @@ const SYNONYMS: [[&str; 2]; 8] = [
 /// Attributes that an error names as examples.
 const NAMES_MAX: usize = 20;
 
-/// Returns one line for each value of the attribute `key`, with all values of the attribute
-/// `value`. The lines are sorted, because servers return entries in any order.
+/// Returns one line for each value of `key_attribute`, with all values of `value_attribute`. The
+/// lines are sorted, because servers return entries in any order.
 ///
 /// # Errors
 /// The answer is incomplete, or none of its entries can be used.
 pub(super) fn table(
     text: &str,
-    key: &str,
-    value: Option<&str>,
+    key_attribute: &str,
+    value_attribute: Option<&str>,
 ) -> Result<(String, Skipped), OutputError> {
     let mut lines = Vec::new();
     let mut skipped = Skipped::default();
@@ -50,9 +50,10 @@ pub(super) fn table(
     for_each_entry(text, |name, attributes| {
         has_entries |= name.is_some();
         let name = name.unwrap_or_default();
-        let keys = values_of(attributes, key, name, &mut skipped)?;
+        let keys = values_of(attributes, key_attribute, name, &mut skipped)?;
         let skipped_before = skipped.count;
-        let values = value.map(|value| usable_values(attributes, value, name, &mut skipped));
+        let values =
+            value_attribute.map(|wanted| usable_values(attributes, wanted, name, &mut skipped));
         let has_lost_values = skipped.count > skipped_before;
         for key in keys {
             if !is_key(&key) {
@@ -74,9 +75,9 @@ pub(super) fn table(
     })?;
 
     if has_entries && lines.is_empty() {
-        let (setting, attribute) = match value {
-            Some(value) if has_keys => ("ldif_value", value),
-            _ => ("ldif_key", key),
+        let (setting, attribute) = match value_attribute {
+            Some(attribute) if has_keys => ("ldif_value", attribute),
+            _ => ("ldif_key", key_attribute),
         };
         return Err(OutputError::MissingAttribute {
             attribute: attribute.to_owned(),
@@ -197,18 +198,10 @@ pub(super) fn values_of(
             skipped.add(entry, "one line of text in UTF-8", content);
             continue;
         };
-        match text.split_once(':').filter(|_| is_typed) {
-            Some((kind, address)) if kind.eq_ignore_ascii_case("smtp") => {
-                let address = address.trim();
-                if address.is_empty() || address.contains(char::is_whitespace) {
-                    skipped.add(entry, "an address without blanks", &text);
-                } else {
-                    values.push(address.to_owned());
-                }
-            }
-            // X.500 and SIP addresses, for example, receive no mail by SMTP.
-            Some(_) => {}
-            None => values.push(text),
+        if is_typed {
+            values.extend(smtp_address(text, entry, skipped));
+        } else {
+            values.push(text);
         }
     }
 
@@ -221,6 +214,21 @@ pub(super) fn values_of(
         });
     }
     Ok(distinct(values))
+}
+
+/// Turns `SMTP:a@example.org` into `a@example.org`. A value without a type stays as it is.
+fn smtp_address(text: String, entry: &str, skipped: &mut Skipped) -> Option<String> {
+    let Some((kind, address)) = text.split_once(':') else { return Some(text) };
+    // X.500 and SIP addresses, for example, receive no mail by SMTP.
+    if !kind.eq_ignore_ascii_case("smtp") {
+        return None;
+    }
+    let address = address.trim();
+    if address.is_empty() || address.contains(char::is_whitespace) {
+        skipped.add(entry, "an address without blanks", &text);
+        return None;
+    }
+    Some(address.to_owned())
 }
 
 /// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most

@@ -34,14 +34,14 @@ use self::{error::UpdateError, skipped::Skipped};
 use crate::domains::{Notification, Writer};
 
 /// Interval between notifications about the same table.
-const REMIND: Duration = Duration::from_secs(24 * 3_600);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// How long a new cluster may need to find out that its nodes know all kinds of tables.
 const LEVEL_WAIT: Duration = Duration::from_secs(10);
 const LEVEL_POLL: Duration = Duration::from_millis(100);
 
 /// Names the change in the cluster's audit trail.
-const BY: &str = "table source";
+const AUDIT_ACTOR: &str = "table source";
 
 /// The table sources of a node, with what is needed to update their tables.
 pub struct Sources {
@@ -58,7 +58,7 @@ pub struct Sources {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Trouble {
     /// The table could not be updated at all.
-    Unchanged,
+    UpdateFailed,
     /// The table was updated without some rows.
     BadRows,
 }
@@ -73,7 +73,7 @@ struct Wording {
 impl Trouble {
     const fn wording(self) -> Wording {
         match self {
-            Self::Unchanged => Wording {
+            Self::UpdateFailed => Wording {
                 subject: "cannot be updated",
                 finding: "Its last output cannot be used",
                 result: "The table is unchanged.",
@@ -107,7 +107,7 @@ impl Sources {
     }
 
     /// Updates one table at its interval. While a kind of trouble lasts, the postmaster is notified
-    /// of it once per [`REMIND`]. Never returns.
+    /// of it once per [`REMINDER_INTERVAL`]. Never returns.
     async fn follow_one(&self, source: &TableSourceConfig) {
         let mut notified_at: HashMap<Trouble, UnixMs> = HashMap::new();
         let mut job = OnLeader::every(source.every, || self.may_update()).starting_now();
@@ -133,18 +133,18 @@ impl Sources {
                     let count = skipped.count;
                     let examples = skipped.examples.join("; ");
                     tracing::warn!(table, count, examples, "values of a table source are skipped");
-                    notified_at.remove(&Trouble::Unchanged);
+                    notified_at.remove(&Trouble::UpdateFailed);
                     (Trouble::BadRows, skipped.explain(format!("Skipped: {count}")))
                 }
                 Err(error) => {
                     let why = error.to_string();
                     tracing::warn!(table, why, "a table cannot be updated");
-                    (Trouble::Unchanged, why)
+                    (Trouble::UpdateFailed, why)
                 }
             };
 
             let now = self.clock.now();
-            if notified_at.get(&trouble).is_none_or(|last| now.since(*last) >= REMIND) {
+            if notified_at.get(&trouble).is_none_or(|last| now.since(*last) >= REMINDER_INTERVAL) {
                 match self.notify_postmaster(source, trouble, &why).await {
                     Ok(()) => {
                         notified_at.insert(trouble, now);
@@ -185,7 +185,7 @@ impl Sources {
         let file = NewContent { path, content: Some(text.into()), expected: Expected::Anything };
         let new = NewContents {
             files: vec![file],
-            by: BY.to_owned(),
+            by: AUDIT_ACTOR.to_owned(),
             author: String::new(),
             reason: "new output of its command".to_owned(),
             source: pb::Source::Edit,

@@ -20,6 +20,7 @@ const NULLS: [&str; 3] = ["", "\\N", "NULL"];
 const TEXT_BYTES: usize = 32;
 
 /// A template split at its braces, so that literal text and field names alternate.
+/// For example, `{uid}@store` becomes `["", "uid", "@store"]`.
 type Template<'a> = Vec<&'a str>;
 
 /// The values of one record, by the names of their fields.
@@ -165,17 +166,14 @@ impl Builder<'_> {
         record: &Record<'_>,
         damaged: &BTreeSet<&str>,
     ) -> Result<(), OutputError> {
-        for (key, value) in &self.templates {
-            let values = fill(value, record)?;
-            let has_lost_values = fields_of(value).any(|field| damaged.contains(field));
-            for key in fill(key, record)? {
+        for (key_template, value_template) in &self.templates {
+            let values = fill(value_template, record)?;
+            let has_lost_values = fields_of(value_template).any(|field| damaged.contains(field));
+            for key in fill(key_template, record)? {
                 if self.domains.is_some_and(|domains| !is_address_in(&key, domains)) {
                     continue;
                 }
-                // A directory matches keys exactly, but in a table, a network would match all its
-                // addresses.
-                let is_network = key.parse::<ipnet::IpNet>().is_ok();
-                if is_network || !ldif::is_key(&key) && key.parse::<IpAddr>().is_err() {
+                if !is_exact_key(&key) {
                     self.skipped.add(name, "a name or a single address as the key", &key);
                     continue;
                 }
@@ -191,6 +189,13 @@ impl Builder<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a key is a name or a single IP address. A directory matches keys exactly, but in a
+/// table, a network would match all its addresses.
+fn is_exact_key(key: &str) -> bool {
+    let is_network = key.parse::<ipnet::IpNet>().is_ok();
+    !is_network && (ldif::is_key(key) || key.parse::<IpAddr>().is_ok())
 }
 
 fn is_address_in(key: &str, domains: &[String]) -> bool {

@@ -30,7 +30,7 @@ use zeroize::Zeroizing;
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
 
 /// The time limit for verifying an address. It is short because a user is waiting for the page.
-const ROUTE_TIME: Duration = Duration::from_secs(3);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Precedes the name of a change's author in the cluster's audit trail.
 const MANAGER: &str = "manager";
@@ -39,7 +39,7 @@ const MANAGER: &str = "manager";
 const HELD_MAX: usize = 10_000;
 
 /// Time to count held messages. The start page is useful without their number.
-const COUNT_TIME: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest author name in the audit trail.
 const NAME_BYTES_MAX: usize = 200;
@@ -58,7 +58,7 @@ pub(super) struct Node {
     pub(super) user_domains: Vec<String>,
 }
 
-fn write_error(error: VersionError) -> WriteError {
+fn to_write_error(error: VersionError) -> WriteError {
     match error {
         VersionError::Changed(_) => WriteError::Changed,
         VersionError::Refused { lines, .. } => WriteError::Refused(lines),
@@ -103,7 +103,7 @@ impl Cluster for Node {
     async fn write(&self, new: NewLines) -> Result<(), WriteError> {
         let mut by = format!("{MANAGER} {}", new.by);
         by.truncate(by.floor_char_boundary(NAME_BYTES_MAX));
-        self.plane.edit(NewLines { by, ..new }).await.map_err(write_error)
+        self.plane.edit(NewLines { by, ..new }).await.map_err(to_write_error)
     }
 
     async fn change_people(
@@ -117,7 +117,7 @@ impl Cluster for Node {
             let configuration = configuration_of(compiled).ok_or("this node has no policy yet")?;
             operation(&configuration, moment)
         });
-        changed.await.map_err(write_error)
+        changed.await.map_err(to_write_error)
     }
 
     fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool {
@@ -167,7 +167,7 @@ impl Cluster for Node {
         let configuration = self.configuration();
         let context = MessageContext::default();
         let verified = route::verify(configuration.routes(), &*self.dns, &context, address);
-        match timeout(ROUTE_TIME, verified).await {
+        match timeout(ROUTE_TIMEOUT, verified).await {
             Ok(Verified::No(why)) => Some(why),
             _ => None,
         }
@@ -197,7 +197,7 @@ impl Cluster for Node {
     }
 
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize> {
-        let items = timeout(COUNT_TIME, self.plane.held(format!("*@{domain}"), HELD_MAX)).await;
+        let items = timeout(COUNT_TIMEOUT, self.plane.held(format!("*@{domain}"), HELD_MAX)).await;
         let mut counts = BTreeMap::new();
         for item in items.unwrap_or_default() {
             if let Some((list, _)) = holder_in(&item.reason)

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 /// How often expired addresses and bounce scores are removed.
-const UPKEEP: Duration = Duration::from_secs(600);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Largest file with a secret.
 const SECRET_BYTES_MAX: u64 = 4 << 10;
@@ -65,7 +65,7 @@ impl Pages {
     pub fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
-            let mut job = OnLeader::every(UPKEEP, || {
+            let mut job = OnLeader::every(UPKEEP_INTERVAL, || {
                 plane.leads_control() && plane.confirmed_clock().is_some()
             });
             loop {
@@ -89,20 +89,14 @@ pub fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         parts;
     let dns = Arc::clone(&front.eval_context.dns);
     let provider = provider(manage, &web)?;
-    let reverse_proxy = match (&manage.front_field, &manage.front_key_file) {
-        (Some(field), Some(file)) => Some(ReverseProxy {
-            user_field: field.to_ascii_lowercase(),
-            key: secret(file)?.to_string(),
-        }),
-        _ => None,
-    };
+    let reverse_proxy = reverse_proxy(manage)?;
 
     let stores = Stores {
         front: Arc::clone(&front),
         configuration: configuration.clone(),
         dns: Arc::clone(&dns),
         user_domains: manage.user_domains.clone(),
-        key: manage.auth_key_file.as_deref().map(secret).transpose()?,
+        key: manage.auth_key_file.as_deref().map(read_secret).transpose()?,
         needs_key: manage.address != Some(config.http),
         ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
     };
@@ -168,6 +162,16 @@ fn submission_ports(config: &NodeConfig) -> Vec<(u16, Service)> {
     ports
 }
 
+/// Describes the reverse proxy that signs users in, if the settings name one.
+fn reverse_proxy(manage: &ManageConfig) -> io::Result<Option<ReverseProxy>> {
+    let Some(field) = &manage.front_field else { return Ok(None) };
+    let Some(file) = &manage.front_key_file else { return Ok(None) };
+    Ok(Some(ReverseProxy {
+        user_field: field.to_ascii_lowercase(),
+        key: read_secret(file)?.to_string(),
+    }))
+}
+
 /// Sets up the OpenID provider, if the settings name one.
 fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Provider>> {
     let Some(issuer) = &manage.oidc_issuer else { return Ok(None) };
@@ -186,11 +190,11 @@ fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Prov
              set oidc_claim to \"email\", or set oidc_trust_claim if only administrators assign user names"
         );
     }
-    Ok(Some(Provider::new(issuer, client.clone(), secret(file)?, claim, web)))
+    Ok(Some(Provider::new(issuer, client.clone(), read_secret(file)?, claim, web)))
 }
 
 /// Reads the first line of a file.
-fn secret(file: &Path) -> io::Result<Zeroizing<String>> {
+fn read_secret(file: &Path) -> io::Result<Zeroizing<String>> {
     let content = Zeroizing::new(read(file, SECRET_BYTES_MAX)?);
     let text = std::str::from_utf8(&content).ok().and_then(|text| text.lines().next());
     match text.map(str::trim).filter(|text| !text.is_empty()) {

@@ -75,9 +75,9 @@ pub(super) struct Stores {
 /// Why a user has no mail store.
 enum NoStore {
     /// The user has none. The text explains that to them.
-    Never(String),
+    Permanent(String),
     /// Routing has failed temporarily.
-    Later,
+    Temporary,
 }
 
 pub(super) fn router(stores: Stores) -> Router {
@@ -117,7 +117,9 @@ async fn store_of(
 ) -> Result<IpAddr, NoStore> {
     let context = MessageContext::default();
     let targets = route::route_to_mailboxes(configuration.routes(), dns, &context, address);
-    let Ok(mut targets) = timeout(ROUTE_TIME, targets).await else { return Err(NoStore::Later) };
+    let Ok(mut targets) = timeout(ROUTE_TIME, targets).await else {
+        return Err(NoStore::Temporary);
+    };
 
     // An alias may also copy the user's mail to colleagues, so the user's own mailbox comes first.
     if targets.len() > 1
@@ -129,7 +131,7 @@ async fn store_of(
     }
 
     // Take the first LMTP server that is reached over TCP, or else report the last failure.
-    let mut why = NoStore::Never("This account has no mailbox".to_owned());
+    let mut why = NoStore::Permanent("This account has no mailbox".to_owned());
     for target in targets {
         match target.result {
             RouteResult::Deliver(to)
@@ -140,8 +142,8 @@ async fn store_of(
                     return Ok(*address);
                 }
             }
-            RouteResult::Fail(text) => why = NoStore::Never(Status::split(&text).1.to_owned()),
-            RouteResult::Defer(_) => why = NoStore::Later,
+            RouteResult::Fail(text) => why = NoStore::Permanent(Status::split(&text).1.to_owned()),
+            RouteResult::Defer(_) => why = NoStore::Temporary,
             RouteResult::Deliver(_) | RouteResult::Expand(_) => {}
         }
     }
@@ -182,24 +184,27 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
         check_password(&stores.front, service, client.to_canonical(), user.clone(), password).await;
     super::count(service, login);
     match login {
-        Login::Right => {}
+        Login::Right => direct_to_store(&stores, &user, port).await,
         Login::Blocked => {
-            return refuse_login("Too many failed logins from your network, try again later", None);
+            refuse_login("Too many failed logins from your network, try again later", None)
         }
         Login::Unavailable => {
-            return refuse_login("Passwords cannot be checked now, try again later", None);
+            refuse_login("Passwords cannot be checked now, try again later", None)
         }
         Login::Wrong => {
             let wait = match field_text(&headers, "auth-login-attempt").parse::<u32>() {
                 Ok(tries) if tries < TRIES_MAX => Some(RETRY_DELAY_SECONDS),
                 _ => None,
             };
-            return refuse_login("Wrong user name or password", wait);
+            refuse_login("Wrong user name or password", wait)
         }
     }
+}
 
+/// Tells nginx where to connect for a user who has logged in.
+async fn direct_to_store(stores: &Stores, user: &str, port: u16) -> Response {
     let configuration = stores.configuration.borrow().clone();
-    match stores.find(&configuration, &user).await {
+    match stores.find(&configuration, user).await {
         Ok(address) => {
             let to = SocketAddr::new(address, port);
             answer(&[
@@ -208,8 +213,8 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
                 ("auth-port", &port.to_string()),
             ])
         }
-        Err(NoStore::Never(why)) => refuse_login(&why, None),
-        Err(NoStore::Later) => {
+        Err(NoStore::Permanent(why)) => refuse_login(&why, None),
+        Err(NoStore::Temporary) => {
             refuse_login("Your mailbox cannot be found now, try again later", None)
         }
     }
@@ -223,8 +228,8 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
     }
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let protocol = parameters.find_map(|parameter| parameter.strip_prefix("protocol="));
-    let port = protocol.map(|protocol| stores.ports.for_protocol(protocol));
-    if port == Some(None) {
+    let port = protocol.and_then(|protocol| stores.ports.for_protocol(protocol));
+    if protocol.is_some() && port.is_none() {
         return (StatusCode::BAD_REQUEST, "expected protocol=imap or protocol=pop3\n")
             .into_response();
     }
@@ -236,10 +241,10 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
             continue;
         }
         match stores.find(&configuration, user).await {
-            Ok(host) => text.push_str(&lines_of(&configuration, user, host, port.flatten())),
-            Err(NoStore::Never(_)) => {}
+            Ok(host) => text.push_str(&passwd_lines(&configuration, user, host, port)),
+            Err(NoStore::Permanent(_)) => {}
             // An incomplete file would lock people out.
-            Err(NoStore::Later) => {
+            Err(NoStore::Temporary) => {
                 let text = format!("the mail store of {user} is not known now: try again later\n");
                 return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
             }
@@ -254,7 +259,12 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
 
 /// Returns the lines of a user in the passwd-file. The store always gets the user's main name,
 /// whichever one they have typed.
-fn lines_of(configuration: &Configuration, user: &str, host: IpAddr, port: Option<u16>) -> String {
+fn passwd_lines(
+    configuration: &Configuration,
+    user: &str,
+    host: IpAddr,
+    port: Option<u16>,
+) -> String {
     // The columns from the password to the shell stay empty. Only the extra fields are set.
     let fields = format!(":::::::proxy=y nopassword=y host={host}");
     let Some(port) = port else { return format!("{user}{fields}\n") };

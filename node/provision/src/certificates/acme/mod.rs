@@ -93,7 +93,7 @@ impl AcmeError {
     /// Whether the same order may succeed later.
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self, Self::Timeout | Self::NoDnsCommand | Self::DnsCommand(_))
-            || self.is_out_of_step()
+            || self.is_stale_request()
             || self.cause::<Busy>().is_some()
             || self
                 .cause::<FetchError>()
@@ -101,7 +101,7 @@ impl AcmeError {
     }
 
     /// Whether the nonce or our copy of the order was outdated, as after a repeated request.
-    fn is_out_of_step(&self) -> bool {
+    fn is_stale_request(&self) -> bool {
         let Self::Refused(problem) = self else { return false };
         has_type(problem, "badNonce") || has_type(problem, "orderNotReady")
     }
@@ -144,7 +144,7 @@ impl OrderAttempt<'_> {
         let opened = async {
             for _ in 0..RESUMPTIONS_MAX {
                 match self.find_or_create().await {
-                    Err(error) if error.is_out_of_step() => {}
+                    Err(error) if error.is_stale_request() => {}
                     result => return result,
                 }
             }
@@ -159,7 +159,7 @@ impl OrderAttempt<'_> {
         let completed = async {
             for _ in 0..RESUMPTIONS_MAX {
                 match self.advance(&mut order, &mut records).await {
-                    Err(error) if error.is_out_of_step() => {}
+                    Err(error) if error.is_stale_request() => {}
                     result => return result,
                 }
             }
@@ -201,7 +201,7 @@ impl OrderAttempt<'_> {
     ) -> Result<String, AcmeError> {
         if matches!(order.refresh().await?.status, OrderStatus::Pending | OrderStatus::Invalid) {
             if self.settings.dns_challenge {
-                self.publish(order, records).await?;
+                self.publish_dns_challenges(order, records).await?;
             }
             match self.validate(order).await {
                 Ok(OrderStatus::Ready) => {}
@@ -223,7 +223,7 @@ impl OrderAttempt<'_> {
     }
 
     /// Publishes a TXT record for each pending authorization of the order.
-    async fn publish(
+    async fn publish_dns_challenges(
         &self,
         order: &mut Order,
         records: &mut DnsRecords<'_>,
