@@ -104,7 +104,7 @@ impl Posting {
         };
 
         // Read the header first, and refuse a message that this list has already distributed.
-        let head = match head(&mut input).await {
+        let head = match read_head(&mut input).await {
             Ok(head) => head,
             Err(ended) => return ended,
         };
@@ -115,10 +115,19 @@ impl Posting {
         }
 
         let field = format!("{LOOP_FIELD}: {}\n", self.address());
-        let ahead = [field.as_bytes(), &head].concat();
-        let eight_bit = !ahead.is_ascii();
-        let mut body = Body { input, ahead: Some(ahead), after_cr: false };
+        let prefix = [field.as_bytes(), &head].concat();
+        let eight_bit = !prefix.is_ascii();
+        let mut body = Body { input, prefix: Some(prefix), after_cr: false };
+        self.submit(smtp, &mut body, eight_bit).await
+    }
 
+    /// Sends `body` to the list's `-outgoing` address, and turns the reply into an exit code.
+    async fn submit<R: AsyncRead + Send + Unpin>(
+        &self,
+        smtp: SocketAddr,
+        body: &mut Body<R>,
+        eight_bit: bool,
+    ) -> Ended {
         // The node accepts mail for `-outgoing` only from itself, so connect from the address that
         // it listens on.
         let connector = TcpConnector::from(smtp.ip());
@@ -137,8 +146,7 @@ impl Posting {
         let recipient = Rcpt { address: outgoing, ..Rcpt::default() };
         let client = ClientOptions::default();
         let outcome =
-            transaction::send(&mut session, &client, &mail, &[recipient], &mut body, &NoFence)
-                .await;
+            transaction::send(&mut session, &client, &mail, &[recipient], body, &NoFence).await;
         session.quit().await;
 
         match outcome.answers.into_iter().next() {
@@ -164,7 +172,7 @@ pub fn standard_input() -> io::Result<tokio::fs::File> {
 }
 
 /// Reads the header, up to and including the empty line, and perhaps a part of the body.
-async fn head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, Ended> {
+async fn read_head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, Ended> {
     let mut head = Vec::new();
     let mut scan = HeaderScan::default();
     loop {
@@ -194,7 +202,7 @@ fn has_field(head: &[u8], name: &str, value: &str) -> bool {
 struct Body<R> {
     input: R,
     /// Bytes to send first: the new header field, and the part that has been read already.
-    ahead: Option<Vec<u8>>,
+    prefix: Option<Vec<u8>>,
     /// Whether the previous byte was a CR. A CRLF may be split between two chunks.
     after_cr: bool,
 }
@@ -202,8 +210,8 @@ struct Body<R> {
 #[async_trait]
 impl<R: AsyncRead + Send + Unpin> BodySource for Body<R> {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        let chunk = match self.ahead.take() {
-            Some(ahead) => ahead,
+        let chunk = match self.prefix.take() {
+            Some(prefix) => prefix,
             None => {
                 let mut chunk = vec![0; CHUNK_BYTES];
                 let length = self.input.read(&mut chunk).await;
@@ -215,6 +223,7 @@ impl<R: AsyncRead + Send + Unpin> BodySource for Body<R> {
         if chunk.is_empty() {
             return Ok(None);
         }
+        // Leave room for one added CR in every 32 bytes.
         let mut out = Vec::with_capacity(chunk.len() + chunk.len() / 32);
         for byte in chunk {
             if byte == b'\n' && !self.after_cr {
@@ -257,8 +266,10 @@ mod tests {
 
     #[tokio::test]
     async fn line_ends_are_converted_to_crlf() {
-        let (mut body, mut out) =
-            (Body { input: &b"c\r"[..], ahead: Some(b"a\nb\r".to_vec()), after_cr: false }, vec![]);
+        let (mut body, mut out) = (
+            Body { input: &b"c\r"[..], prefix: Some(b"a\nb\r".to_vec()), after_cr: false },
+            vec![],
+        );
         while let Some(chunk) = body.next().await.unwrap() {
             out.extend_from_slice(&chunk);
         }

@@ -40,7 +40,7 @@ use tokio::signal::unix::{SignalKind, signal};
 ///
 /// Linux drops a mount over a file when that file is replaced, so files that the node replaces must
 /// be inside one of the directories.
-const PRIVATE: [&str; 9] = [
+const PRIVATE_ENTRIES: [&str; 9] = [
     "identity",
     "log",
     "sled",
@@ -116,9 +116,9 @@ async fn run(
 ) -> Result<Option<ExitStatus>, RunError> {
     let config = NodeConfig::read(settings)?;
     check_caller(&config, settings, node)?;
-    let account = account(launch, &config, node)?;
+    let account = choose_account(launch, &config, node)?;
     if account.user.uid == node.uid.as_raw() {
-        hide(&config.data).map_err(RunError::CannotHide)?;
+        hide_private_data(&config.data).map_err(RunError::CannotHide)?;
     }
     Ok(supervise(connection, launch, node, &account).await?)
 }
@@ -160,7 +160,7 @@ fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(),
 }
 
 /// Chooses the user and groups of a program. A user other than the node's must be in `pipe_users`.
-fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, RunError> {
+fn choose_account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, RunError> {
     let wanted = match &launch.purpose {
         Purpose::Command => None,
         Purpose::Pipe { user } => user.as_deref(),
@@ -182,7 +182,7 @@ fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account,
 
 /// Mounts empty files and directories over the private ones, for this process and its children.
 /// File permissions keep other users out, but not the node's own.
-fn hide(data: &Path) -> io::Result<()> {
+fn hide_private_data(data: &Path) -> io::Result<()> {
     // Enter a new mount namespace, and keep our mounts from propagating back to the host.
     #[allow(deprecated, reason = "it is unsound only with the flag for file descriptors")]
     rustix::thread::unshare(UnshareFlags::NEWNS)?;
@@ -190,8 +190,9 @@ fn hide(data: &Path) -> io::Result<()> {
 
     for entry in data.read_dir()? {
         let path = entry?.path();
-        let is_private =
-            path.file_prefix().is_some_and(|name| PRIVATE.iter().any(|private| name == *private));
+        let is_private = path
+            .file_prefix()
+            .is_some_and(|name| PRIVATE_ENTRIES.iter().any(|private| name == *private));
         if !is_private {
             continue;
         }

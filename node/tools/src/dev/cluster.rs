@@ -40,12 +40,12 @@ pub(super) struct Cluster {
     plan: Plan,
     program: Program,
     /// Whether the cluster is new, so that its nodes have no identities yet.
-    fresh: bool,
+    is_new: bool,
     nodes: Vec<Child>,
     sink: Option<Child>,
-    names: Option<NameServer>,
+    name_server: Option<NameServer>,
     /// Environment variables of the sink.
-    sink_options: Vec<(&'static str, &'static str)>,
+    sink_environment: Vec<(&'static str, &'static str)>,
 }
 
 impl Cluster {
@@ -64,15 +64,16 @@ impl Cluster {
 
         files::remove(&plan.path("cluster.json")).map_err(DevError::file("cluster.json"))?;
         let program = Program::current().map_err(DevError::file("this program's own file"))?;
-        let sink_options = if args.no_smtputf8 { vec![(sink::NO_SMTPUTF8, "1")] } else { vec![] };
+        let sink_environment =
+            if args.no_smtputf8 { vec![(sink::NO_SMTPUTF8, "1")] } else { vec![] };
         Ok(Self {
             plan,
             program,
-            fresh: !args.resume,
+            is_new: !args.resume,
             nodes: Vec::new(),
             sink: None,
-            names: None,
-            sink_options,
+            name_server: None,
+            sink_environment,
         })
     }
 
@@ -84,11 +85,11 @@ impl Cluster {
         let names = NameServer::start(self.plan.dns(), &dns, others)
             .await
             .map_err(DevError::file("DNS server"))?;
-        self.names = Some(names);
+        self.name_server = Some(names);
         let _balancer = balancer::start(&self.plan).await.map_err(DevError::file("balancer"))?;
         self.start_sink()?;
 
-        if self.fresh {
+        if self.is_new {
             self.create_cluster().await?;
         } else {
             for node in 1..=self.plan.nodes {
@@ -97,7 +98,7 @@ impl Cluster {
         }
         self.wait_until_ready().await?;
 
-        if self.fresh {
+        if self.is_new {
             // From now on, the nodes run what was pushed, and DIR/config is the copy that users
             // edit.
             // On a busy machine, a node that compiles the policy can miss a keep-alive, which
@@ -137,7 +138,7 @@ impl Cluster {
             sink.terminate();
             sink.wait_or_kill().await;
         }
-        self.names = None;
+        self.name_server = None;
     }
 
     /// Sets up a new cluster: node 1 creates it, and the others join it.
@@ -170,19 +171,19 @@ impl Cluster {
 
     /// Creates a join token, as soon as node 1 is able to.
     async fn create_token(&mut self, admin: &Path) -> Result<String, DevError> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for _ in 0..start_polls_max() {
             self.check_children()?;
             match Operator::connect(self.plan.control(1), admin).await {
                 Ok(operator) => match operator.create_token().await {
                     Ok(token) => return Ok(token),
-                    Err(error) => last = error.to_string(),
+                    Err(error) => last_error = error.to_string(),
                 },
-                Err(error) => last = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
             tokio::time::sleep(POLL).await;
         }
-        Err(DevError::Control { what: "make a join token", reason: last })
+        Err(DevError::Control { what: "make a join token", reason: last_error })
     }
 
     async fn wait_until_ready(&mut self) -> Result<(), DevError> {
@@ -216,18 +217,18 @@ impl Cluster {
 
     /// Returns the status from the first running node that answers, or else the last error.
     async fn status(&self) -> Result<ClusterStatus, OperatorError> {
-        let mut last = OperatorError::NoNode;
+        let mut last_error = OperatorError::NoNode;
         for node in self.nodes.iter().filter(|node| node.alive()) {
             let Role::Node(number) = node.role else { continue };
             match Operator::connect(self.plan.control(number), &self.plan.path("viewer")).await {
                 Ok(operator) => match operator.status().await {
                     Ok(status) => return Ok(status),
-                    Err(reason) => last = reason,
+                    Err(reason) => last_error = reason,
                 },
-                Err(reason) => last = reason,
+                Err(reason) => last_error = reason,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Reports processes that end, and starts nodes again if `restart` is set. Returns only with an
@@ -310,7 +311,7 @@ impl Cluster {
         ];
         let child = self
             .program
-            .start(Role::Sink, arguments, &self.sink_options, &log_path(&self.plan, Role::Sink))
+            .start(Role::Sink, arguments, &self.sink_environment, &log_path(&self.plan, Role::Sink))
             .map_err(DevError::file("start of the sink"))?;
         self.sink = Some(child);
         Ok(())

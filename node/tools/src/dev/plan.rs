@@ -310,7 +310,6 @@ impl Plan {
 
     /// Returns the first zone files of a new cluster: name of the zone and text.
     pub(super) fn zone_files(&self) -> Vec<(&str, String)> {
-        let sink = self.sink_smtp().ip();
         let head = "$TTL 5\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 5\n@ NS ns.example.org.\n";
         if let Some(site) = &self.site {
             if !is_plain(&site.domain) {
@@ -321,6 +320,12 @@ impl Plan {
             return vec![(&site.domain, text)];
         }
 
+        self.built_in_zone_files(head)
+    }
+
+    /// Returns the zones for the built-in policy. `head` has the lines with which a zone begins.
+    fn built_in_zone_files(&self, head: &str) -> Vec<(&str, String)> {
+        let sink = self.sink_smtp().ip();
         vec![
             (
                 "example.org",
@@ -358,21 +363,22 @@ impl Plan {
     }
 
     /// Returns an A record, without its owner name, for one address of each node.
-    fn a_records(&self, last: u8) -> String {
+    fn a_records(&self, last_octet: u8) -> String {
         let mut records = String::new();
         for node in 1..=self.nodes {
-            records += &format!(" A {}\n", self.address(node, last, SMTP).ip());
+            records += &format!(" A {}\n", self.address(node, last_octet, SMTP).ip());
         }
         records
     }
 
     /// Returns `127.10.NODE.LAST`, with the port shifted to this cluster's base port.
-    fn address(&self, node: u16, last: u8, port: u16) -> SocketAddr {
+    fn address(&self, node: u16, last_octet: u8, port: u16) -> SocketAddr {
         let third = u8::try_from(node).unwrap_or(u8::MAX);
-        SocketAddr::from((Ipv4Addr::new(127, 10, third, last), self.port(port)))
+        SocketAddr::from((Ipv4Addr::new(127, 10, third, last_octet), self.port(port)))
     }
 
     /// Shifts a port from [`BASE_PORT`] to this cluster's base port.
+    /// For example, with the base port 3500, the port 2525 becomes 3525.
     fn port(&self, port: u16) -> u16 {
         self.base_port.wrapping_add(port).wrapping_sub(BASE_PORT)
     }

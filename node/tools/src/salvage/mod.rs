@@ -61,7 +61,7 @@ pub struct SalvageArgs {
 }
 
 /// A log in a data directory.
-struct Source {
+struct LogSource {
     log: PathBuf,
     /// Cluster and number of the node, if they are known.
     owner: Option<(String, NodeId)>,
@@ -105,15 +105,15 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
 
 /// Reads the logs. Those that share a history are merged, so that they fill each other's gaps. One
 /// that has diverged is read alone, because merging would keep only one of two histories.
-fn read_logs(sources: &[Source]) -> Result<Vec<LogSet>, Failure> {
-    let (diverged, shared): (Vec<&Source>, Vec<&Source>) =
+fn read_logs(sources: &[LogSource]) -> Result<Vec<LogSet>, Failure> {
+    let (diverged, shared): (Vec<&LogSource>, Vec<&LogSource>) =
         sources.iter().partition(|source| source.diverged);
     let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
     let mut all = Vec::new();
     for set in sets.filter(|set| !set.is_empty()) {
         let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
         let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
-        salvage.damage().iter().for_each(|damage| report(damage));
+        salvage.damage().iter().for_each(|damage| report_loss(damage));
         let history = History {
             cluster: cluster_name(sources, &salvage)?,
             diverged: set.iter().any(|source| source.diverged),
@@ -139,7 +139,7 @@ async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<()
     let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
     let mut tally = Tally::default();
     for logs in all {
-        let added = tally.add(&logs.history, &admin, report).await;
+        let added = tally.add(&logs.history, &admin, report_loss).await;
         added.map_err(|status| status.message().to_owned())?;
     }
 
@@ -148,7 +148,7 @@ async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<()
     let refused = tally.refused;
     say(&format!("{added} messages added, {known} were there already"));
     for partition in tally.silent.iter().filter(|_| added > 0) {
-        report(&format!(
+        report_loss(&format!(
             "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
         ));
     }
@@ -162,31 +162,31 @@ async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<()
 }
 
 /// Returns the log of a data directory, and the kept copies in it that still have mail.
-fn find_sources(given: &Path) -> Result<Vec<Source>, Failure> {
+fn find_sources(given: &Path) -> Result<Vec<LogSource>, Failure> {
     given.metadata().map_err(|error| {
         format!("{}: expected a node's data directory: {error}", given.display())
     })?;
 
-    let is_data = given.join("log").is_dir();
-    let log = if is_data { given.join("log") } else { given.to_owned() };
+    let is_data_dir = given.join("log").is_dir();
+    let log = if is_data_dir { given.join("log") } else { given.to_owned() };
     // The operator may also name a log directly, including a copy that was moved aside or kept.
-    let is_in_data = given.ends_with("log") || kept::is_copy(given);
-    let data = given.parent().filter(|_| !is_data && is_in_data).unwrap_or(given);
+    let is_log_dir = given.ends_with("log") || kept::is_copy(given);
+    let data = given.parent().filter(|_| !is_data_dir && is_log_dir).unwrap_or(given);
     let owner = identity::of_data(data);
     let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
     // A node does not change a kept copy.
     let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
 
-    let mut sources = vec![Source { log, owner: owner.clone(), diverged, _lock: lock }];
+    let mut sources = vec![LogSource { log, owner: owner.clone(), diverged, _lock: lock }];
     for copy in kept::list(given)?.into_iter().filter(|copy| copy.has_mail) {
         let log = PathBuf::from(copy.path);
-        sources.push(Source { log, owner: owner.clone(), diverged: true, _lock: None });
+        sources.push(LogSource { log, owner: owner.clone(), diverged: true, _lock: None });
     }
     Ok(sources)
 }
 
 /// Returns the name of the cluster to which all directories belong.
-fn cluster_name(sources: &[Source], salvage: &Salvage) -> Result<String, Failure> {
+fn cluster_name(sources: &[LogSource], salvage: &Salvage) -> Result<String, Failure> {
     let mut owners = sources.iter().filter_map(|source| Some((source, source.owner.as_ref()?)));
     if let Some((first, (cluster, _))) = owners.next() {
         return match owners.find(|(_, (other, _))| other != cluster) {
@@ -208,7 +208,7 @@ fn cluster_name(sources: &[Source], salvage: &Salvage) -> Result<String, Failure
 }
 
 /// Names something that is lost on standard error, which may be closed.
-fn report(lost: &dyn Display) {
+fn report_loss(lost: &dyn Display) {
     let _ = writeln!(io::stderr(), "{lost}");
 }
 
@@ -254,7 +254,7 @@ fn export(all: &[LogSet], dir: &Path) -> Result<(), Failure> {
         let prepend = std::iter::once_with(|| salvage.prepend(&salvaged));
         match maildir.store(&name, &head, prepend.chain(salvage.body(&salvaged)))? {
             Ok(()) => written += 1,
-            Err(damage) => report(&damage),
+            Err(damage) => report_loss(&damage),
         }
     }
     maildir.finish()?;

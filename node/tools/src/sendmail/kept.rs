@@ -22,14 +22,14 @@ use super::{
 };
 
 /// File name suffixes of complete messages.
-const WAITING: &str = "mail";
-const HELD: &str = "held";
+const WAITING_EXTENSION: &str = "mail";
+const HELD_EXTENSION: &str = "held";
 
 /// Lock file of the queue runner.
-const SERVICE: &str = "service";
+const RUNNER_LOCK: &str = "service";
 
 /// With these flags, opening neither follows a symbolic link nor waits for a pipe.
-const PLAIN: i32 = (OFlags::NOFOLLOW.bits() | OFlags::NONBLOCK.bits()) as i32;
+const SAFE_OPEN: i32 = (OFlags::NOFOLLOW.bits() | OFlags::NONBLOCK.bits()) as i32;
 
 /// Largest file: a message with its envelope.
 const FILE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 * 2;
@@ -120,7 +120,7 @@ impl LockedMessage {
         state: State,
     ) -> io::Result<Self> {
         let created = Self::create_unsynced(dir, message, since, state)?;
-        if let Err(error) = created.sync_name() {
+        if let Err(error) = created.sync_dir_entry() {
             // Otherwise each retry of the original would leave another copy behind.
             _ = created.remove();
             return Err(error);
@@ -138,14 +138,14 @@ impl LockedMessage {
     ) -> io::Result<Self> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let extension = if state == State::Waiting { WAITING } else { HELD };
+        let extension = if state == State::Waiting { WAITING_EXTENSION } else { HELD_EXTENSION };
         let path = dir.join(format!("{since}-{}-{count}.{extension}", std::process::id()));
-        let file = write(&path, &message, since, &state, "")?;
+        let file = write_atomically(&path, &message, since, &state, "")?;
         Ok(Self { path, message, since, state, deferred: String::new(), file })
     }
 
     /// Makes the directory entry of the message durable. An error leaves the file in place.
-    fn sync_name(&self) -> io::Result<()> {
+    fn sync_dir_entry(&self) -> io::Result<()> {
         let dir = self.path.with_file_name(".");
         let Err(error) = File::open(dir).and_then(|dir| dir.sync_all()) else { return Ok(()) };
         match error.kind() {
@@ -159,7 +159,7 @@ impl LockedMessage {
 
     /// Opens and locks a message. Returns `None` if it is gone, or another process is sending it.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
-        let Some(file) = open_plain(path)? else { return Ok(None) };
+        let Some(file) = open_regular(path)? else { return Ok(None) };
         if file.try_lock().is_err() {
             return Ok(None);
         }
@@ -175,18 +175,18 @@ impl LockedMessage {
     pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
         if recipients != self.message.recipients {
             self.message.recipients = recipients;
-            self.file = write(&self.path, &self.message, self.since, &self.state, why)?;
-            return self.sync_name();
+            self.file = write_atomically(&self.path, &self.message, self.since, &self.state, why)?;
+            return self.sync_dir_entry();
         }
         let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
         if why != self.deferred && (is_small || self.deferred.is_empty()) {
             // If this fails or is lost in a power failure, the message is still queued, and `mailq`
             // shows the earlier reason.
-            _ = write(&self.path, &self.message, self.since, &self.state, why);
+            _ = write_atomically(&self.path, &self.message, self.since, &self.state, why);
         }
         let is_first_deferral = self.deferred.is_empty();
         if is_first_deferral {
-            self.sync_name()?;
+            self.sync_dir_entry()?;
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ impl Stored {
     /// Reads a message, even while another process is sending it. That needs no lock, because a
     /// file is only ever replaced as a whole. Returns `None` if the message is gone.
     pub(super) fn read_unlocked(path: &Path) -> io::Result<Option<Self>> {
-        open_plain(path)?.as_ref().map(Self::read).transpose()
+        open_regular(path)?.as_ref().map(Self::read).transpose()
     }
 
     fn read(file: &File) -> io::Result<Self> {
@@ -236,9 +236,9 @@ fn is_still_at(file: &File, path: &Path) -> bool {
     file.metadata().is_ok_and(|opened| opened.ino() == named.ino())
 }
 
-/// Opens a regular file. Any user may have put a link or a pipe in its place, hence [`PLAIN`].
-fn open_plain(path: &Path) -> io::Result<Option<File>> {
-    match File::options().read(true).custom_flags(PLAIN).open(path) {
+/// Opens a regular file. Any user may have put a link or a pipe in its place, hence [`SAFE_OPEN`].
+fn open_regular(path: &Path) -> io::Result<Option<File>> {
+    match File::options().read(true).custom_flags(SAFE_OPEN).open(path) {
         Ok(file) if file.metadata()?.is_file() => Ok(Some(file)),
         Ok(_) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -248,7 +248,7 @@ fn open_plain(path: &Path) -> io::Result<Option<File>> {
 
 /// Creates or replaces a message atomically, and returns the open file that holds its lock. The
 /// content is synced, but the directory entry is not.
-fn write(
+fn write_atomically(
     path: &Path,
     message: &Message,
     since: u64,
@@ -279,12 +279,12 @@ fn lock_and_fill(file: &mut File, envelope: &Envelope, content: &[u8]) -> io::Re
 
 /// Returns the files of the waiting messages, oldest first.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    files_with(dir, WAITING)
+    files_with(dir, WAITING_EXTENSION)
 }
 
 /// Returns the files of the held messages, oldest first.
 pub(super) fn list_held(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    files_with(dir, HELD)
+    files_with(dir, HELD_EXTENSION)
 }
 
 fn files_with(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
@@ -316,8 +316,8 @@ pub(super) fn require_writable(dir: &Path) -> io::Result<()> {
 /// Takes the lock of the queue runner. Returns `None` if another runner has it.
 pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
     let mut options = File::options();
-    options.create(true).append(true).mode(0o644).custom_flags(PLAIN);
-    let file = options.open(dir.join(SERVICE))?;
+    options.create(true).append(true).mode(0o644).custom_flags(SAFE_OPEN);
+    let file = options.open(dir.join(RUNNER_LOCK))?;
     if file.try_lock().is_err() {
         return Ok(None);
     }
@@ -326,7 +326,7 @@ pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
 
 /// Checks if a queue runner is running.
 pub(super) fn is_served(dir: &Path) -> bool {
-    let file = File::open(dir.join(SERVICE));
+    let file = File::open(dir.join(RUNNER_LOCK));
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
@@ -349,7 +349,7 @@ mod tests {
         let created =
             LockedMessage::create(dir.path(), Message::default(), 7, State::Waiting).unwrap();
         dir.close().unwrap();
-        assert_eq!(created.sync_name().unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(created.sync_dir_entry().unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]

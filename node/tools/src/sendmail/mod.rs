@@ -75,7 +75,7 @@ struct Program {
 /// Runs the program with these arguments. Returns its exit code.
 #[must_use]
 pub fn run(name: &str, arguments: Vec<String>) -> u8 {
-    match begin(name, arguments).and_then(|program| program.run()) {
+    match load_program(name, arguments).and_then(|program| program.run()) {
         Ok(()) => EX_OK,
         Err(Failure { exit_code, text }) => {
             say(Priority::Error, &text);
@@ -95,7 +95,7 @@ fn say(priority: Priority, text: &str) {
 }
 
 /// Parses the command line, and loads the settings and the name of the calling user.
-fn begin(name: &str, arguments: Vec<String>) -> Result<Program, Failure> {
+fn load_program(name: &str, arguments: Vec<String>) -> Result<Program, Failure> {
     let options = Options::parse(name, arguments).map_err(|error| Failure::new(EX_USAGE, error))?;
     warn(&options.warnings.join("\n"));
     let mut settings = Settings::load().map_err(|error| Failure::new(EX_CONFIG, error))?;
@@ -112,9 +112,9 @@ impl Program {
     fn run(&self) -> Result<(), Failure> {
         match self.options.task {
             Task::Send => self.send_input(),
-            Task::Speak => self.speak(),
+            Task::Speak => self.serve_smtp(),
             Task::List => {
-                let text = self.list().map_err(|error| self.spool_failure(&error))?;
+                let text = self.queue_listing().map_err(|error| self.spool_failure(&error))?;
                 let written = io::stdout().write_all(text.as_bytes());
                 written.map_err(|error| Failure::new(EX_TEMPFAIL, error))
             }
@@ -165,7 +165,7 @@ impl Program {
     }
 
     /// Acts as an SMTP server on standard input and output (`-bs`).
-    fn speak(&self) -> Result<(), Failure> {
+    fn serve_smtp(&self) -> Result<(), Failure> {
         let input = io::stdin().lock();
         let output = io::stdout().lock();
         dialogue::speak(input, output, &self.settings.domain, MESSAGE_BYTES_MAX, |message| {
@@ -255,7 +255,7 @@ impl Program {
     }
 
     /// Returns the output of `mailq`.
-    fn list(&self) -> io::Result<String> {
+    fn queue_listing(&self) -> io::Result<String> {
         let dir = &self.settings.spool;
         let all = match kept::list(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),

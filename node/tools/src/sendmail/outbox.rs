@@ -69,13 +69,13 @@ pub(super) struct Outbox<'a> {
     settings: &'a Settings,
     nodes: Nodes<'a>,
     /// Files that this process has left waiting.
-    waiting: Vec<PathBuf>,
+    waiting_files: Vec<PathBuf>,
 }
 
 impl<'a> Outbox<'a> {
     pub(super) fn new(settings: &'a Settings) -> Self {
         let nodes = Nodes { addresses: settings.nodes.clone(), name: &settings.domain };
-        Self { settings, nodes, waiting: Vec::new() }
+        Self { settings, nodes, waiting_files: Vec::new() }
     }
 
     /// Sends a message now, or queues it.
@@ -103,7 +103,7 @@ impl<'a> Outbox<'a> {
                 Ok(Sent { refused, remedy, deferred: None })
             }
         };
-        self.retry_later();
+        self.start_runner_if_needed();
         sent
     }
 
@@ -116,7 +116,7 @@ impl<'a> Outbox<'a> {
             let why = Diagnostic::local(Status::EXPIRED, &why);
             refused.extend(waiting.drain(..).map(|address| Refusal { address, why: why.clone() }));
         }
-        self.waiting.push(queued.path.clone());
+        self.waiting_files.push(queued.path.clone());
 
         let remedy = if refused.is_empty() {
             Ok(Remedy::None)
@@ -168,7 +168,7 @@ impl<'a> Outbox<'a> {
         else {
             return false;
         };
-        self.waiting.push(queued.path);
+        self.waiting_files.push(queued.path);
         true
     }
 
@@ -183,8 +183,8 @@ impl<'a> Outbox<'a> {
 
     /// Starts a queue runner for the files that still wait. It gets their names, because most users
     /// cannot list the directory.
-    fn retry_later(&mut self) {
-        let mut waiting = std::mem::take(&mut self.waiting);
+    fn start_runner_if_needed(&mut self) {
+        let mut waiting = std::mem::take(&mut self.waiting_files);
         waiting.retain(|path| files::exists(path));
         if waiting.is_empty() || kept::is_served(&self.settings.spool) {
             return;
@@ -199,8 +199,8 @@ impl<'a> Outbox<'a> {
         _ = command.spawn();
     }
 
-    /// Tries all messages once, including the held ones. These may have a new alias by now.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    /// Makes the held messages wait again, with their aliases expanded anew.
+    fn release_held(&self) -> io::Result<()> {
         let settings = self.settings;
         let users = settings.users();
         for path in kept::list_held(&settings.spool)? {
@@ -213,13 +213,18 @@ impl<'a> Outbox<'a> {
             LockedMessage::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
             held.remove()?;
         }
+        Ok(())
+    }
 
-        for path in kept::list(&settings.spool)? {
+    /// Tries all messages once, including the held ones. These may have a new alias by now.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.release_held()?;
+        for path in kept::list(&self.settings.spool)? {
             if let Retried::Failed(text) = self.retry(&path) {
                 super::warn(&text);
             }
         }
-        self.retry_later();
+        self.start_runner_if_needed();
         Ok(())
     }
 
@@ -266,6 +271,6 @@ impl<'a> Outbox<'a> {
 
     /// Returns the files that this process may have left waiting.
     pub(super) fn into_waiting(self) -> Vec<PathBuf> {
-        self.waiting
+        self.waiting_files
     }
 }

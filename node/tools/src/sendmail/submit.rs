@@ -30,20 +30,20 @@ use super::{compose::Message, report::Refusal};
 
 /// The time for a node's greeting, and again for its replies to the envelope. It is short, because
 /// the nodes are nearby.
-const BRIEF: Duration = Duration::from_secs(5);
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same for a second attempt. A node may be busy, or need minutes to verify addresses.
-const LONG: Duration = Duration::from_secs(300);
+const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The slowest upload that is tolerated. The time limit grows with the size of the message.
 const BYTES_PER_SECOND: u64 = 100_000;
 
 /// How much longer a caller waits for the reply to the content. The node may have the message by
 /// then, so giving up can cause a duplicate.
-const CALLER_WAITS: Duration = Duration::from_secs(60);
+const CALLER_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The same if nobody waits (RFC 5321 §4.5.3.2.6).
-const RUNNER_WAITS: Duration = Duration::from_secs(600);
+const RUNNER_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a slow node is waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,23 @@ pub(super) struct RecipientResults {
     pub(super) refused: Vec<Refusal>,
 }
 
+impl RecipientResults {
+    /// Records a node's answer for a recipient that has been taken out of `waiting`.
+    fn record(&mut self, address: String, answer: RecipientResult) {
+        match answer {
+            RecipientResult::Delivered(_) => {}
+            RecipientResult::Failed(why) => self.refused.push(Refusal { address, why }),
+            RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
+            | RecipientResult::Unread(text)
+            | RecipientResult::Suspended { text, .. } => {
+                self.why = text;
+                self.waiting.push(address);
+            }
+            RecipientResult::Fenced => self.waiting.push(address),
+        }
+    }
+}
+
 /// The nodes, in the order in which they are asked.
 pub(super) struct Nodes<'a> {
     pub(super) addresses: Vec<String>,
@@ -81,32 +98,34 @@ enum NodeError {
 impl Nodes<'_> {
     /// Asks the nodes in their order, until no recipient is deferred.
     pub(super) fn ask(&mut self, message: &Message, patience: Patience) -> RecipientResults {
-        let mut answers = refuse_malformed(message);
+        let mut results = refuse_malformed(message);
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                runtime.block_on(self.ask_all(message, patience, &mut answers));
+                runtime.block_on(self.ask_all(message, patience, &mut results));
                 // A name lookup that has timed out may still be running.
                 runtime.shutdown_background();
             }
-            Err(error) => answers.why = error.to_string(),
+            Err(error) => results.why = error.to_string(),
         }
-        answers
+        results
     }
 
     async fn ask_all(
         &mut self,
         message: &Message,
         patience: Patience,
-        answers: &mut RecipientResults,
+        results: &mut RecipientResults,
     ) {
-        let last_reply = if patience == Patience::Brief { CALLER_WAITS } else { RUNNER_WAITS };
+        let last_reply =
+            if patience == Patience::Brief { CALLER_REPLY_TIMEOUT } else { RUNNER_REPLY_TIMEOUT };
         let content = Bytes::copy_from_slice(&message.content);
-        let brief = Handover { name: self.name, message, content, limit: BRIEF, last_reply };
-        let silent = brief.try_nodes(&self.addresses, answers).await;
+        let brief =
+            Handover { name: self.name, message, content, limit: BRIEF_TIMEOUT, last_reply };
+        let silent = brief.try_nodes(&self.addresses, results).await;
         // Move the silent nodes to the end, so that further messages need not wait for them.
         self.addresses.sort_by_key(|node| silent.contains(node));
         if patience == Patience::Long {
-            Handover { limit: LONG, ..brief }.try_nodes(&silent, answers).await;
+            Handover { limit: LONG_TIMEOUT, ..brief }.try_nodes(&silent, results).await;
         }
     }
 }
@@ -115,7 +134,7 @@ impl Nodes<'_> {
 fn refuse_malformed(message: &Message) -> RecipientResults {
     let sender_fault =
         if message.sender.is_empty() { None } else { mailbox_fault(&message.sender) };
-    let mut answers = RecipientResults {
+    let mut results = RecipientResults {
         why: "no node has an address".to_owned(),
         ..RecipientResults::default()
     };
@@ -128,12 +147,12 @@ fn refuse_malformed(message: &Message) -> RecipientResults {
         } else if let Some(why) = mailbox_fault(&address) {
             Diagnostic::local(Status::BAD_SYNTAX, &format!("This is not a mail address: {why}"))
         } else {
-            answers.waiting.push(address);
+            results.waiting.push(address);
             continue;
         };
-        answers.refused.push(Refusal { address, why });
+        results.refused.push(Refusal { address, why });
     }
-    answers
+    results
 }
 
 /// An attempt to hand over a message.
@@ -150,18 +169,18 @@ struct Handover<'a> {
 
 impl Handover<'_> {
     /// Tries the nodes in turn while recipients wait. Returns those that did not answer in time.
-    async fn try_nodes(&self, nodes: &[String], answers: &mut RecipientResults) -> Vec<String> {
+    async fn try_nodes(&self, nodes: &[String], results: &mut RecipientResults) -> Vec<String> {
         let mut silent = Vec::new();
         for node in nodes {
-            if answers.waiting.is_empty() {
+            if results.waiting.is_empty() {
                 break;
             }
             let mut failures = Vec::new();
             match timeout(self.limit, tokio::net::lookup_host(node)).await {
                 Ok(Ok(addresses)) => {
                     for address in addresses {
-                        if !answers.waiting.is_empty() {
-                            failures.extend(self.try_address(address, answers).await.err());
+                        if !results.waiting.is_empty() {
+                            failures.extend(self.try_address(address, results).await.err());
                         }
                     }
                 }
@@ -170,20 +189,20 @@ impl Handover<'_> {
             }
 
             if failures.iter().any(|failure| matches!(failure, NodeError::Silent)) {
-                answers.why = format!("{node}: no answer within {} s", self.limit.as_secs());
+                results.why = format!("{node}: no answer within {} s", self.limit.as_secs());
                 silent.push(node.clone());
             } else if let Some(NodeError::Other(why)) = failures.last() {
-                answers.why = format!("{node}: {why}");
+                results.why = format!("{node}: {why}");
             }
         }
         silent
     }
 
-    /// Runs one transaction for the waiting recipients, and records its results in `answers`.
+    /// Runs one transaction for the waiting recipients, and records its results in `results`.
     async fn try_address(
         &self,
         to: SocketAddr,
-        answers: &mut RecipientResults,
+        results: &mut RecipientResults,
     ) -> Result<(), NodeError> {
         let mut session = self.open(to).await?;
         let notifications = &self.message.notifications;
@@ -197,7 +216,7 @@ impl Handover<'_> {
             envelope_id: notifications.envelope_id.clone(),
             ..Mail::default()
         };
-        let recipients = answers.waiting.iter().map(|to| Rcpt {
+        let recipients = results.waiting.iter().map(|to| Rcpt {
             address: to.clone(),
             notify: notifications.notify.clone(),
             original: String::new(),
@@ -213,24 +232,15 @@ impl Handover<'_> {
         let outcome =
             timeout_at(deadline + self.last_reply, sent).await.map_err(|_| NodeError::Silent)?;
         if outcome.session_state == SessionState::Reusable {
-            // The answers count even if the node says nothing more.
+            // The results count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;
         }
 
+        // `Fenced` means that the `Deadline` has ended the transaction.
         let is_late = outcome.answers.contains(&RecipientResult::Fenced);
-        answers.waiting.clear();
+        results.waiting.clear();
         for (Rcpt { address, .. }, answer) in recipients.into_iter().zip(outcome.answers) {
-            match answer {
-                RecipientResult::Delivered(_) => {}
-                RecipientResult::Failed(why) => answers.refused.push(Refusal { address, why }),
-                RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
-                | RecipientResult::Unread(text)
-                | RecipientResult::Suspended { text, .. } => {
-                    answers.why = text;
-                    answers.waiting.push(address);
-                }
-                RecipientResult::Fenced => answers.waiting.push(address),
-            }
+            results.record(address, answer);
         }
         if is_late { Err(NodeError::Silent) } else { Ok(()) }
     }
@@ -242,7 +252,7 @@ impl Handover<'_> {
         let remote =
             RemoteServer { connection: &key, name: self.name, token: None, tracer: &tracer };
         // A node that is down must not cost a long wait in the second attempt.
-        let opened = Session::open(&connector, remote, self.name, BRIEF);
+        let opened = Session::open(&connector, remote, self.name, BRIEF_TIMEOUT);
         let opened = timeout(self.limit, opened).await.map_err(|_| NodeError::Silent)?;
         opened.map_err(|error| match error.cause() {
             Cause::TimeoutConnect => NodeError::Silent,
@@ -298,9 +308,9 @@ mod tests {
         let message = Message { recipients, ..Message::default() };
         let (content, limit) = (Bytes::from_static(b"x\r\n"), Duration::from_millis(200));
         let attempt =
-            Handover { name: "here", message: &message, content, limit, last_reply: LONG };
-        let mut answers = refuse_malformed(&message);
-        assert_eq!(attempt.try_nodes(&nodes, &mut answers).await, nodes);
-        assert_eq!((answers.waiting, answers.refused.len()), (vec!["a@x.example".to_owned()], 1));
+            Handover { name: "here", message: &message, content, limit, last_reply: LONG_TIMEOUT };
+        let mut results = refuse_malformed(&message);
+        assert_eq!(attempt.try_nodes(&nodes, &mut results).await, nodes);
+        assert_eq!((results.waiting, results.refused.len()), (vec!["a@x.example".to_owned()], 1));
     }
 }

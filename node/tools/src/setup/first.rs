@@ -46,50 +46,47 @@ pub(super) async fn set_up(
     check_credentials(is_member)?;
 
     // Write the policy and the settings.
-    let mut wanted = RequestedPolicy { domain, hostname, args };
+    let mut requested = RequestedPolicy { domain, hostname, args };
     if !is_member {
-        survey_site(config, &mut wanted).await?;
+        survey_site(config, &mut requested).await?;
     }
-    let policy = wanted.write()?;
+    let policy = requested.write()?;
     for warning in policy.relay_warnings().await {
         say(&format!("Warning: {warning}"));
     }
     settings.save()?;
 
-    // Create the cluster. The credentials are written under temporary names and then renamed,
-    // which a repeated run also does if an earlier one was interrupted.
     if !is_member {
         local_mail::disable_stopped_servers();
         create_cluster(config).await?;
     }
-    for path in [VIEWER, ADMIN] {
-        if !files::exists(Path::new(path)) && files::exists(&unfinished(path)) {
-            fs::rename(unfinished(path), path)?;
-        }
-    }
+    install_credentials()?;
     operator::write_settings(config)?;
 
     // The remaining steps need a running node.
     service::start()?;
     if is_member {
-        wanted.check_active(config)?;
+        requested.check_active(config)?;
     }
     let domain = &policy.options().qualify_domain;
     retry_during_start(|| activate_policy(config)).await?;
-    retry_during_start(|| create_key(config, domain)).await?;
+    retry_during_start(|| ensure_dkim_key(config, domain)).await?;
     local_mail::connect_sendmail(config, domain)?;
     if policy::only_relays(&policy) {
         check_route(config, domain);
     }
 
-    print_next_steps(&settings, &wanted, &policy)
+    print_next_steps(&settings, &requested, &policy)
 }
 
 /// Reports on the existing DNS records and on the network. If the domain's mail goes elsewhere,
 /// asks whether this cluster should receive it or only relay.
-async fn survey_site(config: &NodeConfig, wanted: &mut RequestedPolicy<'_>) -> Result<(), Failure> {
-    let domain = canonical(wanted.domain);
-    let args = &mut wanted.args;
+async fn survey_site(
+    config: &NodeConfig,
+    requested: &mut RequestedPolicy<'_>,
+) -> Result<(), Failure> {
+    let domain = canonical(requested.domain);
+    let args = &mut requested.args;
     local_mail::mention_import();
     let exchangers = survey::domain(config, &domain).await;
     if args.provider.is_none() {
@@ -97,7 +94,7 @@ async fn survey_site(config: &NodeConfig, wanted: &mut RequestedPolicy<'_>) -> R
         survey::outbound_smtp(config, &exchangers).await;
     }
 
-    let is_ours = exchangers.iter().any(|host| *host == canonical(wanted.hostname));
+    let is_ours = exchangers.iter().any(|host| *host == canonical(requested.hostname));
     let is_decided = args.receive || args.relay_only || policy::exists();
     if exchangers.is_empty() || is_ours || is_decided {
         return Ok(());
@@ -130,7 +127,7 @@ fn check_route(config: &NodeConfig, domain: &str) {
 
 fn print_next_steps(
     settings: &Settings,
-    wanted: &RequestedPolicy<'_>,
+    requested: &RequestedPolicy<'_>,
     policy: &Configuration,
 ) -> Result<(), Failure> {
     let config = &settings.config;
@@ -141,7 +138,7 @@ fn print_next_steps(
     say("\n1. Within an hour, run this on each of the other machines:\n");
     say(&format!("ppswd join --token {}\n", token.to_line()));
     say(&settings.firewall());
-    if wanted.args.provider_user.is_some() {
+    if requested.args.provider_user.is_some() {
         say(&format!("Each machine needs {PROVIDER_PASSWORD}, readable only by the user ppswd."));
     }
 
@@ -162,10 +159,10 @@ fn print_next_steps(
          3. Publish these DNS records. Once the other machines have joined, `ppswctl dns records {domain}` includes them."
     ));
     if policy::only_relays(policy) {
-        let hostname = wanted.hostname;
+        let hostname = requested.hostname;
         say(&format!("   Leave the MX records as they are, and let {hostname} lead to the nodes."));
     }
-    if wanted.args.provider.is_some() {
+    if requested.args.provider.is_some() {
         say(
             "   Your mail leaves from the provider's addresses, so the SPF record must also have the term that it gives you.",
         );
@@ -175,9 +172,20 @@ fn print_next_steps(
     Ok(())
 }
 
+/// Gives the credentials their final names. A repeated run also does this, in case an earlier one
+/// was interrupted after it had created the cluster.
+fn install_credentials() -> Result<(), Failure> {
+    for path in [VIEWER, ADMIN] {
+        if !files::exists(Path::new(path)) && files::exists(&staging_path(path)) {
+            fs::rename(staging_path(path), path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the temporary name under which a directory is written. Anything found there was left by
 /// an interrupted run.
-fn unfinished(path: &str) -> PathBuf {
+fn staging_path(path: &str) -> PathBuf {
     format!("{path}.unfinished").into()
 }
 
@@ -199,7 +207,7 @@ enum CredentialsError {
 /// Checks that a member has the administrator's credential, and that a new machine has none.
 fn check_credentials(is_member: bool) -> Result<(), CredentialsError> {
     let has_admin = files::exists(Path::new(ADMIN));
-    if is_member && !has_admin && !files::exists(&unfinished(ADMIN)) {
+    if is_member && !has_admin && !files::exists(&staging_path(ADMIN)) {
         return Err(CredentialsError::Missing);
     }
     match [ADMIN, VIEWER].into_iter().find(|path| files::exists(Path::new(path))) {
@@ -209,8 +217,8 @@ fn check_credentials(is_member: bool) -> Result<(), CredentialsError> {
 }
 
 async fn create_cluster(config: &NodeConfig) -> Result<(), Failure> {
-    let admin = unfinished(ADMIN);
-    let viewer = unfinished(VIEWER);
+    let admin = staging_path(ADMIN);
+    let viewer = staging_path(VIEWER);
     for_owner(&config.data, ppsw_control::init(&config.data, config.control, &admin, &viewer))
         .await?;
     say(&format!(
@@ -234,7 +242,7 @@ fn activate_policy(config: &NodeConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-fn create_key(config: &NodeConfig, domain: &str) -> Result<(), Failure> {
+fn ensure_dkim_key(config: &NodeConfig, domain: &str) -> Result<(), Failure> {
     let keys: Vec<Value> = serde_json::from_str(&ctl(config, &["--json", "dkim", "list"])?)?;
     if !keys.iter().any(|key| key["domain"] == domain) {
         ctl(config, &["dkim", "add", domain])?;

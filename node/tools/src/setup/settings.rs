@@ -30,7 +30,7 @@ const STATUS_PORT: u16 = 2580;
 pub(super) struct Settings {
     pub(super) config: NodeConfig,
     /// The content for `PATH`, unless the file is kept.
-    new: Option<String>,
+    new_content: Option<String>,
 }
 
 impl Settings {
@@ -44,14 +44,14 @@ impl Settings {
                 let config = NodeConfig::parse(path, &found)?;
                 check_flags(args, &config)?;
                 say(&format!("Using the existing settings in {PATH}."));
-                Self { config, new: None }
+                Self { config, new_content: None }
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(format!("cannot read {PATH}: {error}").into());
             }
             _ => {
                 let text = compose(args, peer)?;
-                Self { config: NodeConfig::parse(path, text.as_bytes())?, new: Some(text) }
+                Self { config: NodeConfig::parse(path, text.as_bytes())?, new_content: Some(text) }
             }
         };
         settings.check()?;
@@ -82,7 +82,7 @@ impl Settings {
     }
 
     pub(super) fn save(&self) -> io::Result<()> {
-        let Some(text) = &self.new else { return Ok(()) };
+        let Some(text) = &self.new_content else { return Ok(()) };
         ppsw_control::write_public_file(Path::new(PATH), text.as_bytes())?;
         let NodeConfig { name, control, .. } = &self.config;
         say(&format!("Wrote {PATH} for {name}, which the other nodes reach at {}.", control.ip()));
@@ -191,7 +191,7 @@ fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> 
             "Another server listens on {LOCALHOST}, and gets the mail of local programs."
         ));
     }
-    Ok(text(args, &machine))
+    Ok(render_toml(args, &machine))
 }
 
 /// The facts about this machine that its settings depend on.
@@ -205,7 +205,7 @@ struct Machine<'a> {
     needs_source: bool,
 }
 
-fn text(args: &MachineArgs, machine: &Machine<'_>) -> String {
+fn render_toml(args: &MachineArgs, machine: &Machine<'_>) -> String {
     let mail = machine.address;
     let cluster = args.cluster_address.unwrap_or(mail);
     let status = args.status_address.unwrap_or(cluster);
@@ -273,7 +273,7 @@ mod tests {
             has_local_mail_server: false,
             needs_source: false,
         };
-        let text = text(&args, &machine);
+        let text = render_toml(&args, &machine);
         let config = NodeConfig::parse(Path::new(PATH), text.as_bytes()).unwrap();
         assert_eq!(config.control.to_string(), "10.0.0.1:2590");
         assert_eq!(config.listener[0].address.to_string(), "[2001:db8::1]:25");

@@ -45,13 +45,13 @@ pub async fn sink(smtp: SocketAddr, lmtp: SocketAddr, maildir: &Path) -> Result<
     let lmtp = listen::tcp(lmtp, "the sink's LMTP").await?;
     let smtputf8 = std::env::var_os(NO_SMTPUTF8).is_none();
     tokio::try_join!(
-        accept(smtp, Protocol::Smtp, Arc::clone(&maildir), smtputf8),
-        accept(lmtp, Protocol::Lmtp, maildir, smtputf8)
+        serve(smtp, Protocol::Smtp, Arc::clone(&maildir), smtputf8),
+        serve(lmtp, Protocol::Lmtp, maildir, smtputf8)
     )?;
     Ok(())
 }
 
-async fn accept(
+async fn serve(
     listener: TcpListener,
     protocol: Protocol,
     maildir: Arc<Maildir>,
@@ -99,7 +99,7 @@ mod tests {
         let maildir = Arc::new(Maildir::create(dir, Arc::new(SystemClock)).unwrap());
         let listener = listen::tcp("127.0.0.1:0".parse().unwrap(), "test").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(accept(listener, protocol, maildir, smtputf8));
+        tokio::spawn(serve(listener, protocol, maildir, smtputf8));
         address
     }
 

@@ -14,7 +14,9 @@ const SINK_RECIPIENTS_MAX: usize = 10_000;
 const SINK_IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// Delay of the reply to the final dot if there is a `slow…` recipient.
-const SLOW: Duration = Duration::from_secs(3);
+const SLOW_REPLY_DELAY: Duration = Duration::from_secs(3);
+
+const NEEDS_SMTPUTF8: &str = "553 5.6.7 the address needs SMTPUTF8, which is not offered";
 
 /// Protocol of a connection. The two differ in the greeting and in the replies to the final dot
 /// (RFC 2033 §4.2).
@@ -124,8 +126,7 @@ impl Session {
             return self.reply("555 5.5.4 SMTPUTF8 is not offered");
         }
         match path(argument, "FROM:") {
-            // `takes` has already sent the refusal.
-            Some(sender) if !self.takes(sender) => {}
+            Some(sender) if !self.supports_address(sender) => self.reply(NEEDS_SMTPUTF8),
             Some(_) if self.sender.is_some() => self.reply("503 5.5.1 one MAIL at a time"),
             Some(sender) => {
                 self.sender = Some(sender.to_owned());
@@ -142,8 +143,8 @@ impl Session {
         if self.sender.is_none() {
             return self.reply("503 5.5.1 MAIL comes before RCPT");
         }
-        if !self.takes(recipient) {
-            return;
+        if !self.supports_address(recipient) {
+            return self.reply(NEEDS_SMTPUTF8);
         }
         if self.recipients.len() == SINK_RECIPIENTS_MAX {
             return self.reply("452 4.5.3 too many recipients");
@@ -159,32 +160,27 @@ impl Session {
         }
     }
 
-    /// Whether an address is accepted. Refuses it if it needs SMTPUTF8 and that is not offered.
-    fn takes(&mut self, address: &str) -> bool {
-        let takes = self.smtputf8 || address.is_ascii();
-        if !takes {
-            self.reply("553 5.6.7 the address needs SMTPUTF8, which is not offered");
-        }
-        takes
+    fn supports_address(&self, address: &str) -> bool {
+        self.smtputf8 || address.is_ascii()
     }
 
     /// Receives the content, stores it unless all recipients are over quota, and replies.
     async fn data(&mut self) -> io::Result<()> {
-        let taken = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
-        let mut draft = self.maildir.begin(self.head());
+        let any_accepted = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
+        let mut draft = self.maildir.begin(self.envelope_fields());
         while !self.connection.content(&mut draft.buffer).await? {
             draft.spill()?;
         }
-        let filed = if taken { draft.finish() } else { Ok(()) };
-        self.answer(filed).await;
+        let filed = if any_accepted { draft.finish() } else { Ok(()) };
+        self.reply_to_content(filed).await;
         self.clear_transaction();
         Ok(())
     }
 
     /// Replies to the final dot: once by SMTP, once for each recipient by LMTP.
-    async fn answer(&mut self, filed: io::Result<()>) {
+    async fn reply_to_content(&mut self, filed: io::Result<()>) {
         if self.recipients.iter().any(|(_, reaction)| *reaction == Reaction::Slow) {
-            tokio::time::sleep(SLOW).await;
+            tokio::time::sleep(SLOW_REPLY_DELAY).await;
         }
         let result = match filed {
             Ok(()) => "250 2.0.0 filed".to_owned(),
@@ -204,7 +200,7 @@ impl Session {
     }
 
     /// Returns the `X-Sink-*` lines that record the envelope at the top of the stored file.
-    fn head(&self) -> Vec<u8> {
+    fn envelope_fields(&self) -> Vec<u8> {
         let sender = self.sender.as_deref().unwrap_or_default();
         let mut head = format!("X-Sink-Envelope: <{sender}>\r\n");
         for (recipient, _) in

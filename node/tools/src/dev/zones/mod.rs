@@ -36,7 +36,7 @@ const HOSTS: &str = "host.example.";
 /// Domain in which the names of addresses are looked up (RFC 1035 §3.5).
 const REVERSE: &str = "in-addr.arpa.";
 /// Maximum number of aliases that are followed for a question.
-const ALIASES_MAX: usize = 8;
+const CNAME_CHAIN_MAX: usize = 8;
 
 /// Answer to a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,10 +112,10 @@ impl Zones {
     pub(super) fn answer(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         let mut records = Vec::new();
         let mut name = name.clone();
-        for _ in 0..ALIASES_MAX {
+        for _ in 0..CNAME_CHAIN_MAX {
             match self.answer_once(&name, kind) {
                 ZoneAnswer::Records(found) => {
-                    let alias = if kind == RecordType::CNAME { None } else { alias_target(&found) };
+                    let alias = if kind == RecordType::CNAME { None } else { cname_target(&found) };
                     records.extend(found);
                     match alias {
                         Some(target) => name = target,
@@ -151,9 +151,9 @@ impl Zones {
 
     fn generated(&self, name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
         match self.others {
-            OtherNames::Missing => synthesised(name, kind, has_name),
+            OtherNames::Missing => answer_for_address(name, kind, has_name),
             OtherNames::Invented => {
-                synthesised(name, kind, |_| true).or_else(|| internet::answer(name, kind))
+                answer_for_address(name, kind, |_| true).or_else(|| internet::answer(name, kind))
             }
         }
     }
@@ -208,7 +208,7 @@ impl Zone {
 }
 
 /// Returns the target if the records consist of a single CNAME.
-fn alias_target(records: &[Record]) -> Option<LowerName> {
+fn cname_target(records: &[Record]) -> Option<LowerName> {
     let [record] = records else { return None };
     let RData::CNAME(target) = &record.data else { return None };
     Some(LowerName::new(&target.0))
@@ -232,7 +232,7 @@ fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, file::ZoneError
 }
 
 /// Answers questions about the generated names of addresses, in both directions.
-fn synthesised(
+fn answer_for_address(
     name: &LowerName,
     kind: RecordType,
     has_name: fn(Ipv4Addr) -> bool,
