@@ -112,6 +112,62 @@ impl Period {
     pub(crate) const fn contains(&self, at_ms: u64) -> bool {
         self.since_ms <= at_ms && (self.until_ms == 0 || at_ms < self.until_ms)
     }
+
+    /// Parses the values of the word `owner`.
+    fn from_values(mut values: impl Iterator<Item = String>) -> Option<Self> {
+        let id = values.next()?;
+        let since_ms = values.next()?.parse().ok()?;
+        let until_ms = values.next()?.parse().ok()?;
+        let password_digest = values.next()?;
+        let flags: Vec<String> = values.collect();
+        let [has_login, has_address, has_mailbox, survives_rollback, is_pending, inherits_mail] =
+            FLAGS.map(|flag| flags.iter().any(|it| it == flag));
+        Some(Self {
+            id,
+            since_ms,
+            until_ms,
+            presence: AccountPresence { has_login, has_address, has_mailbox },
+            password_digest,
+            survives_rollback,
+            is_pending,
+            inherits_mail,
+            ..Self::default()
+        })
+    }
+
+    /// Appends the word `owner`, and the words that add to it.
+    fn push_words(&self, words: &mut Vec<String>) {
+        let AccountPresence { has_login, has_address, has_mailbox } = self.presence;
+        let flags = [
+            has_login,
+            has_address,
+            has_mailbox,
+            self.survives_rollback,
+            self.is_pending,
+            self.inherits_mail,
+        ];
+        let mut values = vec![
+            self.id.clone(),
+            self.since_ms.to_string(),
+            self.until_ms.to_string(),
+            self.password_digest.clone(),
+        ];
+        for (flag, is_set) in FLAGS.into_iter().zip(flags) {
+            if is_set {
+                values.push(flag.to_owned());
+            }
+        }
+
+        push_word(words, "owner", &values);
+        push_word(words, "void", &self.void_grants);
+        push_word(words, "held", &self.held_grants);
+        push_word(words, "moved", self.moved_to.as_slice());
+        if let Some(Rename { from, displaced_account_id, prior_use }) = &self.rename {
+            let state = if prior_use.is_in_use { IN_USE } else { "unused" };
+            let fixed = [from.clone(), displaced_account_id.clone(), state.to_owned()];
+            push_word(words, "renamed", &[&fixed[..], &prior_use.tables].concat());
+        }
+    }
 }
 
 /// The end of the time in which an alias has led to a person.
@@ -273,32 +329,7 @@ impl History {
         let (name, values) = word.split_once('=')?;
         let mut values = values.split(',').map(unescaped);
         match name {
-            "owner" => {
-                let id = values.next()?;
-                let since_ms = values.next()?.parse().ok()?;
-                let until_ms = values.next()?.parse().ok()?;
-                let password_digest = values.next()?;
-                let flags: Vec<String> = values.collect();
-                let [
-                    has_login,
-                    has_address,
-                    has_mailbox,
-                    survives_rollback,
-                    is_pending,
-                    inherits_mail,
-                ] = FLAGS.map(|flag| flags.iter().any(|it| it == flag));
-                self.periods.push(Period {
-                    id,
-                    since_ms,
-                    until_ms,
-                    presence: AccountPresence { has_login, has_address, has_mailbox },
-                    password_digest,
-                    survives_rollback,
-                    is_pending,
-                    inherits_mail,
-                    ..Period::default()
-                });
-            }
+            "owner" => self.periods.push(Period::from_values(values)?),
             "void" => self.periods.last_mut()?.void_grants.extend(values),
             "held" => self.periods.last_mut()?.held_grants.extend(values),
             "moved" => self.periods.last_mut()?.moved_to = Some(values.next()?),
@@ -329,37 +360,7 @@ impl History {
     pub(crate) fn table_line(&self, address: &str) -> Entry {
         let mut words = Vec::new();
         for period in &self.periods {
-            let AccountPresence { has_login, has_address, has_mailbox } = period.presence;
-            let flags = [
-                has_login,
-                has_address,
-                has_mailbox,
-                period.survives_rollback,
-                period.is_pending,
-                period.inherits_mail,
-            ];
-            let mut values = vec![
-                period.id.clone(),
-                period.since_ms.to_string(),
-                period.until_ms.to_string(),
-                period.password_digest.clone(),
-            ];
-            for (flag, is_set) in FLAGS.into_iter().zip(flags) {
-                if is_set {
-                    values.push(flag.to_owned());
-                }
-            }
-            push_word(&mut words, "owner", &values);
-            push_word(&mut words, "void", &period.void_grants);
-            push_word(&mut words, "held", &period.held_grants);
-            push_word(&mut words, "moved", period.moved_to.as_slice());
-            if let Some(Rename { from, displaced_account_id: displaced, prior_use }) =
-                &period.rename
-            {
-                let state = if prior_use.is_in_use { IN_USE } else { "unused" };
-                let fixed = [from.clone(), displaced.clone(), state.to_owned()];
-                push_word(&mut words, "renamed", &[&fixed[..], &prior_use.tables].concat());
-            }
+            period.push_words(&mut words);
         }
         for handover in &self.handovers {
             let mut values = vec![handover.id.clone(), handover.at_ms.to_string()];

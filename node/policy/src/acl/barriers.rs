@@ -39,7 +39,7 @@ pub(crate) struct Barrier<'a> {
     pub(crate) selector: Selector<'a>,
     /// True if the barrier is closed to the recipients that the selector matches, and false if it
     /// is closed to all others.
-    closes_if: bool,
+    closing_result: bool,
     /// The rule refuses such a recipient, instead of leaving it to the rules below.
     pub(crate) refuses: bool,
 }
@@ -98,46 +98,46 @@ impl<'a> Walk<'a> {
             Some(Source::Action(action)) => Action::parse(&**action) == Ok(Action::Permit),
             _ => rule.verb == Verb::Accept,
         };
+        let refuses = if refusal_closes { !accepts } else { accepts };
         // In the usual case, `refusal_closes` is true. Then `accept` and `require` work against a
         // recipient if their conditions are false, and the other verbs if they are true.
-        let closes_if = match rule.verb {
+        let closing_result = match rule.verb {
             Verb::Warn => return,
             Verb::Require => !refusal_closes,
-            _ => accepts != refusal_closes,
+            _ => refuses,
         };
-        let refuses = accepts != refusal_closes;
 
         for step in &rule.steps {
             if let Step::Test(test) = step {
-                self.visit_test(rule, test, closes_if, refuses);
+                self.visit_test(rule, test, closing_result, refuses);
             }
         }
         if let Some(Source::Table(Key::Address(EnvelopeRole::Recipient), search)) = source {
             let selector = Selector::Access(search);
-            self.barriers.push(Barrier { rule, selector, closes_if, refuses });
+            self.barriers.push(Barrier { rule, selector, closing_result, refuses });
         }
         let called = rule.check.iter().flat_map(|check| &check.called_acls);
         self.calls.extend(called.map(|acl| Call { acl: *acl, refusal_closes }));
     }
 
-    fn visit_test(&mut self, rule: &'a Rule, test: &'a Test, closes_if: bool, refuses: bool) {
-        let closes_if = closes_if != test.negated;
+    fn visit_test(&mut self, rule: &'a Rule, test: &'a Test, closing_result: bool, refuses: bool) {
+        let closing_result = if test.negated { !closing_result } else { closing_result };
         let selector = match &test.condition {
             Condition::InList(ListSubject::LocalPart, list) => Selector::LocalParts(list),
             Condition::Lookup(text) if reads_local_part(text) => Selector::Lookup(text),
             Condition::Any(tests) | Condition::All(tests) => {
                 for inner in tests {
-                    self.visit_test(rule, inner, closes_if, refuses);
+                    self.visit_test(rule, inner, closing_result, refuses);
                 }
                 return;
             }
             Condition::Acl(acl) => {
-                self.calls.push(Call { acl: *acl, refusal_closes: !closes_if });
+                self.calls.push(Call { acl: *acl, refusal_closes: !closing_result });
                 return;
             }
             _ => return,
         };
-        self.barriers.push(Barrier { rule, selector, closes_if, refuses });
+        self.barriers.push(Barrier { rule, selector, closing_result, refuses });
     }
 }
 
@@ -174,7 +174,7 @@ impl<'a> Barrier<'a> {
                 hit.is_some_and(|hit| Action::parse(&*hit.found.value).is_ok_and(is_obstacle))
             }
         };
-        is_selected == self.closes_if
+        is_selected == self.closing_result
     }
 }
 

@@ -204,12 +204,26 @@ fn declare<'a>(
     Declaration { direct_facts: FactSet::of(reads), templates, nature }
 }
 
+fn declare_dns_lists(lists: &[DnsList]) -> Declaration<'_> {
+    let mut declaration = declare(ResultSource::Asks, &[Fact::DnsList], vec![]);
+    for list in lists {
+        match &list.subject {
+            dns_list::Subject::Client => {}
+            dns_list::Subject::ReverseName => {
+                declaration.direct_facts = FactSet::of(&[Fact::DnsList, Fact::ReverseDns]);
+            }
+            dns_list::Subject::Text(text) => declaration.templates.push(text),
+        }
+    }
+    declaration
+}
+
 impl Condition {
     /// Declares what the condition depends on. `named` are the named lists of the policy.
     pub(crate) fn declaration<'a>(&'a self, named: &'a [List]) -> Declaration<'a> {
         use Fact::{
-            Certificate, Client, Content, DnsList, Helo, History, Recipient, RecipientCount,
-            ReverseDns, Sender, Server, Size, Tls, User,
+            Certificate, Client, Content, Helo, History, Recipient, RecipientCount, ReverseDns,
+            Sender, Server, Size, Tls, User,
         };
         use ResultSource::{Asks, Combines, NeedsLogin, Plain};
         match self {
@@ -241,19 +255,7 @@ impl Condition {
             Self::Verify(Verify::Helo, _) => declare(Asks, &[Helo], vec![]),
             Self::Verify(Verify::ReverseHost, _) => declare(Asks, &[ReverseDns], vec![]),
             Self::Verify(Verify::Certificate, _) => declare(Asks, &[Certificate], vec![]),
-            Self::DnsLists(lists, _) => {
-                let mut declaration = declare(Asks, &[DnsList], vec![]);
-                for list in lists {
-                    match &list.subject {
-                        dns_list::Subject::Client => {}
-                        dns_list::Subject::ReverseName => {
-                            declaration.direct_facts = FactSet::of(&[DnsList, ReverseDns]);
-                        }
-                        dns_list::Subject::Text(text) => declaration.templates.push(text),
-                    }
-                }
-                declaration
-            }
+            Self::DnsLists(lists, _) => declare_dns_lists(lists),
             Self::QueueOver(_) | Self::Reputation(_) => declare(Asks, &[History], vec![]),
             Self::RateOver(_, key) => declare(Asks, &[History], vec![key]),
             Self::Greylist(_) => declare(Asks, &[History, Recipient], vec![]),
@@ -446,21 +448,25 @@ fn compile_in_list(
     let list = compiler.list_of(member.kind(), setting);
     compiler.is_list_of_logins = false;
 
-    // Warn about patterns for whole addresses. Only the condition can tell that they are a mistake,
-    // because a named list of local parts may also serve as one of logins, which can have domains.
     if member == ListSubject::LocalPart {
-        for item in &list.items {
-            let is_address = item.text.contains("*@") || item.text.contains("@*");
-            if is_address
-                && matches!(item.matcher, Matcher::Glob(_))
-                && item.text.contains(char::is_alphanumeric)
-            {
-                let what = "a local part has no domain; put that into the condition `domains`";
-                compiler.warn(setting.span, &item.text, Some(what.to_owned()));
-            }
-        }
+        warn_about_whole_addresses(&list, setting, compiler);
     }
     Some(Test::new(false, Condition::InList(member, list)))
+}
+
+/// Warns about patterns for whole addresses. Only the condition can tell that they are a mistake,
+/// because a named list of local parts may also serve as one of logins, which can have domains.
+fn warn_about_whole_addresses(list: &List, setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
+    for item in &list.items {
+        let is_address = item.text.contains("*@") || item.text.contains("@*");
+        if is_address
+            && matches!(item.matcher, Matcher::Glob(_))
+            && item.text.contains(char::is_alphanumeric)
+        {
+            let what = "a local part has no domain; put that into the condition `domains`";
+            compiler.warn(setting.span, &item.text, Some(what.to_owned()));
+        }
+    }
 }
 
 /// Compiles a condition whose value is a boolean. A false value negates it.

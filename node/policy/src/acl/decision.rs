@@ -175,18 +175,20 @@ impl Edit {
 }
 
 impl Decision {
-    /// Returns the reply, if the decision refuses. `code` is for permanent refusals and `later` for
-    /// temporary ones, unless the decision has its own code.
+    /// Returns the reply, if the decision refuses. The given reply codes are defaults, for a
+    /// decision that has no code of its own.
     #[must_use]
-    pub fn refusal(&self, code: u16, later: u16) -> Option<Reply> {
+    pub fn refusal(&self, permanent_code: u16, temporary_code: u16) -> Option<Reply> {
         let (text, class) = match &self.verdict {
             Verdict::Accept | Verdict::Discard => return None,
             Verdict::Deny(text) | Verdict::Drop(text) => (text, Class::Never),
             Verdict::Defer(text) => (text, Class::Later),
         };
         let (code, enhanced, default) = match class {
-            Class::Never => (code, reply::REFUSED, "Administrative prohibition"),
-            Class::Later => (later, reply::REFUSED_LATER, "Refused for now, try again later"),
+            Class::Never => (permanent_code, reply::REFUSED, "Administrative prohibition"),
+            Class::Later => {
+                (temporary_code, reply::REFUSED_LATER, "Refused for now, try again later")
+            }
         };
 
         let text = if text.is_empty() { default } else { text.as_str() };

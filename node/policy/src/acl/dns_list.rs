@@ -146,29 +146,7 @@ pub(crate) fn compile(
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
         for word in words.split_whitespace() {
-            // Take the word apart from its end: the weight, the subject, and then the filter.
-            let (word, weight) = split_weight(word);
-            let (head, subject) = match word.split_once('/') {
-                Some((head, subject)) => (head, Some(subject)),
-                None => (word, None),
-            };
-            let subject = match subject {
-                Some("{reverse_name}") => Subject::ReverseName,
-                Some(text) => Subject::Text(compiler.template(entry.span(), text, Scope::Rule)?),
-                None => Subject::Client,
-            };
-
-            let end = head.find(['=', '!', '&']).unwrap_or(head.len());
-            let (zone, filter) = head.split_at(end);
-            if zone.contains('*') {
-                let what = format!("expected a weight like *2 or *-1, but found {zone:?}");
-                compiler.errors.doubt(entry.span(), what);
-            } else if !is_domain(zone.trim_end_matches('.')) {
-                let what = "expected the zone of a DNS list; separate zones by spaces only";
-                compiler.warn(entry.span(), word, Some(what.to_owned()));
-            }
-            let filter = compile_filter(filter, entry.span(), compiler);
-            found.push(DnsList { zone: zone.into(), subject, filter, weight });
+            found.push(compile_list(word, entry, compiler)?);
         }
     }
 
@@ -177,6 +155,33 @@ pub(crate) fn compile(
         compiler.errors.at(setting.span, format!("expected 1 to {max} DNS lists"));
     }
     Some((found, threshold))
+}
+
+/// Compiles one word of `entry`, which has the form `ZONE[FILTER][/SUBJECT][*WEIGHT]`.
+fn compile_list(word: &str, entry: &kdl::KdlEntry, compiler: &mut Compiler<'_>) -> Option<DnsList> {
+    // Take the word apart from its end: the weight, the subject, and then the filter.
+    let (word, weight) = split_weight(word);
+    let (head, subject) = match word.split_once('/') {
+        Some((head, subject)) => (head, Some(subject)),
+        None => (word, None),
+    };
+    let subject = match subject {
+        Some("{reverse_name}") => Subject::ReverseName,
+        Some(text) => Subject::Text(compiler.template(entry.span(), text, Scope::Rule)?),
+        None => Subject::Client,
+    };
+
+    let end = head.find(['=', '!', '&']).unwrap_or(head.len());
+    let (zone, filter) = head.split_at(end);
+    if zone.contains('*') {
+        let what = format!("expected a weight like *2 or *-1, but found {zone:?}");
+        compiler.errors.doubt(entry.span(), what);
+    } else if !is_domain(zone.trim_end_matches('.')) {
+        let what = "expected the zone of a DNS list; separate zones by spaces only";
+        compiler.warn(entry.span(), word, Some(what.to_owned()));
+    }
+    let filter = compile_filter(filter, entry.span(), compiler);
+    Some(DnsList { zone: zone.into(), subject, filter, weight })
 }
 
 /// Splits `zone*2` into the list and its weight, which is 1 by default.

@@ -245,18 +245,28 @@ pub(crate) fn excludes(
     let transaction = envelope.unwrap_or(&none);
     let evaluation =
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
-    // A modifier applies even if a condition after it fails.
-    let before = rule.steps.iter().take_while(|step| !matches!(step, Step::Redirect(_)));
-    let tests =
-        before.filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None });
-    tests.filter(|test| test.is_plain).any(|test| {
-        let declaration = test.condition.declaration(&acls.definitions.lists);
-        let mut chosen = declaration.facts().iter().filter(|fact| fact.is_chosen());
-        let is_fixed = chosen
-            .all(|it| envelope.is_some() && matches!(it, Fact::Sender | Fact::Recipient))
-            && declaration.templates.iter().all(|text| text.variables().next().is_none());
-        is_fixed && evaluation.evaluate_simple_condition(&test.condition) == test.negated
-    })
+    for step in &rule.steps {
+        let test = match step {
+            // A modifier applies even if a condition after it fails.
+            Step::Redirect(_) => break,
+            Step::Test(test) if test.is_plain => test,
+            _ => continue,
+        };
+        if has_fixed_result(acls, test, envelope.is_some())
+            && evaluation.evaluate_simple_condition(&test.condition) == test.negated
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a test reads no variable, and nothing that the client has yet to choose.
+fn has_fixed_result(acls: Acls<'_>, test: &Test, has_envelope: bool) -> bool {
+    let declaration = test.condition.declaration(&acls.definitions.lists);
+    let mut chosen = declaration.facts().iter().filter(|fact| fact.is_chosen());
+    chosen.all(|fact| has_envelope && matches!(fact, Fact::Sender | Fact::Recipient))
+        && declaration.templates.iter().all(|text| text.variables().next().is_none())
 }
 
 fn default_refusal() -> Decision {
@@ -446,20 +456,25 @@ impl Evaluation<'_> {
                 self.decision.recipient_settings = text.lenient_value(self).unwrap_or_default();
                 self.note_stored();
             }
-            Step::Control(Control::AuthenticationResults) => {
-                self.add_edit(Edit::AuthenticationResults);
-            }
-            Step::Control(Control::External) => self.connection.is_external = true,
-            Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
-            Step::Control(Control::Rewrite(set)) => self.decision.rewriting = set.clone(),
-            Step::Control(Control::Strict(withdrawn)) => {
+            Step::Control(control) => self.apply_control(rule, step, control),
+        }
+    }
+
+    /// Applies the modifier `control`, which is `step` of `rule`.
+    fn apply_control(&mut self, rule: &Rule, step: &Step, control: &Control) {
+        match control {
+            Control::AuthenticationResults => self.add_edit(Edit::AuthenticationResults),
+            Control::External => self.connection.is_external = true,
+            Control::Dkim(on) => self.switch_dkim(rule, step, *on),
+            Control::Rewrite(set) => self.decision.rewriting = set.clone(),
+            Control::Strict(withdrawn) => {
                 for tolerance in withdrawn {
                     self.connection.strictness.withdraw(*tolerance);
                 }
             }
-            Step::Control(Control::EnforceSyncOff) => self.decision.enforce_sync_off = true,
-            Step::Control(Control::PipeliningOff) => self.decision.pipelining_off = true,
-            Step::Control(Control::Submission { sender_retain, domain }) => {
+            Control::EnforceSyncOff => self.decision.enforce_sync_off = true,
+            Control::PipeliningOff => self.decision.pipelining_off = true,
+            Control::Submission { sender_retain, domain } => {
                 let domain = domain.as_ref().map(|domain| self.submission_domain(domain));
                 let sender_retain = *sender_retain;
                 self.decision.submission = Some(Submission { sender_retain, domain });

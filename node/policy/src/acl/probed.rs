@@ -102,13 +102,15 @@ impl<'a> ProbedRule<'a> {
         let Source::Table(Key::Address(role), search) = &self.rule.check.as_ref()?.source else {
             return None;
         };
-        let may_add = search.tables.iter().any(|table| self.may_add_recipients(table));
-        if may_add { Some((*role, search)) } else { None }
+        let may_capture_recipient =
+            search.tables.iter().any(|table| self.may_add_recipients(table));
+        if may_capture_recipient { Some((*role, search)) } else { None }
     }
 
     fn may_add_recipients(&self, table: &str) -> bool {
         let tables = &self.acls.definitions.tables;
-        tables.is_patterns(table) && tables.values(table).any(|(_, value, _)| may_add(value))
+        tables.is_patterns(table)
+            && tables.values(table).any(|(_, value, _)| may_capture_recipient(value))
     }
 
     /// Whether a condition of the rule fails for this client, or for the envelope of `probe`.
@@ -162,9 +164,9 @@ impl<'a> ProbedRule<'a> {
         };
         for table in searches.into_iter().flat_map(|search| &search.tables) {
             let entries = self.acls.definitions.tables.pattern_rules(table);
-            for entry in entries.iter().filter(|entry| may_add(entry.value)) {
+            for entry in entries.iter().filter(|entry| may_capture_recipient(entry.value)) {
                 let keys = matching_keys(entry);
-                let mut keys = keys.iter().flat_map(spellings);
+                let mut keys = keys.iter().flat_map(key_variants);
                 if let Some(choice) = keys.find_map(|key| choice_of_entry(entry, key.span())) {
                     return Some((table, entry.line, choice));
                 }
@@ -183,23 +185,23 @@ fn chosen_domain(address: OneAddress) -> Option<Choice> {
 }
 
 /// Whether an action may make a recipient from a capture. This spares most entries the search for keys.
-fn may_add(action: &str) -> bool {
+fn may_capture_recipient(action: &str) -> bool {
     let keyword = action.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     keyword.contains('$') || ["REDIRECT", "BCC"].contains(&&*keyword) && action.contains('$')
 }
 
 /// Returns three variants of a key, in which the client supplies a domain, an address or a whole
 /// action.
-fn spellings(key: &Example) -> Vec<Filled> {
-    let mut spellings = Vec::new();
+fn key_variants(key: &Example) -> Vec<Filled> {
+    let mut key_variants = Vec::new();
     for filler in [DOMAIN.to_owned(), format!("x@{DOMAIN}"), format!("REDIRECT x@{DOMAIN}")] {
-        let mut spelling = Filled::default();
+        let mut variant = Filled::default();
         for (_, text, is_chosen) in key.runs() {
-            spelling.push(&text.replacen(DOMAIN, &filler, 1), origin_of(is_chosen));
+            variant.push(&text.replacen(DOMAIN, &filler, 1), origin_of(is_chosen));
         }
-        spellings.push(spelling);
+        key_variants.push(variant);
     }
-    spellings
+    key_variants
 }
 
 /// In a probe, only a text that the client chooses counts as a value.

@@ -360,16 +360,7 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
     rule.check = source::compile(&of_check, *verb == Verb::Check, span, stage, compiler);
     for setting in settings {
         if setting.name == "message" {
-            setting.only(&[], &mut compiler.errors);
-            let text = setting.text("a text", &mut compiler.errors);
-            let parsed = text.and_then(|t| compiler.template(setting.span, t, Scope::Rule));
-            if rule.message.is_some() {
-                compiler.errors.at(setting.span, "a rule can have only one message");
-            }
-            rule.message = parsed.map(Template::typed);
-            if let Some(text) = text {
-                warn_about_code_class(&setting, text, *verb, compiler);
-            }
+            compile_message(&setting, &mut rule, compiler);
         } else if setting.name == "code" {
             if code.replace(setting.span).is_some() {
                 compiler.errors.at(setting.span, "a rule can have only one code");
@@ -383,8 +374,32 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
         }
     }
 
-    // Report the parts of the rule that can have no effect.
-    if let Some(test) = idle_condition(&rule) {
+    report_idle_parts(&rule, span, code, compiler);
+    Some(rule)
+}
+
+/// Compiles the setting `message` into its rule.
+fn compile_message(setting: &Setting<'_>, rule: &mut Rule, compiler: &mut Compiler<'_>) {
+    setting.only(&[], &mut compiler.errors);
+    let text = setting.text("a text", &mut compiler.errors);
+    let parsed = text.and_then(|t| compiler.template(setting.span, t, Scope::Rule));
+    if rule.message.is_some() {
+        compiler.errors.at(setting.span, "a rule can have only one message");
+    }
+    rule.message = parsed.map(Template::typed);
+    if let Some(text) = text {
+        warn_about_code_class(setting, text, rule.verb, compiler);
+    }
+}
+
+/// Reports the parts of a rule that can have no effect. `span` locates its verb.
+fn report_idle_parts(
+    rule: &Rule,
+    span: SourceSpan,
+    code_span: Option<SourceSpan>,
+    compiler: &mut Compiler<'_>,
+) {
+    if let Some(test) = idle_condition(rule) {
         let what = format!(
             "{} restricts nothing, because a modifier depends only on the conditions before it; \
              write the modifier last",
@@ -392,9 +407,9 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
         );
         compiler.errors.warn(span, what);
     }
-    let accepts = matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn);
+    let accepts = matches!(rule.verb, Verb::Accept | Verb::Discard | Verb::Warn);
     let endpass = rule.steps.iter().any(|step| matches!(step, Step::Endpass));
-    if let Some(span) = code
+    if let Some(span) = code_span
         && accepts
         && !endpass
     {
@@ -402,7 +417,6 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
             "it is valid only with deny, require, drop and defer, and with accept and endpass";
         compiler.errors.help(span, "this rule refuses nothing, so it has no code", help);
     }
-    Some(rule)
 }
 
 /// Compiles `code="550 5.1.1"`, `code="5.1.1"` or `code=554`.
@@ -461,6 +475,44 @@ fn compile_modifier(
     if setting.name != "control" {
         setting.only(&[], &mut compiler.errors);
     }
+    check_modifier_stage(setting, stage, compiler);
+
+    match setting.name {
+        "settings" => {
+            let template = compile_text(setting, "settings like \"reject=15 junk=5\"", compiler)?;
+            Some(Step::Settings(template.typed()))
+        }
+        "endpass" => {
+            if !matches!(verb, Verb::Accept | Verb::Discard) {
+                compiler.errors.at(setting.span, "endpass is valid only with accept and discard");
+            }
+            if setting.flag(&mut compiler.errors) { Some(Step::Endpass) } else { None }
+        }
+        "set" => compile_set(setting, compiler),
+        "log" => compile_text(setting, "a text", compiler).map(Step::Log),
+        "delay" => compile_delay(setting, compiler),
+        "add-header" => compile_add_header(setting, compiler),
+        "remove-header" if setting.values.len() <= 1 => {
+            let name = setting.text("a name like \"X-Spam\"", &mut compiler.errors)?;
+            field_name(name, setting, compiler).map(Step::RemoveHeader)
+        }
+        "remove-header" | "replace-header" => {
+            FieldPattern::compile(setting, compiler).map(Step::ChangeHeader)
+        }
+        "prefix-subject" => {
+            compile_text(setting, "a text like \"[EXTERNAL]\"", compiler).map(Step::PrefixSubject)
+        }
+        "lock-user" => compile_text(setting, "the reason", compiler).map(Step::LockUser),
+        "label" => compile_label(setting, stage, compiler),
+        "hold" => compile_text(setting, "the reason", compiler).map(Step::Hold),
+        "redirect" => compile_redirect(setting, compiler),
+        // The only remaining modifier is `control`.
+        _ => compile_control(setting, stage, compiler).map(Step::Control),
+    }
+}
+
+/// Reports a modifier that needs a message or a recipient in a stage that has none.
+fn check_modifier_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compiler<'_>) {
     if EDITS.contains(&setting.name) && stage.is_some_and(|stage| stage != Stage::Data) {
         let what = format!(
             "{:?} needs a message, which is available only in the data stage",
@@ -472,90 +524,60 @@ fn compile_modifier(
         let what = "\"settings\" needs a recipient, which is available only in the rcpt stage";
         compiler.errors.at(setting.span, what);
     }
+}
 
-    match setting.name {
-        "settings" => {
-            let text = setting.text("settings like \"reject=15 junk=5\"", &mut compiler.errors)?;
-            compiler
-                .template(setting.span, text, Scope::Rule)
-                .map(Template::typed)
-                .map(Step::Settings)
-        }
-        "endpass" => {
-            if !matches!(verb, Verb::Accept | Verb::Discard) {
-                compiler.errors.at(setting.span, "endpass is valid only with accept and discard");
-            }
-            if setting.flag(&mut compiler.errors) { Some(Step::Endpass) } else { None }
-        }
-        "set" => {
-            let [name, value] = setting.values.as_slice() else {
-                compiler.errors.at(setting.span, "expected a line: set \"NAME\" \"VALUE\"");
-                return None;
-            };
-            let name = text(name, "a variable's name", &mut compiler.errors)?;
-            if !is_name(name) {
-                compiler.errors.at(setting.span, format!("{name:?} is not a valid variable name"));
-            }
-            let value = text(value, "its value", &mut compiler.errors)?;
-            let value = compiler.template(setting.span, value, Scope::Rule)?;
-            Some(Step::Set(name.into(), value))
-        }
-        "log" => {
-            let text = setting.text("a text", &mut compiler.errors)?;
-            compiler.template(setting.span, text, Scope::Rule).map(Step::Log)
-        }
-        "delay" => {
-            let text = setting.text("a time like \"5s\"", &mut compiler.errors)?;
-            let delay = compiler.template(setting.span, text, Scope::Rule)?;
-            if delay.literal().is_some_and(|text| parse_exim_time(text).is_none()) {
-                compiler.errors.at(setting.span, "expected a time like \"5s\" or \"1m\"");
-            }
-            Some(Step::Delay(delay))
-        }
-        "add-header" => {
-            let text = setting.text("a header like \"X-Spam: Yes\"", &mut compiler.errors)?;
-            let (name, value) = text.split_once(':').unwrap_or((text, ""));
-            if value.trim().is_empty() {
-                compiler.errors.at(setting.span, "expected a header like \"X-Spam: Yes\"");
-            }
-            let name = field_name(name, setting, compiler)?;
-            let value = compiler.template(setting.span, value.trim(), Scope::Rule)?;
-            Some(Step::AddHeader(name, value))
-        }
-        "remove-header" | "replace-header"
-            if setting.name == "replace-header" || setting.values.len() > 1 =>
-        {
-            FieldPattern::compile(setting, compiler).map(Step::ChangeHeader)
-        }
-        "prefix-subject" => {
-            let tag = setting.text("a text like \"[EXTERNAL]\"", &mut compiler.errors)?;
-            compiler.template(setting.span, tag, Scope::Rule).map(Step::PrefixSubject)
-        }
-        "remove-header" => {
-            let name = setting.text("a name like \"X-Spam\"", &mut compiler.errors)?;
-            field_name(name, setting, compiler).map(Step::RemoveHeader)
-        }
-        "lock-user" => {
-            let reason = setting.text("the reason", &mut compiler.errors)?;
-            compiler.template(setting.span, reason, Scope::Rule).map(Step::LockUser)
-        }
-        "label" => compile_label(setting, stage, compiler),
-        "hold" => {
-            let reason = setting.text("the reason", &mut compiler.errors)?;
-            compiler.template(setting.span, reason, Scope::Rule).map(Step::Hold)
-        }
-        "redirect" => {
-            let address = setting.text("an address", &mut compiler.errors)?;
-            if !address.contains('@') && !address.contains('{') {
-                compiler.errors.at(setting.span, "expected an address with its domain");
-            }
-            let template = compiler.template(setting.span, address, Scope::Rule)?;
-            compiler.warn(setting.span, address, text_syntax::address_fault(&template));
-            Some(Step::Redirect(template.typed()))
-        }
-        // The only remaining modifier is `control`.
-        _ => compile_control(setting, stage, compiler).map(Step::Control),
+/// Compiles the value of a modifier as a template. `expected` describes it for an error.
+fn compile_text(
+    setting: &Setting<'_>,
+    expected: &str,
+    compiler: &mut Compiler<'_>,
+) -> Option<Template> {
+    let text = setting.text(expected, &mut compiler.errors)?;
+    compiler.template(setting.span, text, Scope::Rule)
+}
+
+fn compile_set(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Step> {
+    let [name, value] = setting.values.as_slice() else {
+        compiler.errors.at(setting.span, "expected a line: set \"NAME\" \"VALUE\"");
+        return None;
+    };
+    let name = text(name, "a variable's name", &mut compiler.errors)?;
+    if !is_name(name) {
+        compiler.errors.at(setting.span, format!("{name:?} is not a valid variable name"));
     }
+    let value = text(value, "its value", &mut compiler.errors)?;
+    let value = compiler.template(setting.span, value, Scope::Rule)?;
+    Some(Step::Set(name.into(), value))
+}
+
+fn compile_delay(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Step> {
+    let text = setting.text("a time like \"5s\"", &mut compiler.errors)?;
+    let delay = compiler.template(setting.span, text, Scope::Rule)?;
+    if delay.literal().is_some_and(|text| parse_exim_time(text).is_none()) {
+        compiler.errors.at(setting.span, "expected a time like \"5s\" or \"1m\"");
+    }
+    Some(Step::Delay(delay))
+}
+
+fn compile_add_header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Step> {
+    let text = setting.text("a header like \"X-Spam: Yes\"", &mut compiler.errors)?;
+    let (name, value) = text.split_once(':').unwrap_or((text, ""));
+    if value.trim().is_empty() {
+        compiler.errors.at(setting.span, "expected a header like \"X-Spam: Yes\"");
+    }
+    let name = field_name(name, setting, compiler)?;
+    let value = compiler.template(setting.span, value.trim(), Scope::Rule)?;
+    Some(Step::AddHeader(name, value))
+}
+
+fn compile_redirect(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Step> {
+    let address = setting.text("an address", &mut compiler.errors)?;
+    if !address.contains('@') && !address.contains('{') {
+        compiler.errors.at(setting.span, "expected an address with its domain");
+    }
+    let template = compiler.template(setting.span, address, Scope::Rule)?;
+    compiler.warn(setting.span, address, text_syntax::address_fault(&template));
+    Some(Step::Redirect(template.typed()))
 }
 
 fn compile_label(
@@ -596,18 +618,7 @@ fn compile_control(
         setting.only(&[], &mut compiler.errors);
     }
     match word {
-        "submission" => {
-            setting.only(&["sender-retain", "domain"], &mut compiler.errors);
-            let retain = setting.option("sender-retain");
-            let sender_retain = retain.is_some_and(|entry| flag(entry, &mut compiler.errors));
-            let mut domain = None;
-            if let Some(entry) = setting.option("domain")
-                && let Some(written) = text(entry, "a domain", &mut compiler.errors)
-            {
-                domain = compiler.template(entry.span(), written, Scope::Rule).map(Template::typed);
-            }
-            Some(Control::Submission { sender_retain, domain })
-        }
+        "submission" => Some(compile_submission(setting, compiler)),
         "client-rewriting" => {
             setting.only(&["rules"], &mut compiler.errors);
             if stage != Some(Stage::Mail) {
@@ -648,6 +659,19 @@ fn compile_control(
             None
         }
     }
+}
+
+fn compile_submission(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Control {
+    setting.only(&["sender-retain", "domain"], &mut compiler.errors);
+    let retain = setting.option("sender-retain");
+    let sender_retain = retain.is_some_and(|entry| flag(entry, &mut compiler.errors));
+    let mut domain = None;
+    if let Some(entry) = setting.option("domain")
+        && let Some(written) = text(entry, "a domain", &mut compiler.errors)
+    {
+        domain = compiler.template(entry.span(), written, Scope::Rule).map(Template::typed);
+    }
+    Control::Submission { sender_retain, domain }
 }
 
 /// Compiles `control="strict" about="helo sync"`.

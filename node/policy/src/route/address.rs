@@ -113,7 +113,7 @@ impl Address {
             let ancestor = Ancestor { text, key, routers, depth, has_unchecked_route: false, from };
             self.from = Some(Arc::new(ancestor));
         }
-        self.skip = self.seen_by(routers);
+        self.skip = self.routers_to_skip(routers);
         self
     }
 
@@ -147,7 +147,7 @@ impl Address {
     pub(super) fn child_of(mut self, from: &Arc<Ancestor>, routers: &[Router]) -> Self {
         self.from = Some(Arc::clone(from));
         self.has_unchecked_route |= from.has_unchecked_route && self.local.contains(ROUTE_MARKS);
-        self.skip = self.seen_by(routers);
+        self.skip = self.routers_to_skip(routers);
         self
     }
 
@@ -206,7 +206,7 @@ impl Address {
 
     /// The routers that must not be asked again: those that took an equal ancestor, and those with
     /// `repeat-use=#false` that took any ancestor.
-    fn seen_by(&self, routers: &[Router]) -> Vec<usize> {
+    fn routers_to_skip(&self, routers: &[Router]) -> Vec<usize> {
         let key = self.key();
         let mut seen = Vec::new();
         for ancestor in self.ancestors() {

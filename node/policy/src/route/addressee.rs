@@ -60,7 +60,7 @@ impl AddressResolver<'_> {
         let mut targets: Vec<Target> = Vec::new();
         let mut followed: Vec<Vec<String>> = Vec::new();
         for target in self.route(recipient).await {
-            let Some((path, detour)) = routes.detour_on_way(&target, accepted) else {
+            let Some((path, detour)) = routes.detour_on_path(&target, accepted) else {
                 targets.push(target);
                 continue;
             };
@@ -198,7 +198,7 @@ impl Routes<'_> {
 
     /// Finds the first address on the way to a target that has changed hands, and returns the path up
     /// to it. This covers the members of groups, and the messages that have no recorded owner.
-    fn detour_on_way(
+    fn detour_on_path(
         &self,
         target: &Target,
         accepted: Acceptance<'_>,
@@ -211,8 +211,9 @@ impl Routes<'_> {
         let path = target.parents.iter().chain([&target.address]);
         let original_local = AddrSpec::new(path.clone().next()?).local();
         for (depth, address) in path.clone().enumerate() {
-            let is_addressed = AddrSpec::new(address).local().eq_ignore_ascii_case(original_local);
-            if let Some(detour) = self.detour_at_hop(address, accepted, is_addressed) {
+            let has_original_local_part =
+                AddrSpec::new(address).local().eq_ignore_ascii_case(original_local);
+            if let Some(detour) = self.detour_at_hop(address, accepted, has_original_local_part) {
                 return Some((path.take(depth + 1).cloned().collect(), detour));
             }
         }
@@ -220,15 +221,16 @@ impl Routes<'_> {
     }
 
     /// Returns the detour for one address of a path, unless it leads to the recorded owner anyway.
-    /// `is_addressed` says whether it has the local part that the sender has used.
+    /// `has_original_local_part` says whether it has the local part that the sender has used.
     fn detour_at_hop(
         &self,
         address: &str,
         accepted: Acceptance<'_>,
-        is_addressed: bool,
+        has_original_local_part: bool,
     ) -> Option<Detour> {
         let mut forms = self.forms(address).into_iter();
-        let id = forms.find_map(|main| self.former_owner(address, main, accepted, is_addressed))?;
+        let id = forms
+            .find_map(|main| self.former_owner(address, main, accepted, has_original_local_part))?;
         let detour = self.detour(address, &id, accepted)?;
 
         let current_owner = self.recipient_id(address).map(Person::Known);
@@ -246,13 +248,13 @@ impl Routes<'_> {
         address: &str,
         main: String,
         accepted: Acceptance<'_>,
-        is_addressed: bool,
+        has_original_local_part: bool,
     ) -> Option<AccountId> {
         let at_ms = accepted.received_ms;
         let periods = self.history(&main).periods;
         let then = periods.iter().rfind(|period| period.since_ms <= at_ms)?;
         let has_newcomer = periods.last().is_some_and(|last| last.since_ms > at_ms);
-        let was_meant = then.contains(at_ms) || is_addressed && has_newcomer;
+        let was_meant = then.contains(at_ms) || (has_original_local_part && has_newcomer);
         let is_still_held = then.until_ms == 0;
         if is_still_held || !was_meant {
             return None;

@@ -140,18 +140,7 @@ impl AddressResolver<'_> {
             Precondition::Label { negated, names } => {
                 names.iter().any(|name| name == view.context.label) != *negated
             }
-            Precondition::ListApproved(wanted) => {
-                let is_approved = match view.context.kind {
-                    // Approval is for one list. The managers of another can make any address a
-                    // member.
-                    Some(SenderKind::ListPost) => !view.address.has_changed_local_part(),
-                    // A stranger can choose the recipient of a bounce.
-                    Some(SenderKind::Notice) => false,
-                    // An external list program hands its posts back by SMTP.
-                    _ => self.routes.definitions.is_for_programs(view.context.personality),
-                };
-                is_approved == *wanted
-            }
+            Precondition::ListApproved(wanted) => self.is_list_approved(view) == *wanted,
             Precondition::Spam(wanted) => view.context.is_spam == *wanted,
             Precondition::Fraction(one_in) => {
                 view.context.id.is_some_and(|id| super::resolver::is_sampled(id, *one_in))
@@ -175,6 +164,18 @@ impl AddressResolver<'_> {
                 let last = view.address.parent();
                 parent.zip(last).is_some_and(|(parent, last)| AddrSpec::new(&parent).is_same(last))
             }
+        }
+    }
+
+    /// Whether the message may go to the members of a list.
+    fn is_list_approved(&self, view: &View<'_>) -> bool {
+        match view.context.kind {
+            // Approval is for one list. The managers of another can make any address a member.
+            Some(SenderKind::ListPost) => !view.address.has_changed_local_part(),
+            // A stranger can choose the recipient of a bounce.
+            Some(SenderKind::Notice) => false,
+            // An external list program hands its posts back by SMTP.
+            _ => self.routes.definitions.is_for_programs(view.context.personality),
         }
     }
 
@@ -230,7 +231,7 @@ impl AddressResolver<'_> {
             },
             // This router is only for verification, so it needs no destination.
             Action::Accept { transport: None } => {
-                self.outcome_for_hosts(router, None, view, taken, HostOutcome::Hosts(Vec::new()))
+                self.outcome_without_hosts(router, None, view, taken)
             }
             Action::Accept { transport: Some(transport) } => {
                 let none = List::default();
@@ -355,7 +356,16 @@ impl AddressResolver<'_> {
                 ));
             }
         }
+        self.outcome_for_children(router, view, children)
+    }
 
+    /// Passes on the new addresses of a redirection, to be either routed or recorded.
+    fn outcome_for_children(
+        &self,
+        router: &Router,
+        view: &View<'_>,
+        children: Vec<Address>,
+    ) -> RouterOutcome {
         if children.is_empty() {
             return declines("the entry is empty");
         }
@@ -364,7 +374,9 @@ impl AddressResolver<'_> {
         }
 
         // A recorded expansion does not say where a source route came from, so check that now.
-        if let Some(misfit) = children.iter().find_map(|child| self.strangers_route(child, view)) {
+        if let Some(misfit) =
+            children.iter().find_map(|child| self.untrusted_route_error(child, view))
+        {
             return misfits(&misfit);
         }
         let texts = children.iter().map(Address::text).collect();
@@ -471,10 +483,20 @@ impl AddressResolver<'_> {
         }
     }
 
+    /// Takes an address whose destination needs no search for hosts.
+    pub(super) fn outcome_without_hosts(
+        &self,
+        router: &Router,
+        transport: Option<usize>,
+        view: &View<'_>,
+        taken: &[usize],
+    ) -> RouterOutcome {
+        self.outcome_for_hosts(router, transport, view, taken, HostOutcome::Hosts(Vec::new()))
+    }
+
     /// Takes an address in order to drop its mail.
     pub(super) fn discarded(&self, router: &Router, view: &View<'_>) -> RouterOutcome {
-        let mut outcome =
-            self.outcome_for_hosts(router, None, view, &[], HostOutcome::Hosts(Vec::new()));
+        let mut outcome = self.outcome_without_hosts(router, None, view, &[]);
         if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) = &mut outcome {
             to.protocol = Protocol::Discard;
             to.transport = "discard".to_owned();
@@ -484,7 +506,7 @@ impl AddressResolver<'_> {
 
     /// Returns an error if a stranger has put a source route into an address through the sender.
     /// The next host trusts us and may follow the route, so together we would be an open relay.
-    fn strangers_route(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
+    fn untrusted_route_error(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
         // A verification does not know yet who sends the message, and must not refuse our own clients.
         let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);
         if !address.has_unchecked_route || !is_stranger {
@@ -498,7 +520,7 @@ impl AddressResolver<'_> {
     fn check_final(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
         // Other protocols end at a mailbox or a program, which follow no route.
         if transport.protocol == Protocol::Smtp
-            && let Some(misfit) = self.strangers_route(view.address, view)
+            && let Some(misfit) = self.untrusted_route_error(view.address, view)
         {
             return Err(misfit);
         }
@@ -524,7 +546,7 @@ impl AddressResolver<'_> {
 
         let mut program = None;
         if let Some(command) = transport.and_then(|transport| transport.command.as_ref()) {
-            let Some(words) = words(command, view) else { return Ok(None) };
+            let Some(words) = command_words(command, view) else { return Ok(None) };
             program = Some(program_of(command, words?, view));
         }
 
@@ -559,7 +581,7 @@ impl AddressResolver<'_> {
 }
 
 /// Returns the program and its arguments, or `None` if a table entry is missing.
-fn words(command: &Command, view: &View<'_>) -> Option<Result<Vec<String>, Misfit>> {
+fn command_words(command: &Command, view: &View<'_>) -> Option<Result<Vec<String>, Misfit>> {
     let mut words = vec![command.program.value(view)?.map(|program| program.path)];
     for argument in &command.arguments {
         words.push(argument.value(view)?.map(|Argument(word)| word));

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// An entry that is used to find out how routers use its table.
-struct Entry<'a> {
+struct SampleEntry<'a> {
     table: &'a str,
     /// The domain of `domains/DOMAIN/aliases`.
     domain: &'a str,
@@ -94,14 +94,14 @@ impl Routes<'_> {
         faults.found
     }
 
-    /// Finds errors in the tables whose paths `looked_at` selects.
-    pub(crate) fn faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
+    /// Finds errors in the tables whose paths `is_selected` selects.
+    pub(crate) fn faults(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<TableError> {
         let mut paths: Vec<String> = self.definitions.tables.names().map(path_of).collect();
-        paths.retain(|path| looked_at(path));
+        paths.retain(|path| is_selected(path));
         paths.sort_unstable();
         let mut found = Vec::new();
         for path in paths {
-            found.extend(self.name_fault(&path, looked_at));
+            found.extend(self.name_fault(&path, is_selected));
             found.extend(self.faults_of(&path));
             if found.len() >= CONFIGURATION_ERRORS_MAX {
                 found.truncate(CONFIGURATION_ERRORS_MAX);
@@ -113,11 +113,11 @@ impl Routes<'_> {
 
     /// Checks the name of the list whose members are at a path. This is not part of
     /// [`Self::faults_of`], because a stored clash must not keep anybody from joining.
-    fn name_fault(&self, path: &str, looked_at: &dyn Fn(&str) -> bool) -> Option<TableError> {
+    fn name_fault(&self, path: &str, is_selected: &dyn Fn(&str) -> bool) -> Option<TableError> {
         let name = path.strip_prefix("lists/")?.strip_suffix("/members")?;
         // An edit that bypasses the journal replaces whole tables. Unlike `lists set`, it also
         // writes the history, and unlike a push, it leaves the policy alone.
-        if looked_at(&format!("lists/{name}/history")) && !looked_at(POLICY) {
+        if is_selected(&format!("lists/{name}/history")) && !is_selected(POLICY) {
             return None;
         }
         let tables = &self.definitions.tables;
@@ -206,16 +206,27 @@ impl Routes<'_> {
             self.route_table_faults(router, table, faults);
         }
 
-        // A part has no syntax of its own, so check what the whole template makes of each entry.
         for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::Part) {
-            for (key, _, line) in self.definitions.tables.entries(table) {
-                if faults.found.iter().any(|fault| fault.line == line) {
-                    continue;
-                }
-                let facts = MadeUpFacts::new(&self.definitions.tables, key, domain);
-                for what in self.result_faults(router, &facts) {
-                    faults.add(line, what);
-                }
+            self.template_part_faults(router, table, domain, faults);
+        }
+    }
+
+    /// Checks a table whose values `router` inserts into a template. Such a part has no syntax of
+    /// its own, so this checks what the whole template makes of each entry.
+    fn template_part_faults(
+        &self,
+        router: &Router,
+        table: &str,
+        domain: &str,
+        faults: &mut Faults,
+    ) {
+        for (key, _, line) in self.definitions.tables.entries(table) {
+            if faults.found.iter().any(|fault| fault.line == line) {
+                continue;
+            }
+            let facts = MadeUpFacts::new(&self.definitions.tables, key, domain);
+            for what in self.result_faults(router, &facts) {
+                faults.add(line, what);
             }
         }
     }
@@ -281,14 +292,14 @@ impl Routes<'_> {
         else {
             return Vec::new();
         };
-        let entry = Entry { table, domain, key };
+        let entry = SampleEntry { table, domain, key };
         let routers = self.routing.routers.iter();
         routers.filter_map(|router| Some((router, self.use_by_router(router, &entry)?))).collect()
     }
 
     /// Finds out how a router uses the table of an entry. Returns `None` if it does not use the
     /// table.
-    fn use_by_router(&self, router: &Router, entry: &Entry<'_>) -> Option<TableUse> {
+    fn use_by_router(&self, router: &Router, entry: &SampleEntry<'_>) -> Option<TableUse> {
         let facts = MadeUpFacts::new(&self.definitions.tables, entry.key, entry.domain);
         // The templates are filled in only so that `facts` records their lookups.
         let (pieces, as_whole) = match &router.action {

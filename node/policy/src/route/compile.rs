@@ -118,9 +118,44 @@ pub(crate) fn compile(
     compiler: &mut Compiler<'_>,
 ) -> Routing {
     let mut routing = Routing::default();
+    let names = add_transports(transports, routers, &mut routing, compiler);
+
+    let sets = TableSets::of(children(routers), compiler);
+    let mut references = Vec::new();
+    for statement in children(routers) {
+        let compiled = match statement.name().value() {
+            LISTS => lists::routers(statement, names.get(lists::TRANSPORT).copied(), compiler),
+            table_sets::WORD => None,
+            _ => {
+                let compiled =
+                    compile_router(statement, &names, &routing.transports, &sets, compiler);
+                let Some((router, named)) = compiled else { continue };
+                references.push((routing.routers.len(), named));
+                Some(vec![router])
+            }
+        };
+        for router in compiled.into_iter().flatten() {
+            check_next_router(&router, &routing, statement.name().span(), compiler);
+            routing.routers.push(router);
+        }
+    }
+
+    for (index, named) in references {
+        named.resolve(index, &mut routing.routers, compiler);
+    }
+    routing
+}
+
+/// Compiles the transports into `routing`, and returns their indexes by name.
+fn add_transports(
+    transports: Option<&KdlNode>,
+    routers: Option<&KdlNode>,
+    routing: &mut Routing,
+    compiler: &mut Compiler<'_>,
+) -> HashMap<String, usize> {
     let mut names = HashMap::new();
     for node in children(transports) {
-        if let Some(transport) = transport(node, compiler) {
+        if let Some(transport) = compile_transport(node, compiler) {
             if names.insert(transport.name.clone(), routing.transports.len()).is_some() {
                 let what = format!("transport {:?} is defined twice", transport.name);
                 compiler.errors.at(node.name().span(), what);
@@ -141,30 +176,7 @@ pub(crate) fn compile(
         }
         routing.transports.push(Transport::new(lists::TRANSPORT, Protocol::List, 0));
     }
-
-    let sets = TableSets::of(children(routers), compiler);
-    let mut references = Vec::new();
-    for statement in children(routers) {
-        let compiled = match statement.name().value() {
-            LISTS => lists::routers(statement, names.get(lists::TRANSPORT).copied(), compiler),
-            table_sets::WORD => None,
-            _ => {
-                let compiled = router(statement, &names, &routing.transports, &sets, compiler);
-                let Some((router, named)) = compiled else { continue };
-                references.push((routing.routers.len(), named));
-                Some(vec![router])
-            }
-        };
-        for router in compiled.into_iter().flatten() {
-            check_next_router(&router, &routing, statement.name().span(), compiler);
-            routing.routers.push(router);
-        }
-    }
-
-    for (index, named) in references {
-        named.resolve(index, &mut routing.routers, compiler);
-    }
-    routing
+    names
 }
 
 /// Checks a router against the transports and the routers that precede it.
@@ -194,7 +206,7 @@ fn children(node: Option<&KdlNode>) -> &[KdlNode] {
 }
 
 /// Compiles one statement of the block `transports`. Returns `None` after reporting an error.
-fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
+fn compile_transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
     // LMTP over TCP has no registered port. Mail systems commonly use 24 ("private mail system").
     let (protocol, port) = match node.name().value() {
         "smtp" => (Protocol::Smtp, 25),
@@ -323,7 +335,7 @@ fn find_router(
 }
 
 /// Compiles one router. `transports` maps the name of each transport to its index in `all`.
-fn router(
+fn compile_router(
     node: &KdlNode,
     transports: &HashMap<String, usize>,
     all: &[Transport],
@@ -374,16 +386,7 @@ fn router(
         router.affix = Some(Affix { prefixes, suffixes, optional: options.affix_optional });
     }
 
-    // Report options that do not go together.
-    if options.one_time && router.unseen {
-        // The expansion would replace the address, but `unseen` must leave it unchanged.
-        compiler.errors.at(span, "one-time and unseen are mutually exclusive");
-    }
-    let protocol = options.transport.and_then(|index| all.get(index)).map(|it| it.protocol);
-    let has_server = matches!(protocol, Some(Protocol::Smtp | Protocol::Lmtp));
-    if router.is_content_filter() && (router.unseen || !has_server) {
-        compiler.errors.at(span, "content-filter needs an smtp or lmtp transport, and no unseen");
-    }
+    report_conflicting_options(&router, &options, all, span, compiler);
 
     router.keeps_domain = options.keeps_domain;
     let references = std::mem::take(&mut options.references);
@@ -391,15 +394,33 @@ fn router(
         return statement.complete(&mut router, options, compiler).map(|()| (router, references));
     }
     let verify_only = router.verify_only;
-    match action(kind, options, verify_only, all) {
+    match build_action(kind, options, verify_only, all) {
         Ok(action) => router.action = action,
         Err(missing) => compiler.errors.at(span, format!("{kind} needs {missing}")),
     }
     Some((router, references))
 }
 
+fn report_conflicting_options(
+    router: &Router,
+    options: &RouterOptions,
+    transports: &[Transport],
+    span: SourceSpan,
+    compiler: &mut Compiler<'_>,
+) {
+    if options.one_time && router.unseen {
+        // The expansion would replace the address, but `unseen` must leave it unchanged.
+        compiler.errors.at(span, "one-time and unseen are mutually exclusive");
+    }
+    let protocol = options.transport.and_then(|index| transports.get(index)).map(|it| it.protocol);
+    let has_server = matches!(protocol, Some(Protocol::Smtp | Protocol::Lmtp));
+    if router.is_content_filter() && (router.unseen || !has_server) {
+        compiler.errors.at(span, "content-filter needs an smtp or lmtp transport, and no unseen");
+    }
+}
+
 /// Creates the action of a router. An error names the missing option.
-fn action(
+fn build_action(
     kind: &str,
     options: RouterOptions,
     verify_only: bool,
@@ -460,39 +481,12 @@ fn common_option(
 ) {
     let source_text = setting.place(&compiler.errors).text;
     match setting.name {
-        "domains" => {
-            let list = compiler.list_of(ListKind::Domains, setting);
-            router.conditions.push((Precondition::Domains(list), source_text));
-        }
-        "local-parts" => {
-            let list = compiler.list_of(ListKind::LocalParts, setting);
-            router.conditions.push((Precondition::LocalParts(list), source_text));
-        }
-        "senders" => {
-            let list = compiler.list_of(ListKind::Addresses, setting);
-            router.conditions.push((Precondition::Senders(list), source_text));
-        }
-        "fraction" => {
-            let entry = setting.value("a number", &mut compiler.errors);
-            match entry.and_then(|entry| number(entry, FRACTION_MAX, &mut compiler.errors)) {
-                Some(0) => compiler.errors.at(setting.span, "expected a number of at least 1"),
-                Some(one_in) => {
-                    router.conditions.push((Precondition::Fraction(one_in), source_text))
-                }
-                None => {}
-            }
-        }
         "local-part-prefix" => {
             options
                 .prefixes
                 .extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
         }
         "local-part-suffix" => options.suffixes.extend(suffixes(setting, compiler)),
-        "content-filter" => {
-            if setting.flag(&mut compiler.errors) {
-                router.conditions.push((Precondition::AwaitsFilter, source_text));
-            }
-        }
         "affix-optional" => options.affix_optional = setting.flag(&mut compiler.errors),
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),
         "no-verify" => router.no_verify = setting.flag(&mut compiler.errors),
@@ -524,7 +518,7 @@ fn common_option(
         }
         _ => router
             .conditions
-            .extend(precondition(setting, compiler).map(|test| (test, source_text))),
+            .extend(compile_precondition(setting, compiler).map(|test| (test, source_text))),
     }
 }
 
@@ -543,16 +537,40 @@ fn choice<T: Copy, const N: usize>(
     found
 }
 
-/// Compiles the conditions in [`COMMON`] that [`common_option`] does not handle itself.
-fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Precondition> {
-    if setting.name == "spam" {
-        return Some(Precondition::Spam(setting.flag(&mut compiler.errors)));
-    }
-    if setting.name == "list-approved" {
-        return Some(Precondition::ListApproved(setting.flag(&mut compiler.errors)));
-    }
+/// Compiles a condition in [`COMMON`]. Returns `None` if it is invalid or switched off.
+fn compile_precondition(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Precondition> {
+    Some(match setting.name {
+        "domains" => Precondition::Domains(compiler.list_of(ListKind::Domains, setting)),
+        "local-parts" => Precondition::LocalParts(compiler.list_of(ListKind::LocalParts, setting)),
+        "senders" => Precondition::Senders(compiler.list_of(ListKind::Addresses, setting)),
+        "fraction" => Precondition::Fraction(positive_number(setting, FRACTION_MAX, compiler)?),
+        "content-filter" if setting.flag(&mut compiler.errors) => Precondition::AwaitsFilter,
+        "content-filter" => return None,
+        "spam" => Precondition::Spam(setting.flag(&mut compiler.errors)),
+        "list-approved" => Precondition::ListApproved(setting.flag(&mut compiler.errors)),
+        _ => compile_text_precondition(setting, compiler)?,
+    })
+}
 
-    // The other conditions take a text, which may be negated.
+/// Reads a number from 1 to `max`. Returns `None` after reporting an error.
+fn positive_number(setting: &Setting<'_>, max: u64, compiler: &mut Compiler<'_>) -> Option<u64> {
+    let entry = setting.value("a number", &mut compiler.errors)?;
+    let value = number(entry, max, &mut compiler.errors)?;
+    if value == 0 {
+        compiler.errors.at(setting.span, "expected a number of at least 1");
+        return None;
+    }
+    Some(value)
+}
+
+/// Compiles a condition whose value is a text, which may be negated.
+fn compile_text_precondition(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Precondition> {
     let source = setting.text("a text", &mut compiler.errors)?;
     let (negated, source) = negation(source);
     if setting.name == "personality" {

@@ -42,8 +42,8 @@ impl Host {
     /// Returns the name that led to this host for the mail of `domain`. Unlike the target of an MX
     /// record, it cannot be forged.
     pub(super) fn next_hop<'a>(&'a self, domain: &'a str) -> &'a str {
-        let own = if self.mx { domain } else { &self.name };
-        self.demands.gateway.as_deref().unwrap_or(own)
+        let without_gateway = if self.mx { domain } else { &self.name };
+        self.demands.gateway.as_deref().unwrap_or(without_gateway)
     }
 
     /// Sets the names of which the host's certificate must have one, for the mail of `domain`.

@@ -97,16 +97,8 @@ impl Search<'_> {
         let mut hosts: Vec<Host> = Vec::new();
         for result in results {
             match result {
-                WordHosts::Hosts { hosts: mut more, is_backup } => {
-                    // Hosts of a later word come after the existing ones. Among themselves, they
-                    // keep their groups of equal preference.
-                    let next_rank =
-                        hosts.last().map_or(0, |host| host.preference.saturating_add(1));
-                    more.retain(|new| {
-                        !hosts.iter().any(|old| old.name == new.name && old.port == new.port)
-                    });
-                    rank(&mut more, next_rank);
-                    hosts.extend(more);
+                WordHosts::Hosts { hosts: more, is_backup } => {
+                    append_fallbacks(&mut hosts, more);
                     // A fallback relay would send the mail back to the backup MX.
                     if is_backup {
                         break;
@@ -368,8 +360,19 @@ struct OwnRank {
     is_best: bool,
 }
 
+/// Appends the hosts that are not yet listed, with worse preferences than the existing ones. Among
+/// themselves, they keep their groups of equal preference.
+fn append_fallbacks(hosts: &mut Vec<Host>, mut more: Vec<Host>) {
+    let next_rank = hosts.last().map_or(0, |host| host.preference.saturating_add(1));
+    more.retain(|new| !hosts.iter().any(|old| old.name == new.name && old.port == new.port));
+    rank(&mut more, next_rank);
+    hosts.extend(more);
+}
+
 /// Limits the addresses of a host to `max`. Keeps their order, and some of each family, because a
 /// node may have a route to only one family.
+///
+/// With a limit of 8, ten addresses of each family become 4 + 4, and ten and one become 7 + 1.
 fn limit_addresses(addresses: &mut Vec<IpAddr>, max: usize) {
     let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
     let ipv6_count = addresses.len() - ipv4_count;
@@ -385,6 +388,7 @@ fn limit_addresses(addresses: &mut Vec<IpAddr>, max: usize) {
 }
 
 /// Replaces the preferences of MX records by consecutive numbers from `first`.
+/// For example, 10, 10 and 50 become 3, 3 and 4 if `first` is 3.
 pub(super) fn rank(hosts: &mut [Host], first: u16) {
     let mut before = None;
     let mut rank = first;

@@ -277,7 +277,9 @@ impl Routes<'_> {
     /// Whether the person whom the tables knew as `before` is still here. Losing the password does
     /// not count as leaving while a table lists their mailbox.
     pub(crate) fn still_has(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
-        before.has_login &= !(before.has_mailbox && mailbox.is_listed());
+        if before.has_mailbox && mailbox.is_listed() {
+            before.has_login = false;
+        }
         self.knows_as_before(mailbox, before)
     }
 
@@ -285,7 +287,9 @@ impl Routes<'_> {
     /// ignored if it may have moved to a login server.
     pub(crate) fn knows_as_before(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
         let now = self.standing(mailbox);
-        before.has_login &= now.has_login || !self.definitions.options.has_login_server();
+        if !now.has_login && self.definitions.options.has_login_server() {
+            before.has_login = false;
+        }
         now.is_still_present(before)
     }
 }

@@ -62,26 +62,25 @@ impl AddressResolver<'_> {
                 return declines("its tables name no transport");
             }
             Ok(route) => route,
-            Err(error) => return unusable(router, &error),
+            Err(error) => return outcome_for_bad_value(router, &error),
         };
         let rest = rest.span();
         let transport_index = match disposition {
-            Disposition::Error => return RouterOutcome::Fail(reason(rest, Status::UNKNOWN_USER)),
+            Disposition::Error => {
+                return RouterOutcome::Fail(reason_with_status(rest, Status::UNKNOWN_USER));
+            }
             Disposition::Retry => {
-                return RouterOutcome::Defer(reason(rest, Status::UNDEFINED.in_class(4)));
+                return RouterOutcome::Defer(reason_with_status(
+                    rest,
+                    Status::UNDEFINED.in_class(4),
+                ));
             }
             Disposition::Discard => return self.discarded(router, view),
             Disposition::Transport(transport_index) => transport_index,
         };
 
         if self.trusts(router) {
-            return self.outcome_for_hosts(
-                router,
-                None,
-                view,
-                taken,
-                HostOutcome::Hosts(Vec::new()),
-            );
+            return self.outcome_without_hosts(router, None, view, taken);
         }
 
         // Programs, lists and Unix sockets need no hosts.
@@ -89,23 +88,17 @@ impl AddressResolver<'_> {
         if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
             || transport.client.socket.is_some()
         {
-            return self.outcome_for_hosts(
-                router,
-                Some(transport_index),
-                view,
-                taken,
-                HostOutcome::Hosts(Vec::new()),
-            );
+            return self.outcome_without_hosts(router, Some(transport_index), view, taken);
         }
 
         let domain = &view.address.domain;
         let hops = match syntax::hops(rest) {
             Ok(hops) => hops,
-            Err(error) => return unusable(router, &error),
+            Err(error) => return outcome_for_bad_value(router, &error),
         };
         let policies = match tls_policies(options, view, &hops, transport.tls) {
             Ok(policies) => policies,
-            Err(error) => return unusable(router, &error),
+            Err(error) => return outcome_for_bad_value(router, &error),
         };
 
         // A mistake in the relay host would affect all mail, so it never causes a bounce.
@@ -162,11 +155,11 @@ impl Route {
         recipient: Span<'_>,
     ) -> Result<Self, BadValue> {
         let relayhost = options.relayhost.as_deref().unwrap_or_default();
-        let rest = by_sender(options.sender_relayhosts.as_ref(), facts, sender);
+        let rest = value_for_sender(options.sender_relayhosts.as_ref(), facts, sender);
         let rest = rest.unwrap_or_else(|| Span::from(relayhost).into());
         let disposition = Disposition::Transport(options.usual.transport);
         let mut route = Self { disposition, rest, is_listed: false };
-        if let Some(value) = by_sender(options.sender_transports.as_ref(), facts, sender) {
+        if let Some(value) = value_for_sender(options.sender_transports.as_ref(), facts, sender) {
             let (disposition, rest) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed = disposition.is_some();
@@ -211,14 +204,18 @@ fn value_for(tables: Option<&Search>, facts: &dyn Facts, key: Span<'_>) -> Optio
 }
 
 /// Looks up a sender. An empty value and Postfix's `DUNNO` count as no entry.
-fn by_sender(tables: Option<&Search>, facts: &dyn Facts, sender: Span<'_>) -> Option<Filled> {
+fn value_for_sender(
+    tables: Option<&Search>,
+    facts: &dyn Facts,
+    sender: Span<'_>,
+) -> Option<Filled> {
     let value = value_for(tables, facts, sender)?;
     let is_dunno = value.span().written().is_some_and(|text| text.eq_ignore_ascii_case("dunno"));
     if value.shown().is_empty() || is_dunno { None } else { Some(value) }
 }
 
 /// Fails an address whose value does not fit, and defers one for which a table is wrong.
-fn unusable(router: &Router, error: &BadValue) -> RouterOutcome {
+fn outcome_for_bad_value(router: &Router, error: &BadValue) -> RouterOutcome {
     match error {
         BadValue::Misfit(misfit) => misfits(misfit),
         _ => RouterOutcome::Defer(format!(
@@ -230,7 +227,7 @@ fn unusable(router: &Router, error: &BadValue) -> RouterOutcome {
 }
 
 /// Returns the text after `error:` or `retry:`, with a code in the class of `usual`.
-fn reason(text: Span<'_>, usual: Status) -> String {
+fn reason_with_status(text: Span<'_>, usual: Status) -> String {
     let Wording(text) = Wording::of(text);
     let (status, text) = Status::split(if text.is_empty() { UNDELIVERABLE } else { &text });
     let class = if usual.is_permanent() { 5 } else { 4 };
@@ -300,7 +297,7 @@ fn apply_tls(to: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str)
 }
 
 /// Fails with a reason, which gets the code `default` unless it begins with one.
-fn failed(why: &str, default: Status) -> HostOutcome {
+fn fail_with_status(why: &str, default: Status) -> HostOutcome {
     let (status, text) = Status::split(why);
     HostOutcome::Fail(format!("{} {text}", status.unwrap_or(default)))
 }
@@ -314,8 +311,8 @@ impl HostSearch<'_> {
             _ => self.single_host(domain, self.transport.port).await,
         };
         match found {
-            HostOutcome::NotFound(why) => failed(&why, Status::BAD_DOMAIN),
-            HostOutcome::NoMailHost(why) => failed(&why, Status::UNROUTEABLE),
+            HostOutcome::NotFound(why) => fail_with_status(&why, Status::BAD_DOMAIN),
+            HostOutcome::NoMailHost(why) => fail_with_status(&why, Status::UNROUTEABLE),
             found => found,
         }
     }
@@ -328,10 +325,9 @@ impl HostSearch<'_> {
         for found in found {
             match found {
                 HostOutcome::Hosts(mut more) => {
-                    rank(
-                        &mut more,
-                        hosts.last().map_or(0, |host| host.preference.saturating_add(1)),
-                    );
+                    let next_rank =
+                        hosts.last().map_or(0, |host| host.preference.saturating_add(1));
+                    rank(&mut more, next_rank);
                     hosts.extend(more);
                 }
                 HostOutcome::Own(_) if hosts.is_empty() && temporary_failure.is_none() => {

@@ -175,9 +175,23 @@ impl Routes<'_> {
     pub(crate) fn id_at(&self, address: &str, at_ms: u64) -> Option<String> {
         let mailbox = self.mailbox(address);
         let main = mailbox.as_ref().map(|it| it.address.as_str());
-        let delimiters = self.definitions.options.delimiters();
+        if let Some(id) = self.id_on_path_at(address, main, at_ms) {
+            return Some(id);
+        }
 
-        // An address on the way to the present mailbox may have been somebody else's at that time.
+        // Otherwise the mailbox decides. If it was vacant then, its previous holder counts.
+        let history = self.history(main?);
+        let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
+        match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
+            Some(id) => Some(id.to_owned()),
+            None if history.periods.is_empty() => self.holder(&mailbox?),
+            None => None,
+        }
+    }
+
+    /// Returns whoever held, at a time, an address on the way to the present mailbox `main`.
+    fn id_on_path_at(&self, address: &str, main: Option<&str>, at_ms: u64) -> Option<String> {
+        let delimiters = self.definitions.options.delimiters();
         let hops = self.trail(address).hops;
         let forms = hops.iter().flat_map(|hop| {
             let base = split_suffix(&hop.address.folded, delimiters).filter(|_| !hop.is_named);
@@ -189,15 +203,7 @@ impl Routes<'_> {
                 return Some(id.to_owned());
             }
         }
-
-        // Otherwise the mailbox decides. If it was vacant then, its previous holder counts.
-        let history = self.history(main?);
-        let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
-        match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
-            Some(id) => Some(id.to_owned()),
-            None if history.periods.is_empty() => self.holder(&mailbox?),
-            None => None,
-        }
+        None
     }
 
     /// Whether the target of a forwarding has left, even if somebody else gets their mail now.

@@ -88,20 +88,8 @@ impl ProbedRouter<'_> {
         let mut suffixes = vec![Example::default()];
         for filler in [LABEL, DOMAIN].map(Example::chosen) {
             let Some(affix) = &self.router.affix else { break };
-            prefixes.extend(affix.prefixes.iter().map(|prefix| match prefix {
-                Prefix::Exact(text) => Example::fixed(text),
-                Prefix::UpTo(end) => filler.followed_by(&Example::fixed(end)),
-            }));
-            suffixes.extend(affix.suffixes.iter().map(|suffix| {
-                match suffix {
-                    Suffix::Exact(text) => Example::fixed(text),
-                    Suffix::From(start) => Example::fixed(start).followed_by(&filler),
-                    Suffix::Delimited(delimiters) => {
-                        Example::fixed(&delimiters[..delimiters.ceil_char_boundary(1)])
-                            .followed_by(&filler)
-                    }
-                }
-            }));
+            prefixes.extend(affix.prefixes.iter().map(|prefix| prefix_example(prefix, &filler)));
+            suffixes.extend(affix.suffixes.iter().map(|suffix| suffix_example(suffix, &filler)));
         }
 
         let mut pairs = Vec::new();
@@ -164,6 +152,26 @@ impl ProbedRouter<'_> {
                 Choice::of(Chosen::Program, &command.program.value(facts)?.ok()?.open_name?)
             }
             None => Choice::first_of(Chosen::Host, &hosts),
+        }
+    }
+}
+
+/// Returns a text that a prefix matches, with `filler` in place of its wildcard.
+fn prefix_example(prefix: &Prefix, filler: &Example) -> Example {
+    match prefix {
+        Prefix::Exact(text) => Example::fixed(text),
+        Prefix::UpTo(end) => filler.followed_by(&Example::fixed(end)),
+    }
+}
+
+/// Returns a text that a suffix matches, with `filler` in place of its wildcard.
+fn suffix_example(suffix: &Suffix, filler: &Example) -> Example {
+    match suffix {
+        Suffix::Exact(text) => Example::fixed(text),
+        Suffix::From(start) => Example::fixed(start).followed_by(filler),
+        Suffix::Delimited(delimiters) => {
+            let first_delimiter = &delimiters[..delimiters.ceil_char_boundary(1)];
+            Example::fixed(first_delimiter).followed_by(filler)
         }
     }
 }

@@ -114,7 +114,7 @@ fn parts(data: Span<'_>) -> Vec<Part<'_>> {
             break;
         }
         if !item.trim().is_empty() {
-            found.push(address(item.trim()));
+            found.push(classify_address(item.trim()));
         }
         start += item.len() + ",".len();
     }
@@ -122,7 +122,7 @@ fn parts(data: Span<'_>) -> Vec<Part<'_>> {
 }
 
 /// Classifies an item as an address, which may be written as `Name <address>`, or as forbidden.
-fn address(item: Span<'_>) -> Part<'_> {
+fn classify_address(item: Span<'_>) -> Part<'_> {
     let inner = bracketed(item).unwrap_or(item);
     let start = inner.written_start();
     let has_space = inner.written_chars().any(|(_, c)| c == ' ') && !start.starts_with('"');
@@ -145,13 +145,13 @@ impl Item<'_> {
                 "`:fail:` is only for routers with allow-fail=#true; remove the entry: mail for it is refused then"
                     .to_owned(),
             ),
-            Self::Forbidden(text) => Some(format!("{text:?} {}", forbidden(text))),
+            Self::Forbidden(text) => Some(format!("{text:?} {}", explain_forbidden(text))),
         }
     }
 }
 
 /// Explains an item that is not an address.
-fn forbidden(text: &str) -> &'static str {
+fn explain_forbidden(text: &str) -> &'static str {
     match text.trim_start_matches('"').as_bytes() {
         [b'|', ..] => {
             "would run a program; write an address, or use a pipe transport (docs/reference/routing.md)"
@@ -200,7 +200,7 @@ fn address_fault(text: &str) -> Option<String> {
 
     if let Some(quoted) = local.strip_prefix('"') {
         if !text.contains('@') && quoted.starts_with(['|', '/', ':']) {
-            return Some(format!("{text:?} {}", forbidden(local)));
+            return Some(format!("{text:?} {}", explain_forbidden(local)));
         }
         let fault = mailbox_fault(&format!("{local}@x"))?;
         return Some(format!("{text:?} cannot be delivered to ({fault})"));

@@ -118,7 +118,7 @@ impl StepResult {
 
 /// What the routers that declined an address have found out about it.
 #[derive(Default)]
-struct Declines {
+struct DeclineReasons {
     /// The last reason that was meant for the sender, with its status code.
     for_sender: Option<(String, Status)>,
     /// The status code from the last `dnslookup` router.
@@ -297,17 +297,7 @@ impl<'a> AddressResolver<'a> {
 
             level = Vec::new();
             for (address, results, tried) in routed {
-                let mut step = None;
-                if let Some(steps) = steps.as_mut()
-                    && let Some(routers) = tried
-                {
-                    step = Some(steps.len());
-                    steps.push(TraceStep {
-                        address: address.text(),
-                        parent: address.step,
-                        routers,
-                    });
-                }
+                let step = add_trace_step(steps.as_deref_mut(), &address, tried);
                 for StepResult { copy, errors_to, output, status } in results {
                     let blind =
                         address.blind.or_else(|| copy.filter(|at| routing.routers[*at].is_blind));
@@ -429,7 +419,7 @@ impl<'a> AddressResolver<'a> {
         let mut results = Vec::with_capacity(1);
         // The routers that have taken a copy, followed by the one that is being asked.
         let mut taken = Vec::new();
-        let mut declines = Declines::default();
+        let mut declines = DeclineReasons::default();
         let mut last_router = None;
         let mut next = 0;
         while let Some(router) = routers.get(next) {
@@ -482,7 +472,7 @@ impl<'a> AddressResolver<'a> {
                 self.defer_if_table_awaited(address, &mut results);
                 return results;
             }
-            declines = Declines::default();
+            declines = DeclineReasons::default();
         }
 
         results.push(self.fail_unrouteable(address, last_router, declines));
@@ -495,7 +485,7 @@ impl<'a> AddressResolver<'a> {
         &self,
         address: &Address,
         last_router: Option<&Router>,
-        declines: Declines,
+        declines: DeclineReasons,
     ) -> StepResult {
         if let Some((why, status)) = declines.for_sender {
             return StepResult::unrouted(address, RouteResult::Fail(why), status);
@@ -606,6 +596,18 @@ impl<K, V> Default for LookupCache<K, V> {
     fn default() -> Self {
         Self(Mutex::new(HashMap::new()))
     }
+}
+
+/// Adds the routers that were tried for an address to the trace, if one is kept. Returns the index
+/// of the new step.
+fn add_trace_step(
+    steps: Option<&mut Vec<TraceStep>>,
+    address: &Address,
+    tried: Option<Vec<TriedRouter>>,
+) -> Option<usize> {
+    let steps = steps?;
+    steps.push(TraceStep { address: address.text(), parent: address.step, routers: tried? });
+    Some(steps.len() - 1)
 }
 
 /// Whether a message belongs to a sample of one in `one_in`. The answer for a message never changes.

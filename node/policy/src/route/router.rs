@@ -47,9 +47,7 @@ impl<'a> Routes<'a> {
             Some((transport.name.as_str(), command.user.as_deref()?, command.via.as_deref()))
         })
     }
-}
 
-impl Routes<'_> {
     /// Rewrites the address of a recipient before routing. Returns `None` if it does not change.
     pub(crate) fn rewrite(&self, address: &str) -> Result<Option<Rewriting>, Misfit> {
         self.rewrites.apply_to_recipient(&RuleSet::default(), self.definitions, address)

@@ -142,34 +142,38 @@ impl<'a> Action<'a> {
 
         let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
         let code = word.parse().ok().filter(|code| word.len() == 3 && (400..600).contains(code));
-        Ok(match (keyword.as_str(), code) {
-            ("", _) => return Err(BadAction::Empty),
-            ("OK" | "RELAY", _) => Self::Permit,
-            ("DUNNO", _) => Self::Dunno,
-            ("REJECT", _) => Self::Reject(RefusalText::parse(rest)),
-            ("DEFER", _) => Self::Defer(RefusalText::parse(rest)),
-            ("DEFER_IF_PERMIT", _) => Self::DeferIfPermit(RefusalText::parse(rest)),
-            ("DEFER_IF_REJECT", _) => Self::DeferIfReject(RefusalText::parse(rest)),
-            ("PREPEND", _) => Self::Prepend(Field::parse(rest.shown().trim())?),
-            ("FILTER", _) => return Err(BadAction::Filter),
-            ("HANGUP", _) => return Err(BadAction::Hangup),
+        Ok(match keyword.as_str() {
+            "" => return Err(BadAction::Empty),
+            "OK" | "RELAY" => Self::Permit,
+            "DUNNO" => Self::Dunno,
+            "REJECT" => Self::Reject(RefusalText::parse(rest)),
+            "DEFER" => Self::Defer(RefusalText::parse(rest)),
+            "DEFER_IF_PERMIT" => Self::DeferIfPermit(RefusalText::parse(rest)),
+            "DEFER_IF_REJECT" => Self::DeferIfReject(RefusalText::parse(rest)),
+            "PREPEND" => Self::Prepend(Field::parse(rest.shown().trim())?),
+            "FILTER" => return Err(BadAction::Filter),
+            "HANGUP" => return Err(BadAction::Hangup),
             // A bare number accepts, because POP-before-SMTP programs store the time of the login.
             _ if is_number && rest.is_empty() => Self::Permit,
-            (_, Some(code)) => Self::Reply(code, RefusalText::parse(rest)),
-            _ => {
-                // This is a list of restrictions. A capture must not expand to several items.
-                if let Some(value) = text.values().find(|it| it.text.contains(LIST_SEPARATORS)) {
-                    return Err(BadAction::Misfit(Misfit::new(value.text, "the name of an acl")));
-                }
-                let text = text.shown();
-                for (name, argument) in list_items(text) {
-                    if asks_dns_list(name) && dns_list(argument).is_none() {
-                        return Err(BadAction::DnsList(argument.to_owned()));
-                    }
-                }
-                Self::Restrictions(text)
-            }
+            _ => match code {
+                Some(code) => Self::Reply(code, RefusalText::parse(rest)),
+                None => Self::parse_restrictions(text)?,
+            },
         })
+    }
+
+    fn parse_restrictions(text: Span<'a>) -> Result<Self, BadAction> {
+        // A capture must not expand to several items.
+        if let Some(value) = text.values().find(|it| it.text.contains(LIST_SEPARATORS)) {
+            return Err(BadAction::Misfit(Misfit::new(value.text, "the name of an acl")));
+        }
+        let text = text.shown();
+        for (name, argument) in list_items(text) {
+            if asks_dns_list(name) && dns_list(argument).is_none() {
+                return Err(BadAction::DnsList(argument.to_owned()));
+            }
+        }
+        Ok(Self::Restrictions(text))
     }
 
     /// Whether the action may accept mail that is then delivered.

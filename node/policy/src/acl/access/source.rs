@@ -204,40 +204,49 @@ fn is_client_name(key: &str) -> bool {
 }
 
 fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
-    // Access tables share the code after this match. All other sources return from within it.
-    let (key, order): (Key, fn(Parents) -> Order) = match setting.name {
-        "client-access" => (Key::Client, Order::Host),
-        "reverse-client-access" => (Key::ReverseClient, Order::Host),
-        "helo-access" => (Key::Helo, Order::Domain),
-        "sender-access" => (Key::Address(EnvelopeRole::Sender), Order::Access),
-        "sender-mx-access" => (Key::Mx(EnvelopeRole::Sender), Order::Host),
-        "recipient-mx-access" => (Key::Mx(EnvelopeRole::Recipient), Order::Host),
-        "recipient-access" => (Key::Address(EnvelopeRole::Recipient), Order::Access),
-        "login-access" => (Key::Login, |_| Order::Exact),
+    use EnvelopeRole::{Recipient, Sender};
+    match setting.name {
+        "client-access" => compile_table(Key::Client, setting, compiler),
+        "reverse-client-access" => compile_table(Key::ReverseClient, setting, compiler),
+        "helo-access" => compile_table(Key::Helo, setting, compiler),
+        "sender-access" => compile_table(Key::Address(Sender), setting, compiler),
+        "sender-mx-access" => compile_table(Key::Mx(Sender), setting, compiler),
+        "recipient-mx-access" => compile_table(Key::Mx(Recipient), setting, compiler),
+        "recipient-access" => compile_table(Key::Address(Recipient), setting, compiler),
+        "login-access" => compile_table(Key::Login, setting, compiler),
         "sender-logins" => {
             setting.only(&["mismatch"], &mut compiler.errors);
             let mismatch = compile_mismatch(setting, compiler)?;
             let search = compile_search(setting, Order::Address, compiler)?;
-            return Some(Source::SenderLogins(search, mismatch));
+            Some(Source::SenderLogins(search, mismatch))
         }
         "milter-header-checks" => {
             setting.only(&[], &mut compiler.errors);
             let names = setting.text("the names of tables", &mut compiler.errors)?;
-            return compiler.patterns(names, setting.span).map(Source::MilterFields);
+            compiler.patterns(names, setting.span).map(Source::MilterFields)
         }
-        "policy-service" => return compile_service(setting, compiler).map(Source::Service),
+        "policy-service" => compile_service(setting, compiler).map(Source::Service),
         // Only `action` is left.
         _ => {
             setting.only(&[], &mut compiler.errors);
             let entry = setting.value("an action", &mut compiler.errors)?;
-            return check_action(entry, compiler).map(|text| Source::Action(text.into()));
+            check_action(entry, compiler).map(|text| Source::Action(text.into()))
         }
-    };
+    }
+}
 
+/// Compiles a source that searches access tables for `key`.
+fn compile_table(key: Key, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
     setting.only(&["dotted"], &mut compiler.errors);
     let is_dotted = setting.option("dotted").is_some_and(|entry| flag(entry, &mut compiler.errors));
     let parents = if is_dotted { Parents::Dotted } else { Parents::Bare };
-    Some(Source::Table(key, compile_search(setting, order(parents), compiler)?))
+    let order = match key {
+        Key::Client | Key::ReverseClient | Key::Mx(_) => Order::Host(parents),
+        Key::Helo => Order::Domain(parents),
+        Key::Address(_) => Order::Access(parents),
+        Key::Login => Order::Exact,
+    };
+    Some(Source::Table(key, compile_search(setting, order, compiler)?))
 }
 
 fn compile_search(

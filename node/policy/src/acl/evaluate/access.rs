@@ -63,14 +63,14 @@ fn is_among(user: &str, owners: Span<'_>) -> bool {
 /// Returns the value of an entry, with the captures of its pattern filled in. `key` determines
 /// whether they are treated as parts of a mail address.
 fn value_of(hit: &Hit<'_>, key: Key) -> Filled {
-    let as_value = match key {
+    let looked_up_text = match key {
         _ if hit.found.captures.is_empty() => Filled::default(),
         // Even a recipient counts as `OTHER`: it is checked for routes in its local part, but an
         // address that a rule builds from its captures is not.
         Key::Address(_) | Key::Login => Filled::of_address(&hit.key, Origin::OTHER),
         Key::Client | Key::ReverseClient | Key::Helo | Key::Mx(_) => Filled::of_value(&hit.key),
     };
-    entry(hit, as_value.span())
+    entry(hit, looked_up_text.span())
 }
 
 impl Evaluation<'_> {
@@ -86,17 +86,19 @@ impl Evaluation<'_> {
         self.check_state.warns_only |= check.warns_only;
         let verdict = match &check.source {
             Source::Table(key, search) => self.look_up_access_table(rule, *key, search).await,
-            Source::SenderLogins(search, mismatch) => self.sender_login(rule, search, *mismatch),
+            Source::SenderLogins(search, mismatch) => {
+                self.check_sender_login(rule, search, *mismatch)
+            }
             Source::Content(tables) => self.content_checks(rule, tables).await,
             Source::MilterFields(search) => self.milter_header_checks(rule, search).await,
             Source::Service(service) => match self.ask_service(service).await {
                 Some(action) => {
-                    self.apply_action(rule, action.as_str().into(), self.latest_fact()).await
+                    self.apply_action(rule, action.as_str().into(), self.key_of_stage()).await
                 }
                 None => None,
             },
             Source::Action(action) => {
-                self.apply_action(rule, Span::from(&**action), self.latest_fact()).await
+                self.apply_action(rule, Span::from(&**action), self.key_of_stage()).await
             }
         };
         self.check_state.warns_only = outer_warns_only;
@@ -104,7 +106,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the fact that a reply names if no table has been searched for one.
-    fn latest_fact(&self) -> Key {
+    fn key_of_stage(&self) -> Key {
         match self.stage {
             Stage::Rcpt => Key::Address(EnvelopeRole::Recipient),
             Stage::Mail | Stage::Predata | Stage::Data => Key::Address(EnvelopeRole::Sender),
@@ -226,7 +228,7 @@ impl Evaluation<'_> {
     }
 
     /// Refuses a sender that does not belong to the user.
-    fn sender_login(
+    fn check_sender_login(
         &mut self,
         rule: &Rule,
         search: &Search,

@@ -36,7 +36,9 @@ use crate::{
 };
 
 /// The field by which mail stores recognize spam.
-const MARK: &str = "X-Spam";
+const SPAM_FIELD: &str = "X-Spam";
+
+const NOT_FROM_SENDER: &str = "The recipient does not accept mail from this sender";
 
 const REFUSED: Enhanced = Enhanced::new("5.7.1");
 const REFUSED_LATER: Enhanced = Enhanced::new("4.7.1");
@@ -71,7 +73,7 @@ fn has_spam_page(acls: Acls<'_>, personality: &Personality) -> bool {
 }
 
 fn is_spam_mark(edit: &Edit) -> bool {
-    matches!(edit, Edit::AddField { name, .. } if name.eq_ignore_ascii_case(MARK))
+    matches!(edit, Edit::AddField { name, .. } if name.eq_ignore_ascii_case(SPAM_FIELD))
 }
 
 /// Compares a score in hundredths of a point with a threshold in points.
@@ -92,7 +94,7 @@ impl Evaluation<'_> {
     /// Returns the verdict on a recipient or a message that the rules have accepted.
     pub(super) async fn personal_verdict(&mut self) -> Verdict {
         if let Some(password) = self.connection.application_password.clone()
-            && let Some(verdict) = self.check_password_rate(&password).await
+            && let Some(verdict) = self.check_password_limits(&password).await
         {
             return self.override_verdict(BY_PASSWORD, verdict);
         }
@@ -108,22 +110,12 @@ impl Evaluation<'_> {
 
     /// Enforces all limits of an application password: the `From` field at `data`, and the envelope
     /// sender and the rate at `rcpt`. Returns the refusal, if there is one.
-    async fn check_password_rate(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
-        let Transaction { sender, authors, .. } = self.transaction;
+    async fn check_password_limits(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
         if self.stage == Stage::Data {
-            // The forms after `Valid` are repeated, unreadable or excessive fields.
-            if authors.form() > FromForm::Valid {
-                let text = "The message needs exactly one From field with a valid address";
-                return Some(Verdict::Deny(text.to_owned()));
-            }
-            for author in authors.addresses() {
-                if !self.password_allows_author(password, author) {
-                    return Some(sender_refusal(author));
-                }
-            }
-            return None;
+            return self.check_password_authors(password);
         }
 
+        let sender = &self.transaction.sender;
         if !sender.is_empty() && !self.password_allows_sender(password, sender) {
             return Some(sender_refusal(sender));
         }
@@ -142,6 +134,22 @@ impl Evaluation<'_> {
         Some(Verdict::Defer(format!(
             "This application password may send to {max} recipients an hour"
         )))
+    }
+
+    /// Refuses a message unless the password may use every address in its `From` field.
+    fn check_password_authors(&self, password: &ApplicationPassword) -> Option<Verdict> {
+        let authors = &self.transaction.authors;
+        // The forms after `Valid` are repeated, unreadable or excessive fields.
+        if authors.form() > FromForm::Valid {
+            let text = "The message needs exactly one From field with a valid address";
+            return Some(Verdict::Deny(text.to_owned()));
+        }
+        for author in authors.addresses() {
+            if !self.password_allows_author(password, author) {
+                return Some(sender_refusal(author));
+            }
+        }
+        None
     }
 
     /// Whether a password may use an address in `From`, as it is now or as it was before rewriting.
@@ -208,7 +216,7 @@ impl Evaluation<'_> {
             let is_spam = !self.suspects_virus;
             self.add_edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
         } else if !self.decision.edits.iter().any(is_spam_mark) {
-            self.add_edit(Edit::AddField { name: MARK.to_owned(), value: "Yes".to_owned() });
+            self.add_edit(Edit::AddField { name: SPAM_FIELD.to_owned(), value: "Yes".to_owned() });
         }
         None
     }
@@ -294,5 +302,3 @@ impl Evaluation<'_> {
         reads_score
     }
 }
-
-const NOT_FROM_SENDER: &str = "The recipient does not accept mail from this sender";

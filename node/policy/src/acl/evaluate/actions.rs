@@ -183,12 +183,8 @@ impl Evaluation<'_> {
         match usable_address(address) {
             Ok(new) => {
                 let address = new.text("");
-                if new.adds_route && self.stage == Stage::Data {
-                    self.decision.unchecked_routes.push(address.clone());
-                } else if new.adds_route {
-                    self.connection
-                        .pending_actions
-                        .record(self.stage, |it| it.note_route(&address));
+                if new.adds_route {
+                    self.note_unchecked_route(&address);
                 }
                 edit(address)
             }
@@ -196,6 +192,15 @@ impl Evaluation<'_> {
                 let reason = format!("a rule cannot add its recipient: {unusable}");
                 Edit::Hold { reason, score: None, recheck: None, is_spam: false }
             }
+        }
+    }
+
+    /// Records that the client has put a route, as in `user%host`, into a new recipient.
+    fn note_unchecked_route(&mut self, address: &str) {
+        if self.stage == Stage::Data {
+            self.decision.unchecked_routes.push(address.to_owned());
+        } else {
+            self.connection.pending_actions.record(self.stage, |it| it.note_route(address));
         }
     }
 

@@ -166,17 +166,23 @@ impl Evaluation<'_> {
 
         // The called ACL has its own `DEFER_IF_REJECT` and its own dependence on the client's name,
         // so the caller's are saved and restored.
-        let outer = self.check_state.defer_if_reject.take();
+        let outer_deferral = self.check_state.defer_if_reject.take();
         let outer_needs_name = std::mem::take(&mut self.check_state.needs_name);
         let was_speculative = self.check_state.is_speculative;
         self.depth += 1;
         let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
         let verdict = self.end_rules(verdict);
-        self.check_state.defer_if_reject = outer;
+        self.check_state.defer_if_reject = outer_deferral;
         self.check_state.is_speculative = was_speculative;
         let needs_name = std::mem::replace(&mut self.check_state.needs_name, outer_needs_name);
 
+        self.verdict_as_condition(verdict, needs_name)
+    }
+
+    /// Converts the verdict of a called ACL into the result of the condition `acl`, and keeps the
+    /// text of a refusal as the reason. `needs_name` says that the ACL lacked the client's name.
+    fn verdict_as_condition(&mut self, verdict: Verdict, needs_name: bool) -> Truth {
         match verdict {
             Verdict::Defer(_) if needs_name => {
                 self.reason = None;

@@ -60,9 +60,11 @@ impl Evaluation<'_> {
             Condition::All(tests) => self.evaluate_group(tests, Truth::No).await,
             Condition::Acl(index) => self.evaluate_acl_call(*index).await,
             Condition::Verify(verify, callout) => {
-                let (truth, by_host) = self.verify(*verify, callout.as_ref()).await;
-                self.codes = self.codes_of(*verify, callout.is_some(), truth, by_host).await;
-                truth
+                let verified = self.verify(*verify, callout.as_ref()).await;
+                self.codes = self
+                    .codes_of(*verify, callout.is_some(), verified.truth, verified.by_host)
+                    .await;
+                verified.truth
             }
             Condition::DnsLists(lists, threshold) => {
                 let truth = self.dns_lists(lists, *threshold).await;
@@ -241,7 +243,7 @@ impl Evaluation<'_> {
                 Service::Submissions => "submissions".to_owned(),
             },
             Condition::Encrypted => connection.tls.clone().unwrap_or_else(|| "in clear".to_owned()),
-            Condition::Verify(Verify::Certificate, _) => self.certificate_shown(),
+            Condition::Verify(Verify::Certificate, _) => self.describe_certificate(),
             Condition::QueueOver(_) => {
                 let untried = connection.queue_length.unwrap_or(0);
                 format!("{untried} waited for their first attempt when it was first asked")
@@ -278,9 +280,9 @@ impl Evaluation<'_> {
                 Some(value) => format!("{name} is {value:?}"),
                 None => format!("{name} is not set"),
             },
-            Condition::ClientParameter(name) => self.parameter_shown(client, name),
+            Condition::ClientParameter(name) => self.describe_parameter(client, name),
             Condition::ServerParameter(name) => {
-                self.parameter_shown(connection.server.ip().to_canonical(), name)
+                self.describe_parameter(connection.server.ip().to_canonical(), name)
             }
             Condition::HeloIsAddress => format!("the name is {helo:?}"),
             Condition::HeloEquals(template) => {
@@ -345,7 +347,7 @@ impl Evaluation<'_> {
             false
         });
         if member == ListSubject::Certificate && places.is_empty() {
-            return self.certificate_shown();
+            return self.describe_certificate();
         }
         places.join("; ")
     }
@@ -358,7 +360,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn certificate_shown(&self) -> String {
+    fn describe_certificate(&self) -> String {
         let connection = &*self.connection;
         let client = connection.client.ip();
         let name = connection.client_name.as_deref();
@@ -375,7 +377,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn parameter_shown(&self, address: IpAddr, name: &str) -> String {
+    fn describe_parameter(&self, address: IpAddr, name: &str) -> String {
         match self.acls.definitions.personalities.parameter(address, name) {
             Some(value) => format!("{address} has {name}={value}"),
             None => format!("{address} has no {name}"),

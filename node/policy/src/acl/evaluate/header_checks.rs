@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Fields or lines that are checked before other sessions get their turn.
-const LOOKUPS_AT_ONCE: usize = 100;
+const LOOKUPS_BETWEEN_YIELDS: usize = 100;
 
 /// A text that is looked up.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ enum LookupItem<'a> {
 }
 
 /// The result of the action for one field.
-enum FieldOutcome {
+enum ItemOutcome {
     Keep,
     /// These bytes take the place of the field.
     Change(Vec<u8>),
@@ -66,13 +66,13 @@ impl Evaluation<'_> {
         'headers: for (is_trace, header) in [(true, trace), (false, header)] {
             for field in fields(header) {
                 let Some(search) = tables.tables_for(None, field.bytes) else { continue };
-                match self.look_up(rule, search, LookupItem::Field(field.bytes)).await {
-                    FieldOutcome::Keep => {}
-                    FieldOutcome::Change(new) if is_trace => self.add_edit(Edit::ReplaceTrace(new)),
-                    FieldOutcome::Change(new) => {
+                match self.check_item(rule, search, LookupItem::Field(field.bytes)).await {
+                    ItemOutcome::Keep => {}
+                    ItemOutcome::Change(new) if is_trace => self.add_edit(Edit::ReplaceTrace(new)),
+                    ItemOutcome::Change(new) => {
                         changes.insert(field.bytes.to_vec(), new);
                     }
-                    FieldOutcome::End(verdict) => {
+                    ItemOutcome::End(verdict) => {
                         ended = Some(verdict);
                         break 'headers;
                     }
@@ -96,7 +96,7 @@ impl Evaluation<'_> {
                 let (LookupItem::Field(bytes) | LookupItem::Line(bytes)) = item;
                 let Some(search) = tables.tables_for(Some(*section), bytes) else { continue };
                 // The body is stored already, so changes do not apply.
-                if let FieldOutcome::End(verdict) = self.look_up(rule, search, item).await {
+                if let ItemOutcome::End(verdict) = self.check_item(rule, search, item).await {
                     return verdict;
                 }
             }
@@ -119,12 +119,12 @@ impl Evaluation<'_> {
         let mut changes = HashMap::new();
         let mut verdict = None;
         for field in written {
-            match self.look_up(rule, search, LookupItem::Field(&field)).await {
-                FieldOutcome::Keep => {}
-                FieldOutcome::Change(new) => {
+            match self.check_item(rule, search, LookupItem::Field(&field)).await {
+                ItemOutcome::Keep => {}
+                ItemOutcome::Change(new) => {
                     changes.insert(field, new);
                 }
-                FieldOutcome::End(end) => {
+                ItemOutcome::End(end) => {
                     verdict = end;
                     break;
                 }
@@ -142,14 +142,14 @@ impl Evaluation<'_> {
     }
 
     /// Looks up one field or line, and carries out the action of the matching entry.
-    async fn look_up(
+    async fn check_item(
         &mut self,
         rule: &Rule,
         search: &Search,
         item: LookupItem<'_>,
-    ) -> FieldOutcome {
+    ) -> ItemOutcome {
         self.check_state.lookup_count += 1;
-        if self.check_state.lookup_count.is_multiple_of(LOOKUPS_AT_ONCE) {
+        if self.check_state.lookup_count.is_multiple_of(LOOKUPS_BETWEEN_YIELDS) {
             yield_now().await;
         }
         let key = match item {
@@ -157,7 +157,7 @@ impl Evaluation<'_> {
             LookupItem::Line(line) => String::from_utf8_lossy(line),
         };
         let tables = &self.acls.definitions.tables;
-        let Some(hit) = tables.search(search, &key) else { return FieldOutcome::Keep };
+        let Some(hit) = tables.search(search, &key) else { return ItemOutcome::Keep };
         let found = &hit.found;
         self.explain_effect(|| {
             format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value)
@@ -172,15 +172,15 @@ impl Evaluation<'_> {
         action: Span<'_>,
         item: LookupItem<'_>,
         key: &str,
-    ) -> FieldOutcome {
+    ) -> ItemOutcome {
         let (kind, bytes, action) = match item {
             LookupItem::Field(field) => ("header", field, HeaderAction::parse(action)),
             LookupItem::Line(line) => ("body", line, HeaderAction::parse_for_body(action)),
         };
         let cause = format!("{kind} {}", key_for_log(key));
         match action {
-            Ok(HeaderAction::Dunno) => FieldOutcome::Keep,
-            Ok(HeaderAction::Pass) => FieldOutcome::End(None),
+            Ok(HeaderAction::Dunno) => ItemOutcome::Keep,
+            Ok(HeaderAction::Pass) => ItemOutcome::End(None),
             Ok(HeaderAction::Reject(wording)) => {
                 let text = wording.or("Message content rejected").to_owned();
                 let codes = Codes { reply: None, enhanced: wording.status };
@@ -190,24 +190,24 @@ impl Evaluation<'_> {
                 };
                 self.log(&format!("REJECT for {cause}"));
                 match self.reject(rule, refusal) {
-                    Some(verdict) => FieldOutcome::End(Some(verdict)),
-                    None => FieldOutcome::Keep,
+                    Some(verdict) => ItemOutcome::End(Some(verdict)),
+                    None => ItemOutcome::Keep,
                 }
             }
             Ok(HeaderAction::Effect(effect)) => match self.apply_effect(effect, &cause) {
-                None if !matches!(effect, Effect::Redirect(_)) => FieldOutcome::Keep,
-                verdict => FieldOutcome::End(verdict),
+                None if !matches!(effect, Effect::Redirect(_)) => ItemOutcome::Keep,
+                verdict => ItemOutcome::End(verdict),
             },
             Ok(change) => {
                 if let HeaderAction::Strip(note) = change {
                     self.apply_effect(Effect::Log(note), &format!("STRIP for {cause}"));
                 }
-                change.replacement(bytes).map_or(FieldOutcome::Keep, FieldOutcome::Change)
+                change.replacement(bytes).map_or(ItemOutcome::Keep, ItemOutcome::Change)
             }
             // The text of the message is part of the action, so a retry would fail in the same way.
             Err(bad) => {
                 self.log(&format!("invalid action for {cause}: {bad}"));
-                FieldOutcome::Keep
+                ItemOutcome::Keep
             }
         }
     }

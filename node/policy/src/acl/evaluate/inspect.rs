@@ -68,19 +68,19 @@ impl Evaluation<'_> {
         self.filter_results.clear();
         for filter in filters {
             let Some(filter_result) = self.filter_result(filter).await else { return Truth::Later };
-            let (truth, text) = match filter_result.verdict {
-                Verdict::Accept => (Truth::Yes, None),
-                Verdict::Discard => {
-                    self.add_edit(Edit::Discard);
-                    (Truth::Yes, None)
+            match filter_result.verdict {
+                Verdict::Accept => {}
+                Verdict::Discard => self.add_edit(Edit::Discard),
+                Verdict::Deny(text) | Verdict::Drop(text) => {
+                    self.reason = Some(text);
+                    self.codes = filter_result.codes;
+                    return Truth::No;
                 }
-                Verdict::Deny(text) | Verdict::Drop(text) => (Truth::No, Some(text)),
-                Verdict::Defer(text) => (Truth::Later, Some(text)),
-            };
-            if truth != Truth::Yes {
-                self.reason = text;
-                self.codes = filter_result.codes;
-                return truth;
+                Verdict::Defer(text) => {
+                    self.reason = Some(text);
+                    self.codes = filter_result.codes;
+                    return Truth::Later;
+                }
             }
             for edit in filter_result.edits {
                 self.add_edit(edit);
@@ -168,7 +168,7 @@ impl Evaluation<'_> {
 /// Returns what the rules for whole messages need. `None` if they neither look at the content nor
 /// change the message.
 pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds> {
-    let mut wanted = NeedsCollector::default();
+    let mut collector = NeedsCollector::default();
     let rules = reachable_rules(acls, acl, Stage::Data);
     for step in rules.iter().flat_map(|rule| &rule.steps) {
         match step {
@@ -178,30 +178,30 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             | Step::PrefixSubject(_)
             | Step::Label(_)
             | Step::Hold(_)
-            | Step::Redirect(_) => wanted.content = true,
+            | Step::Redirect(_) => collector.content = true,
             Step::Control(Control::AuthenticationResults) => {
-                wanted.content = true;
-                wanted.needs.sender_authentication = true;
+                collector.content = true;
+                collector.needs.sender_authentication = true;
             }
-            Step::Test(test) => wanted.add(test),
+            Step::Test(test) => collector.add(test),
             _ => {}
         }
     }
 
     for check in rules.iter().filter_map(|rule| rule.check.as_deref()) {
         // Any action may change the message.
-        wanted.content = true;
+        collector.content = true;
         if let Source::Content(tables) = &check.source {
-            wanted.needs.raw_header = true;
-            wanted.needs.parts |= tables.reads_parts();
-            wanted.needs.body |= tables.body.is_some();
+            collector.needs.raw_header = true;
+            collector.needs.parts |= tables.reads_parts();
+            collector.needs.body |= tables.body.is_some();
         }
     }
 
     // A sender on a user's allowlist counts only if the message is not forged.
-    wanted.needs.sender_authentication |= acls.definitions.offers_spam_page(acl)
-        && wanted.needs.filters.iter().any(|filter| gives_scores(filter));
-    if wanted.content { Some(wanted.needs) } else { None }
+    collector.needs.sender_authentication |= acls.definitions.offers_spam_page(acl)
+        && collector.needs.filters.iter().any(|filter| gives_scores(filter));
+    if collector.content { Some(collector.needs) } else { None }
 }
 
 fn gives_scores(filter: &Filter) -> bool {

@@ -68,35 +68,42 @@ impl Evaluation<'_> {
             Restriction::Plaintext => {
                 self.postfix_refusal(about, 450, "4.7.1", "Session encryption is required")
             }
-            Restriction::MultiRecipientBounce => {
-                let mut count = self.transaction.recipients_accepted;
-                if self.stage == Stage::Rcpt {
-                    count += 1;
-                }
-                if count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
-                    return None;
-                }
-                self.postfix_refusal(about, 550, "5.5.3", "Multi-recipient bounce")
+            Restriction::MultiRecipientBounce => self.multi_recipient_bounce_refusal(about)?,
+            Restriction::InvalidHelo | Restriction::NonFqdnHelo => {
+                self.helo_syntax_refusal(restriction)?
             }
-            Restriction::InvalidHelo | Restriction::NonFqdnHelo => self.helo_fault(restriction)?,
             Restriction::NonFqdn(role) => self.unqualified_refusal(role)?,
             // A simulation asks whom the rules admit if the DNS has no objection.
             _ if self.context.is_simulation => return None,
             Restriction::UnknownClient | Restriction::UnknownReverseClient => {
-                return self.unknown_client(rule, restriction).await;
+                return self.reject_unknown_client(rule, restriction).await;
             }
-            Restriction::UnknownHelo => match self.helo_fault(restriction) {
+            Restriction::UnknownHelo => match self.helo_syntax_refusal(restriction) {
                 Some(refusal) => refusal,
-                None => return self.unknown_helo(rule).await,
+                None => return self.reject_unknown_helo(rule).await,
             },
             Restriction::Listed(fact) => Box::pin(self.dns_list_refusal(fact, argument)).await?,
-            Restriction::UnknownDomain(role) => return self.unknown_domain(rule, role).await,
+            Restriction::UnknownDomain(role) => {
+                return self.reject_unknown_domain(rule, role).await;
+            }
         };
         self.reject(rule, refusal.with(rule.codes))
     }
 
     fn postfix_refusal(&self, about: Key, reply: u16, status: &str, text: &str) -> Refusal {
         Refusal::new(reply, status, self.postfix_rejection_text(about, text))
+    }
+
+    /// Returns a refusal if a bounce has several recipients, counting the one being decided.
+    fn multi_recipient_bounce_refusal(&self, about: Key) -> Option<Refusal> {
+        let mut count = self.transaction.recipients_accepted;
+        if self.stage == Stage::Rcpt {
+            count += 1;
+        }
+        if count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
+            return None;
+        }
+        Some(self.postfix_refusal(about, 550, "5.5.3", "Multi-recipient bounce"))
     }
 
     /// Returns the refusal if a DNS list has an entry for a fact.
@@ -124,7 +131,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns a refusal if the HELO name lacks the syntax that the restriction demands.
-    fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {
+    fn helo_syntax_refusal(&self, restriction: Restriction) -> Option<Refusal> {
         let helo = self.connection.helo.as_deref()?;
         let (reply, text) = match restriction {
             _ if domain_literal(helo).is_some() => return None,
@@ -153,7 +160,11 @@ impl Evaluation<'_> {
     }
 
     /// Refuses a client without a verified name (`UnknownClient`), or without any PTR record.
-    async fn unknown_client(&mut self, rule: &Rule, restriction: Restriction) -> Option<Verdict> {
+    async fn reject_unknown_client(
+        &mut self,
+        rule: &Rule,
+        restriction: Restriction,
+    ) -> Option<Verdict> {
         let (truth, status, name) = if restriction == Restriction::UnknownClient {
             (self.verify_reverse_host().await, "4.7.25", "hostname")
         } else {
@@ -174,7 +185,7 @@ impl Evaluation<'_> {
         }
     }
 
-    async fn unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
+    async fn reject_unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
         let helo = self.connection.helo.as_deref().filter(|helo| !helo.starts_with('['))?;
         let refusal = self.postfix_refusal(Key::Helo, 450, "4.7.1", "Host not found");
         let is_name = is_valid_helo(helo) && helo.parse::<std::net::IpAddr>().is_err();
@@ -187,15 +198,15 @@ impl Evaluation<'_> {
         }
     }
 
-    async fn unknown_domain(&mut self, rule: &Rule, role: EnvelopeRole) -> Option<Verdict> {
+    async fn reject_unknown_domain(&mut self, rule: &Rule, role: EnvelopeRole) -> Option<Verdict> {
         let domain = AddrSpec::new(self.envelope_address(role)?).canonical_domain().into_owned();
         if domain.is_empty() || domain.starts_with('[') {
             return None;
         }
         // RFC 3463 §3.2 and RFC 7505 §4.
-        let (missing, (reply, null_mx)) = match role {
-            EnvelopeRole::Sender => ("4.1.8", (550, "5.7.27")),
-            EnvelopeRole::Recipient => ("4.1.2", (556, "5.1.10")),
+        let missing = match role {
+            EnvelopeRole::Sender => "4.1.8",
+            EnvelopeRole::Recipient => "4.1.2",
         };
         let about = Key::Address(role);
         let refusal = self.postfix_refusal(about, 450, missing, "Domain not found");
@@ -205,7 +216,10 @@ impl Evaluation<'_> {
             DnsPresence::Unknown => self.defer_if_permit(refusal),
             DnsPresence::NullMx => {
                 let text = format!("Domain {domain} does not accept mail (nullMX)");
-                let refusal = self.postfix_refusal(about, reply, null_mx, &text);
+                let refusal = match role {
+                    EnvelopeRole::Sender => self.postfix_refusal(about, 550, "5.7.27", &text),
+                    EnvelopeRole::Recipient => self.postfix_refusal(about, 556, "5.1.10", &text),
+                };
                 self.reject(rule, refusal)
             }
         }

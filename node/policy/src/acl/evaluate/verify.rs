@@ -21,19 +21,25 @@ use crate::{
     limits,
 };
 
+/// The result of the condition `verify`.
+pub(super) struct VerifyResult {
+    pub(super) truth: Truth,
+    /// A host has refused the address in a callout.
+    pub(super) by_host: bool,
+}
+
 impl Evaluation<'_> {
-    /// Verifies the given subject. The second value is true if a host refused the address in a
-    /// callout.
+    /// Evaluates the condition `verify`.
     pub(super) async fn verify(
         &mut self,
         verify: Verify,
         callout: Option<&CalloutOptions>,
-    ) -> (Truth, bool) {
+    ) -> VerifyResult {
         let truth = match verify {
             Verify::Sender => {
                 let sender = &self.transaction.sender;
                 if sender.is_empty() {
-                    return (Truth::Yes, false);
+                    return VerifyResult { truth: Truth::Yes, by_host: false };
                 }
                 let answer = self.verify_address(true, callout).await;
                 self.reason = self.reason.take().map(|reason| {
@@ -57,33 +63,32 @@ impl Evaluation<'_> {
                 Truth::of(verified)
             }
         };
-        (truth, false)
+        VerifyResult { truth, by_host: false }
     }
 
-    /// Verifies the sender or the recipient. The result is like that of [`Self::verify`].
+    /// Verifies the sender or the recipient, and keeps the reason for a failure.
     async fn verify_address(
         &mut self,
         is_sender: bool,
         callout: Option<&CalloutOptions>,
-    ) -> (Truth, bool) {
+    ) -> VerifyResult {
         let verification =
             self.context.verifier.verify(&self.verification_request(is_sender), callout).await;
         // The site's own clients often cannot retry, so their mail is queued if the DNS fails.
         let is_queued = matches!(verification, Verification::Unresolved(_))
             && self.connection.strictness.allows(Tolerance::Dns)
             && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await;
-        let (truth, reason, by_host) = match verification {
-            Verification::Unresolved(_) if is_queued => (Truth::Yes, None, false),
-            Verification::Yes => (Truth::Yes, None, false),
-            Verification::No { why, by_host } => (Truth::No, Some(why), by_host),
-            Verification::Later(why) | Verification::Unresolved(why) => {
-                (Truth::Later, Some(why), false)
-            }
+        let by_host = matches!(verification, Verification::No { by_host: true, .. });
+        let (truth, reason) = match verification {
+            Verification::Unresolved(_) if is_queued => (Truth::Yes, None),
+            Verification::Yes => (Truth::Yes, None),
+            Verification::No { why, .. } => (Truth::No, Some(why)),
+            Verification::Later(why) | Verification::Unresolved(why) => (Truth::Later, Some(why)),
         };
         let address = if is_sender { Unverified::Sender } else { Unverified::Recipient };
         self.connection.unverified = if truth == Truth::Later { Some(address) } else { None };
         self.reason = reason;
-        (truth, by_host)
+        VerifyResult { truth, by_host }
     }
 
     /// Describes the sender or the recipient for the verifier.

@@ -109,22 +109,22 @@ fn default_addresses(fact: Fact) -> Vec<String> {
 /// Passes the candidates for a question to `visit` until that returns false.
 pub(super) fn visit(
     question: &Question<'_>,
-    slot: ClientInputId,
+    input: ClientInputId,
     stranger: &UntrustedClient<'_>,
     visit: &mut dyn FnMut(&Example) -> bool,
 ) -> Coverage {
-    let mut visitor = CandidateVisitor::new(slot, &stranger.acls.definitions.tables, visit);
+    let mut visitor = CandidateVisitor::new(input, &stranger.acls.definitions.tables, visit);
     visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
     visitor.suffixes = stranger.suffixes;
-    for example in default_texts(slot.fact, stranger) {
+    for example in default_texts(input.fact, stranger) {
         visitor.pass_to_visitor(&example);
     }
-    match question.topic {
+    match question.subject {
         QuestionSubject::Item(member, matcher) => {
-            visitor.part = part_of_member(member);
+            visitor.part = part_of_list_subject(member);
             visitor.visit_matcher(matcher);
             visitor.is_complete &=
-                question.templates.iter().all(|text| is_known(text, question.stage));
+                question.templates.iter().all(|text| is_fixed_in_stage(text, question.stage));
             visitor.visit_templates(question, stranger);
         }
         QuestionSubject::Entry(_, search, ruling) => {
@@ -137,10 +137,12 @@ pub(super) fn visit(
         }
         QuestionSubject::OtherHostsName => visitor.is_complete = false,
     }
-    match visitor {
-        CandidateVisitor { is_uncombined: true, .. } => Coverage::Uncombined,
-        CandidateVisitor { is_complete: true, has_stopped: false, .. } => Coverage::Complete,
-        _ => Coverage::Partial,
+    if visitor.is_uncombined {
+        Coverage::Uncombined
+    } else if visitor.is_complete && !visitor.has_stopped {
+        Coverage::Complete
+    } else {
+        Coverage::Partial
     }
 }
 
@@ -164,7 +166,7 @@ pub(crate) fn addresses(
     };
     let mut visitor =
         CandidateVisitor::new(ClientInputId { fact, number: 0, is_foreign }, tables, &mut visit);
-    visitor.part = part_of_member(member);
+    visitor.part = part_of_list_subject(member);
     for item in items {
         visitor.visit_matcher(&item.matcher);
     }
@@ -172,11 +174,11 @@ pub(crate) fn addresses(
 }
 
 /// Whether a template reads nothing that the stranger chooses in a stage.
-fn is_known(text: &Template, stage: Stage) -> bool {
+fn is_fixed_in_stage(text: &Template, stage: Stage) -> bool {
     text.facts().chosen_in(stage).is_empty()
 }
 
-const fn part_of_member(member: ListSubject) -> AddressPart {
+const fn part_of_list_subject(member: ListSubject) -> AddressPart {
     match member {
         ListSubject::Domain | ListSubject::SenderDomain => AddressPart::Domain,
         ListSubject::LocalPart => AddressPart::Local,
@@ -195,7 +197,7 @@ const fn part_of_placeholder(placeholder: Placeholder) -> AddressPart {
 /// Generates the candidates for one question, and tracks their [`Coverage`].
 struct CandidateVisitor<'v> {
     /// The input of the client for which candidates are wanted.
-    slot: ClientInputId,
+    input: ClientInputId,
     part: AddressPart,
     tables: &'v Tables,
     qualify_domain: &'v str,
@@ -205,16 +207,18 @@ struct CandidateVisitor<'v> {
     visit: &'v mut dyn FnMut(&Example) -> bool,
     /// `visit` has returned false, so it wants no more candidates.
     has_stopped: bool,
+    /// So far, the coverage is [`Coverage::Complete`].
     is_complete: bool,
+    /// See [`Coverage::Uncombined`].
     is_uncombined: bool,
     /// Patterns are compared with nothing but the part of the fact.
-    is_direct: bool,
-    origin: Option<Origin<'v>>,
+    compares_part_alone: bool,
+    origin: Option<PatternOrigin<'v>>,
 }
 
 /// The rule of a pattern table that the current candidates come from. Testing them with this rule
 /// first spares a lookup in the whole table for most of them.
-struct Origin<'v> {
+struct PatternOrigin<'v> {
     table: String,
     rule: Rc<PatternRule<'v>>,
     expression: &'v Expression,
@@ -224,12 +228,12 @@ struct Origin<'v> {
 
 impl<'v> CandidateVisitor<'v> {
     fn new(
-        slot: ClientInputId,
+        input: ClientInputId,
         tables: &'v Tables,
         visit: &'v mut dyn FnMut(&Example) -> bool,
     ) -> Self {
         Self {
-            slot,
+            input,
             part: AddressPart::Whole,
             tables,
             qualify_domain: "",
@@ -239,7 +243,7 @@ impl<'v> CandidateVisitor<'v> {
             has_stopped: false,
             is_complete: true,
             is_uncombined: false,
-            is_direct: true,
+            compares_part_alone: true,
             origin: None,
         }
     }
@@ -254,7 +258,7 @@ impl<'v> CandidateVisitor<'v> {
         for piece in question.templates.iter().flat_map(Template::all_pieces) {
             match piece {
                 Piece::Text(text) => self.separators.push(text),
-                Piece::Placeholder(it) if it.facts().has(self.slot.fact) => {
+                Piece::Placeholder(it) if it.facts().has(self.input.fact) => {
                     parts.push(part_of_placeholder(*it));
                 }
                 _ => {}
@@ -265,7 +269,7 @@ impl<'v> CandidateVisitor<'v> {
         {
             self.part = *first;
         }
-        self.is_direct = self.separators.is_empty() && parts.len() <= 1;
+        self.compares_part_alone = self.separators.is_empty() && parts.len() <= 1;
         // Two places could need values from different entries, which are not combined.
         self.is_complete &= match condition {
             Condition::Lookup(_)
@@ -288,21 +292,21 @@ impl<'v> CandidateVisitor<'v> {
     /// Visits the texts with which templates could compare the fact, or in which they look it up.
     fn visit_templates(&mut self, question: &Question<'_>, stranger: &UntrustedClient<'_>) {
         for text in &question.templates {
-            if is_known(text, question.stage) {
+            if is_fixed_in_stage(text, question.stage) {
                 let value = stranger.fill(question.stage, text).unwrap_or_default();
                 self.visit_with_fragments(&Example::fixed(&value), true);
                 continue;
             }
             for piece in text.all_pieces() {
                 match piece {
-                    Piece::Table { table, .. } if !is_known(table, question.stage) => {
+                    Piece::Table { table, .. } if !is_fixed_in_stage(table, question.stage) => {
                         self.visit_table_names()
                     }
-                    Piece::Table { table, key } if !is_known(key, question.stage) => {
+                    Piece::Table { table, key } if !is_fixed_in_stage(key, question.stage) => {
                         let name = stranger.fill(question.stage, table).unwrap_or_default();
                         self.visit_table(&name, None);
                     }
-                    Piece::Search { search, key } if !is_known(key, question.stage) => {
+                    Piece::Search { search, key } if !is_fixed_in_stage(key, question.stage) => {
                         for table in &search.tables {
                             self.visit_table(table, None);
                         }
@@ -366,7 +370,7 @@ impl<'v> CandidateVisitor<'v> {
             // The examples of a negated expression are those that escape the rule.
             let is_positive = must_match && expression.sources().count() == 1;
             self.origin = if is_positive {
-                Some(Origin {
+                Some(PatternOrigin {
                     table: table.to_owned(),
                     rule: Rc::clone(rule),
                     expression,
@@ -387,7 +391,8 @@ impl<'v> CandidateVisitor<'v> {
 
     /// Quickly rules out the keys that name the site's own domains, of which there may be millions.
     fn may_fit(&self, key: &str) -> bool {
-        if !self.slot.is_foreign || self.part == AddressPart::Local || !self.separators.is_empty() {
+        if !self.input.is_foreign || self.part == AddressPart::Local || !self.separators.is_empty()
+        {
             return true;
         }
         if key.contains('@') {
@@ -403,7 +408,7 @@ impl<'v> CandidateVisitor<'v> {
             return;
         }
         let name = key.trim_start_matches(['*', '.']);
-        self.visit_with_fragments(&Example::fixed(name), !self.slot.is_foreign);
+        self.visit_with_fragments(&Example::fixed(name), !self.input.is_foreign);
         if self.part != AddressPart::Local && !name.contains('@') {
             for below in Example::of_glob(&format!("*.{name}")) {
                 self.visit_with_fragments(&below, false);
@@ -431,7 +436,7 @@ impl<'v> CandidateVisitor<'v> {
         self.is_complete &= is_complete && examples.iter().any(|example| matches(example.text()));
         for mut example in examples {
             // Whoever registers `smtp-partner.com` could relay everything through `^smtp.partner.com$`.
-            if self.slot.fact == Fact::ClientName {
+            if self.input.fact == Fact::ClientName {
                 example = example.with_open_dot();
             }
             self.visit_with_fragments(&example, true);
@@ -455,7 +460,7 @@ impl<'v> CandidateVisitor<'v> {
 
     /// Makes whole names or addresses of a text.
     fn visit_completions(&mut self, example: &Example, may_be_local_part: bool) {
-        if !matches!(self.slot.fact, Fact::Sender | Fact::Recipient) {
+        if !matches!(self.input.fact, Fact::Sender | Fact::Recipient) {
             return self.visit_spellings(example);
         }
         let length = example.text().len();
@@ -503,14 +508,14 @@ impl<'v> CandidateVisitor<'v> {
     /// Lists and tables ignore case, but a regular expression may not.
     fn visit_spellings(&mut self, example: &Example) {
         self.pass_to_visitor(example);
-        if self.slot.fact != Fact::ClientName {
+        if self.input.fact != Fact::ClientName {
             self.pass_to_visitor(&example.in_upper_case());
         }
     }
 
     /// Hands over a finished candidate, unless a stranger cannot use it or its own rule rejects it.
     fn pass_to_visitor(&mut self, example: &Example) {
-        let fits = !self.slot.is_foreign
+        let fits = !self.input.is_foreign
             || example.text().is_empty()
             || example.is_foreign_below(self.suffixes);
         if fits && !self.has_stopped && self.matches_origin(example) {
@@ -527,18 +532,18 @@ impl<'v> CandidateVisitor<'v> {
             AddressPart::Local => address.local(),
             AddressPart::Domain => address.domain(),
         };
-        if self.is_direct && !origin.expression.is_match(key) {
+        if self.compares_part_alone && !origin.expression.is_match(key) {
             return false;
         }
         origin.has_matched = true;
-        if !self.is_direct {
+        if !self.compares_part_alone {
             return true;
         }
         if !origin.rule.expressions.iter().all(|(it, must_match)| it.is_match(key) == *must_match) {
             return false;
         }
         // An earlier rule may take this example without taking all texts for which it stands.
-        if self.is_complete && !self.slot.is_foreign && !example.is_exact() {
+        if self.is_complete && !self.input.is_foreign && !example.is_exact() {
             let found = self.tables.lookup(&origin.table, key);
             self.is_complete = found.is_some_and(|found| found.value == origin.rule.value);
         }

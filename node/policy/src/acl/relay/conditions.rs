@@ -29,6 +29,13 @@ use crate::{
     tables::Tables,
 };
 
+/// How many conditions of a group must hold.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group {
+    Any,
+    All,
+}
+
 impl<'a> RelaySearch<'_, 'a> {
     pub(super) fn split_by_test(
         &mut self,
@@ -50,8 +57,8 @@ impl<'a> RelaySearch<'_, 'a> {
         let declaration = condition.declaration(&self.stranger.acls.definitions.lists);
         let has_facts = declaration.direct_facts.iter().all(|fact| fact.is_known_in(self.stage));
         match condition {
-            Condition::All(tests) => self.split_by_group(tests, false, sessions),
-            Condition::Any(tests) => self.split_by_group(tests, true, sessions),
+            Condition::All(tests) => self.split_by_group(tests, Group::All, sessions),
+            Condition::Any(tests) => self.split_by_group(tests, Group::Any, sessions),
             Condition::Acl(index) => self.split_by_subroutine(*index, sessions),
             Condition::InList(ListSubject::User | ListSubject::Certificate, _) => {
                 SessionsByResult::of(false, sessions)
@@ -71,10 +78,10 @@ impl<'a> RelaySearch<'_, 'a> {
             Condition::Verify(Verify::Recipient, _)
                 if self.latest_inputs.is_relaying && !self.routes_foreign_domains =>
             {
-                self.never_true(sessions)
+                self.split_by_failure(sessions)
             }
             Condition::Verify(Verify::Helo, _) if has_facts => {
-                let other_hosts = self.split_by_topic(
+                let other_hosts = self.split_by_subject(
                     QuestionSubject::OtherHostsName,
                     declaration.direct_facts,
                     &[],
@@ -96,7 +103,7 @@ impl<'a> RelaySearch<'_, 'a> {
     ) -> SessionsByResult {
         let Declaration { direct_facts, templates, nature } = declaration;
         match nature {
-            ResultSource::Plain => self.split_by_topic(
+            ResultSource::Plain => self.split_by_subject(
                 QuestionSubject::Condition(condition),
                 *direct_facts,
                 templates,
@@ -106,18 +113,18 @@ impl<'a> RelaySearch<'_, 'a> {
             ResultSource::Asks
                 if direct_facts.has(Fact::Content) && !Fact::Content.is_known_in(self.stage) =>
             {
-                self.never_true(sessions)
+                self.split_by_failure(sessions)
             }
             ResultSource::Asks => {
                 let is_open = direct_facts.iter().any(Fact::is_chosen)
                     || templates.iter().any(|text| self.is_chosen_freely(text));
                 if is_open {
-                    self.any_result(sessions)
+                    self.split_by_any_result(sessions)
                 } else {
                     SessionsByResult::of(false, sessions)
                 }
             }
-            ResultSource::Combines => self.any_result(sessions),
+            ResultSource::Combines => self.split_by_any_result(sessions),
         }
     }
 
@@ -125,30 +132,29 @@ impl<'a> RelaySearch<'_, 'a> {
     fn is_chosen_freely(&self, text: &Template) -> bool {
         for fact in text.facts().chosen_in(self.stage).iter() {
             // A list that names a foreign domain makes it one of the site's partners.
-            if self.latest_inputs.slot(fact).is_none_or(|slot| !slot.is_foreign) {
+            if self.latest_inputs.input(fact).is_none_or(|input| !input.is_foreign) {
                 return true;
             }
         }
         text.variables().next().is_some()
     }
 
-    /// Evaluates conditions until one has the result `decisive`, which is true for `any` and false
-    /// for `all`. The latter is computed as "not any of the negations".
+    /// Evaluates conditions until one decides. `all` is computed as "not any of the negations".
     fn split_by_group(
         &mut self,
         tests: &'a [Test],
-        decisive: bool,
+        group: Group,
         sessions: SessionSet,
     ) -> SessionsByResult {
         let mut result = SessionsByResult::of(false, sessions);
         for test in tests {
             let split = self.split_by_test(test, result.no);
-            let split = if decisive { split } else { split.negated() };
+            let split = if group == Group::Any { split } else { split.negated() };
             self.sets.add(&mut result.yes, split.yes);
             self.sets.add(&mut result.deferred, split.deferred);
             result.no = split.no;
         }
-        if decisive { result } else { result.negated() }
+        if group == Group::Any { result } else { result.negated() }
     }
 
     fn split_by_subroutine(&mut self, index: usize, sessions: SessionSet) -> SessionsByResult {
@@ -173,6 +179,7 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut result = SessionsByResult::default();
         let mut unmatched = sessions;
         for item in &list.items {
+            self.count_step();
             if self.is_exhausted() {
                 return SessionsByResult {
                     yes: sessions,
@@ -220,7 +227,7 @@ impl<'a> RelaySearch<'_, 'a> {
             _ => member.facts(),
         };
         let texts = Vec::from_iter(matcher.template());
-        self.split_by_topic(QuestionSubject::Item(member, matcher), facts, &texts, sessions)
+        self.split_by_subject(QuestionSubject::Item(member, matcher), facts, &texts, sessions)
     }
 
     fn uses_patterns(&self, text: &Template) -> bool {
@@ -228,10 +235,10 @@ impl<'a> RelaySearch<'_, 'a> {
         text.table_names().into_iter().any(|table| tables.is_patterns(table))
     }
 
-    /// Splits by a topic that reads some facts and templates, once for each value of its variables.
-    pub(super) fn split_by_topic(
+    /// Splits by a subject that reads some facts and templates, once for each value of its variables.
+    pub(super) fn split_by_subject(
         &mut self,
-        topic: QuestionSubject<'a>,
+        subject: QuestionSubject<'a>,
         reads: FactSet,
         texts: &[&'a Template],
         sessions: SessionSet,
@@ -239,7 +246,9 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut result = SessionsByResult::default();
         for case in self.cases(texts, sessions) {
             let split = match case.values {
-                Some(values) => self.split_with_values(topic, reads, texts, &values, case.sessions),
+                Some(values) => {
+                    self.split_with_values(subject, reads, texts, &values, case.sessions)
+                }
                 None => self.split_by_free_choice(case.sessions),
             };
             self.sets.add(&mut result.yes, split.yes);
@@ -248,10 +257,10 @@ impl<'a> RelaySearch<'_, 'a> {
         result
     }
 
-    /// Splits by a topic, for sessions in which its variables have these `values`.
+    /// Splits by a subject, for sessions in which its variables have these `values`.
     fn split_with_values(
         &mut self,
-        topic: QuestionSubject<'a>,
+        subject: QuestionSubject<'a>,
         reads: FactSet,
         texts: &[&'a Template],
         values: &[(&'a str, usize)],
@@ -264,8 +273,8 @@ impl<'a> RelaySearch<'_, 'a> {
         for template in &templates {
             facts = facts.union(template.facts());
         }
-        let cost = self.cost(topic, &templates);
-        let question = Question { topic, stage: self.stage, variables, templates, cost };
+        let cost = self.cost(subject, &templates);
+        let question = Question { subject, stage: self.stage, variables, templates, cost };
 
         // Avoid a question if its answer is certain, or is not about a single text.
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
@@ -273,37 +282,37 @@ impl<'a> RelaySearch<'_, 'a> {
             return SessionsByResult::of(self.stranger.answer(&question, None), sessions);
         }
         let needs_entries =
-            !matches!(topic, QuestionSubject::Condition(Condition::Variable { .. }));
+            !matches!(subject, QuestionSubject::Condition(Condition::Variable { .. }));
         if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
             return SessionsByResult::of(false, sessions);
         }
         let [fact] = chosen[..] else { return self.split_by_free_choice(sessions) };
-        let Some(slot) = self.latest_inputs.slot(fact) else {
+        let Some(input) = self.latest_inputs.input(fact) else {
             return self.split_by_free_choice(sessions);
         };
-        if slot.is_foreign && !self.may_hold(&question, slot, facts) {
+        if input.is_foreign && !self.may_hold(&question, input, facts) {
             return SessionsByResult::of(false, sessions);
         }
 
-        let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
+        let key = (subject.id(), input, values.iter().map(|(_, value)| *value).collect());
         if let Some(&number) = self.question_numbers.get(&key) {
             return self.split_by_question(Some(number), sessions);
         }
         let number = self.sets.new_question();
         if let Some(number) = number {
             self.question_numbers.insert(key, number);
-            self.questions.insert(number, (slot, question));
+            self.questions.insert(number, (input, question));
         }
         self.split_by_question(number, sessions)
     }
 
     /// Estimates the work of answering a question once, which grows with its pattern tables.
-    fn cost(&self, topic: QuestionSubject<'a>, texts: &[Template]) -> usize {
+    fn cost(&self, subject: QuestionSubject<'a>, texts: &[Template]) -> usize {
         /// The number of patterns that take as long to try as the rest of an answer.
         const PATTERNS_IN_STEP: usize = 16;
         let tables = &self.stranger.acls.definitions.tables;
         let names = texts.iter().flat_map(Template::table_names);
-        let names = names.chain(topic.tables().iter().map(|name| &**name));
+        let names = names.chain(subject.tables().iter().map(|name| &**name));
         let mut patterns = 0;
         for name in names {
             if tables.is_patterns(name) {
@@ -314,15 +323,15 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Whether the answer is yes for some name that a stranger can own.
-    fn may_hold(&mut self, question: &Question<'a>, slot: ClientInputId, facts: FactSet) -> bool {
-        let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
-        let key = question.topic.id();
+    fn may_hold(&mut self, question: &Question<'a>, input: ClientInputId, facts: FactSet) -> bool {
+        let is_general = question.variables.is_empty() && facts.iter().all(|it| it == input.fact);
+        let key = question.subject.id();
         if is_general && let Some(holds) = self.table_cache.holds_for_foreign_domains.get(&key) {
             return *holds;
         }
         let mut holds = false;
-        let coverage = candidates::visit(question, slot, self.stranger, &mut |text| {
-            holds = self.stranger.answer(question, Some((slot.fact, text)));
+        let coverage = candidates::visit(question, input, self.stranger, &mut |text| {
+            holds = self.stranger.answer(question, Some((input.fact, text)));
             !holds
         });
         holds |= coverage == Coverage::Uncombined;
@@ -401,13 +410,13 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Like [`Self::split_by_free_choice`], for a condition that can also defer.
-    pub(super) fn any_result(&mut self, sessions: SessionSet) -> SessionsByResult {
+    pub(super) fn split_by_any_result(&mut self, sessions: SessionSet) -> SessionsByResult {
         let failure = self.split_by_free_choice(sessions);
         SessionsByResult { deferred: failure.yes, ..self.split_by_free_choice(failure.no) }
     }
 
     /// Splits by a condition that either fails or defers.
-    fn never_true(&mut self, sessions: SessionSet) -> SessionsByResult {
+    fn split_by_failure(&mut self, sessions: SessionSet) -> SessionsByResult {
         let failure = self.split_by_free_choice(sessions);
         SessionsByResult { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }
     }

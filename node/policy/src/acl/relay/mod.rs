@@ -95,40 +95,40 @@ pub(crate) fn find<'a>(
     context: Context<'a>,
     connection: &Connection,
     routes_foreign_domains: bool,
-    memory: &mut TableCache<'a>,
+    cache: &mut TableCache<'a>,
 ) -> Option<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
     let connection = connection.clone();
     let stranger =
-        UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
+        UntrustedClient { acls, personality, connection, context, suffixes: cache.suffixes };
     let repetitions = relevant_repetitions(acls);
 
     // Most policies are closed whatever their variables contain, which is much quicker to show.
     if repetitions > 0 {
-        let mut walk =
-            RelaySearch::new(&stranger, memory, Variables::unknown(), routes_foreign_domains);
-        if walk.relaying_sessions(0) == SessionSet::NONE {
+        let mut search =
+            RelaySearch::new(&stranger, cache, Variables::unknown(), routes_foreign_domains);
+        if search.relaying_sessions(0) == SessionSet::NONE {
             return None;
         }
     }
 
-    let mut walk = RelaySearch::new(&stranger, memory, Variables::unset(), routes_foreign_domains);
-    let accepted = walk.relaying_sessions(repetitions);
-    walk.consistent_path(accepted)
+    let mut search = RelaySearch::new(&stranger, cache, Variables::unset(), routes_foreign_domains);
+    let accepted = search.relaying_sessions(repetitions);
+    search.consistent_path(accepted)
 }
 
 /// Whether the client of a connection may be able to get any address accepted. A bare `<postmaster>` does not
 /// count, because even a service that is closed to strangers accepts it.
 pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Connection) -> bool {
-    let mut memory = TableCache::default();
+    let mut cache = TableCache::default();
     let personality = acls.definitions.personality(connection.ends());
     let connection = connection.clone();
     let stranger =
-        UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
-    let mut walk = RelaySearch::new(&stranger, &mut memory, Variables::unset(), true);
-    let sessions = walk.sessions_before_last_recipient(relevant_repetitions(acls));
-    walk.latest_inputs.has_domain = true;
-    walk.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
+        UntrustedClient { acls, personality, connection, context, suffixes: cache.suffixes };
+    let mut search = RelaySearch::new(&stranger, &mut cache, Variables::unset(), true);
+    let sessions = search.sessions_before_last_recipient(relevant_repetitions(acls));
+    search.latest_inputs.has_domain = true;
+    search.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
 }
 
 /// Returns how many earlier commands can matter. They leave nothing behind but variables.
@@ -249,13 +249,13 @@ impl<'a> RelaySearch<'_, 'a> {
         // Group the answers by the input that they concern. Each group is solved on its own.
         let mut problems: Vec<ConstraintProblem<'_, 'a>> = Vec::new();
         for answer in answers {
-            let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
+            let Some((input, question)) = self.questions.get(&answer.0) else { continue };
             let constraint = Constraint { question, answer: *answer };
-            match problems.iter_mut().find(|problem| problem.slot == *slot) {
+            match problems.iter_mut().find(|problem| problem.input == *input) {
                 Some(problem) => problem.constraints.push(constraint),
                 None => problems.push(ConstraintProblem {
                     stranger: self.stranger,
-                    slot: *slot,
+                    input: *input,
                     constraints: vec![constraint],
                     budget,
                 }),
@@ -266,7 +266,7 @@ impl<'a> RelaySearch<'_, 'a> {
         for problem in problems {
             match problem.solve() {
                 Solution::Text(example) => {
-                    texts.insert(problem.slot, example.text().to_owned());
+                    texts.insert(problem.input, example.text().to_owned());
                 }
                 Solution::Conflict(conflict) => return Err(conflict),
                 Solution::Undecided => {}
@@ -282,13 +282,13 @@ impl<'a> RelaySearch<'_, 'a> {
     ) -> Path<'a> {
         let contains = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
-        for event in &self.events {
+        for effect in &self.rule_effects {
             let matters =
-                event.variable.is_none_or(|name| self.variables.read_variables.contains(name));
+                effect.variable.is_none_or(|name| self.variables.read_variables.contains(name));
             let is_repeated =
-                rules.last().is_some_and(|(last, ..)| std::ptr::eq(*last, event.rule));
-            if matters && !is_repeated && contains(event.sessions) {
-                rules.push((event.rule, event.stage, !event.is_relaying));
+                rules.last().is_some_and(|(last, ..)| std::ptr::eq(*last, effect.rule));
+            if matters && !is_repeated && contains(effect.sessions) {
+                rules.push((effect.rule, effect.stage, !effect.is_relaying));
             }
         }
         let tls = self.tls_questions.get(&self.latest_inputs.helo);
@@ -305,8 +305,8 @@ impl<'a> RelaySearch<'_, 'a> {
 
     /// Returns the text that was found for a fact, or else its first default.
     fn text_of(&self, fact: Fact, texts: &HashMap<ClientInputId, String>) -> String {
-        if let Some(slot) = self.latest_inputs.slot(fact)
-            && let Some(text) = texts.get(&slot)
+        if let Some(input) = self.latest_inputs.input(fact)
+            && let Some(text) = texts.get(&input)
         {
             return text.clone();
         }

@@ -58,7 +58,7 @@ pub(crate) enum Origin<'a> {
 
 /// The aspect of a table entry that a rule reads. Entries that agree in it have the same effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Reading {
+enum EntryAspect {
     /// Whether there is an entry.
     Presence,
     /// The kind of action in an access table.
@@ -97,7 +97,7 @@ struct Collector<'a> {
     definitions: &'a Definitions,
     networks: Vec<Network<'a>>,
     seen_lists: HashSet<usize>,
-    seen_tables: HashSet<(&'a str, Order, Reading)>,
+    seen_tables: HashSet<(&'a str, Order, EntryAspect)>,
 }
 
 impl<'a> Collector<'a> {
@@ -105,14 +105,14 @@ impl<'a> Collector<'a> {
         for step in &rule.steps {
             match step {
                 Step::Test(test) => self.add_condition(&test.condition, rule.place.line as usize),
-                Step::Set(_, value) => self.add_lookups(value, Reading::Value),
+                Step::Set(_, value) => self.add_lookups(value, EntryAspect::Value),
                 _ => {}
             }
         }
         if let Some(check) = &rule.check
             && let Source::Table(Key::Client, search) = &check.source
         {
-            self.add_search(search, Reading::Ruling);
+            self.add_search(search, EntryAspect::Ruling);
         }
     }
 
@@ -125,11 +125,11 @@ impl<'a> Collector<'a> {
             }
             Condition::InList(ListSubject::Client, list) => self.add_list(list, line, None),
             Condition::Lookup(text) if text.table_names().len() == 1 => {
-                self.add_lookups(text, Reading::Truth);
+                self.add_lookups(text, EntryAspect::Truth);
             }
             _ => {
                 for text in condition.declaration(&self.definitions.lists).templates {
-                    self.add_lookups(text, Reading::Value);
+                    self.add_lookups(text, EntryAspect::Value);
                 }
             }
         }
@@ -149,9 +149,9 @@ impl<'a> Collector<'a> {
                     self.add_list(&self.definitions.lists[*index], line, Some(name));
                 }
                 Matcher::Table { name, .. } => {
-                    self.add_table(name, Order::Exact, Reading::Presence);
+                    self.add_table(name, Order::Exact, EntryAspect::Presence);
                 }
-                Matcher::Search(search) => self.add_search(search, Reading::Presence),
+                Matcher::Search(search) => self.add_search(search, EntryAspect::Presence),
                 _ => {}
             }
             // Any item other than a network ends the current group.
@@ -159,53 +159,53 @@ impl<'a> Collector<'a> {
         }
     }
 
-    fn add_lookups(&mut self, text: &'a Template, reading: Reading) {
+    fn add_lookups(&mut self, text: &'a Template, aspect: EntryAspect) {
         for piece in text.all_pieces() {
             match piece {
                 Piece::Table { table, key } if may_be_client(key) => {
                     if let Some(name) = table.literal() {
-                        self.add_table(name, Order::Exact, reading);
+                        self.add_table(name, Order::Exact, aspect);
                     }
                 }
                 Piece::Search { search, key } if may_be_client(key) => {
-                    self.add_search(search, reading);
+                    self.add_search(search, aspect);
                 }
                 _ => {}
             }
         }
     }
 
-    fn add_search(&mut self, search: &'a Search, reading: Reading) {
+    fn add_search(&mut self, search: &'a Search, aspect: EntryAspect) {
         for name in &search.tables {
-            self.add_table(name, search.order, reading);
+            self.add_table(name, search.order, aspect);
         }
     }
 
-    fn add_table(&mut self, name: &'a str, order: Order, reading: Reading) {
-        if !self.seen_tables.insert((name, order, reading)) {
+    fn add_table(&mut self, name: &'a str, order: Order, aspect: EntryAspect) {
+        if !self.seen_tables.insert((name, order, aspect)) {
             return;
         }
         let mut groups = self.definitions.tables.pattern_networks(name);
-        groups.push(self.map_networks(name, net));
+        groups.push(self.networks_in_map(name, net));
         if matches!(order, Order::Host(_)) {
-            groups.push(self.map_networks(name, leading_octets));
+            groups.push(self.networks_in_map(name, leading_octets));
         }
         for entries in groups {
             let group = self.networks.len();
             for (net, value, line) in entries {
                 let origin = Origin::Table { name, line };
-                match reading {
-                    Reading::Presence => self.push(net, origin, group, ()),
-                    Reading::Ruling => self.push(net, origin, group, AccessRuling::of(value)),
-                    Reading::Truth => self.push(net, origin, group, found(value)),
-                    Reading::Value => self.push(net, origin, group, value),
+                match aspect {
+                    EntryAspect::Presence => self.push(net, origin, group, ()),
+                    EntryAspect::Ruling => self.push(net, origin, group, AccessRuling::of(value)),
+                    EntryAspect::Truth => self.push(net, origin, group, found(value)),
+                    EntryAspect::Value => self.push(net, origin, group, value),
                 }
             }
         }
     }
 
     /// Returns the entries of a map whose keys are networks, those with the longest prefixes first.
-    fn map_networks(
+    fn networks_in_map(
         &self,
         name: &str,
         parse: fn(&str) -> Option<IpNet>,

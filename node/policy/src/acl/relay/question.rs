@@ -61,7 +61,7 @@ impl<'a> AccessRuling<'a> {
     }
 }
 
-/// The test that a question makes, also called its topic.
+/// The test that a question makes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum QuestionSubject<'a> {
     /// Whether a plain condition holds.
@@ -74,12 +74,12 @@ pub(super) enum QuestionSubject<'a> {
     OtherHostsName,
 }
 
-/// Identifies a topic by the memory address of its condition, matcher or search, together with its
+/// Identifies a subject by the memory address of its condition, matcher or search, together with its
 /// parameters. Equal topics in different rules therefore count as different.
 pub(super) type QuestionSubjectId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
 
 impl<'a> QuestionSubject<'a> {
-    /// Returns the tables in which the topic itself looks.
+    /// Returns the tables in which the subject itself looks.
     pub(super) fn tables(self) -> &'a [Box<str>] {
         match self {
             Self::Item(_, matcher) => matcher.tables(),
@@ -98,13 +98,13 @@ impl<'a> QuestionSubject<'a> {
     }
 }
 
-/// A topic in a stage, with the values that its variables have there.
+/// A subject in a stage, with the values that its variables have there.
 #[derive(Clone, Debug)]
 pub(super) struct Question<'a> {
-    pub(super) topic: QuestionSubject<'a>,
+    pub(super) subject: QuestionSubject<'a>,
     pub(super) stage: Stage,
     pub(super) variables: Vec<(&'a str, Template)>,
-    /// The templates of the topic, with the variables replaced.
+    /// The templates of the subject, with the variables replaced.
     pub(super) templates: Vec<Template>,
     /// The steps that an answer takes. A lookup in a pattern table may try all its rules.
     pub(super) cost: usize,
@@ -143,7 +143,7 @@ impl UntrustedClient<'_> {
         }
 
         let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
-        match question.topic {
+        match question.subject {
             QuestionSubject::Condition(condition) => {
                 evaluation.evaluate_simple_condition(condition)
             }

@@ -10,18 +10,18 @@ impl RelaySearch<'_, '_> {
             return None;
         }
         for (number, _) in answers.iter().filter(|(_, truth)| *truth) {
-            let Some((slot, question)) = self.questions.get(number) else { continue };
-            if !slot.is_foreign && slot.fact != Fact::Helo {
+            let Some((input, question)) = self.questions.get(number) else { continue };
+            if !input.is_foreign && input.fact != Fact::Helo {
                 continue;
             }
             let mut suffix = None;
-            candidates::visit(question, *slot, self.stranger, &mut |text| {
-                let said = Some((slot.fact, text));
+            candidates::visit(question, *input, self.stranger, &mut |text| {
+                let said = Some((input.fact, text));
                 suffix = text.private_suffix().filter(|_| self.stranger.answer(question, said));
                 suffix.is_none()
             });
             if let Some(name) = suffix {
-                return Some(SharedDomain { name, is_of_recipient: slot.fact == Fact::Recipient });
+                return Some(SharedDomain { name, is_of_recipient: input.fact == Fact::Recipient });
             }
         }
         None

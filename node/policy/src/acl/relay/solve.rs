@@ -41,7 +41,7 @@ pub(super) enum Solution {
 pub(super) struct ConstraintProblem<'q, 'a> {
     pub(super) stranger: &'q UntrustedClient<'a>,
     /// The input for which a text is sought.
-    pub(super) slot: ClientInputId,
+    pub(super) input: ClientInputId,
     pub(super) constraints: Vec<Constraint<'q, 'a>>,
     /// The number of steps that are left.
     pub(super) budget: &'q std::cell::Cell<usize>,
@@ -63,7 +63,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
 
     /// Looks for a text that meets all constraints, among the defaults and then the candidates.
     fn find_text(&self) -> Option<Example> {
-        let defaults = candidates::default_texts(self.slot.fact, self.stranger);
+        let defaults = candidates::default_texts(self.input.fact, self.stranger);
         let mut found = defaults.into_iter().find(|text| self.satisfies_all(text));
         let needs_yes = self.constraints.iter().any(|constraint| constraint.answer.1);
         for constraint in &self.constraints {
@@ -72,12 +72,12 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
             }
             if needs_yes
                 && !constraint.answer.1
-                && matches!(constraint.question.topic, QuestionSubject::Item(..))
+                && matches!(constraint.question.subject, QuestionSubject::Item(..))
             {
                 continue;
             }
             let mut left = if constraint.answer.1 { usize::MAX } else { EXCEPTIONS_MAX };
-            candidates::visit(constraint.question, self.slot, self.stranger, &mut |text| {
+            candidates::visit(constraint.question, self.input, self.stranger, &mut |text| {
                 if self.satisfies(constraint, text) && self.satisfies_all(text) {
                     found = Some(text.clone());
                 }
@@ -93,7 +93,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Assignment>> {
         let mut conflict = vec![wanted.answer];
         // The visitor returns false to abandon the proof.
-        let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
+        let coverage = candidates::visit(wanted.question, self.input, self.stranger, &mut |text| {
             if !self.satisfies(wanted, text) {
                 return self.budget.get() > 0;
             }
@@ -112,7 +112,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     /// Returns constraints that exclude every text, as `deny senders="*"` does.
     fn refute_defaults(&self) -> Option<Vec<Assignment>> {
         let mut conflict = Vec::new();
-        for text in candidates::default_texts(self.slot.fact, self.stranger) {
+        for text in candidates::default_texts(self.input.fact, self.stranger) {
             let mut negative = self.constraints.iter().filter(|constraint| !constraint.answer.1);
             let excluding = negative.find(|constraint| self.excludes(constraint, &text))?;
             conflict.push(excluding.answer);
@@ -128,13 +128,13 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         if !constraint.answer.1 {
             // A more specific entry may give another ruling to some of these texts.
             let has_exceptions =
-                matches!(constraint.question.topic, QuestionSubject::Entry(_, _, Some(_)));
+                matches!(constraint.question.subject, QuestionSubject::Entry(_, _, Some(_)));
             return text.is_exact() || !has_exceptions;
         }
         // Another value of a wildcard might meet the constraint, unless the texts end differently.
         let end = text.fixed_end().to_ascii_lowercase();
         let coverage =
-            candidates::visit(constraint.question, self.slot, self.stranger, &mut |other| {
+            candidates::visit(constraint.question, self.input, self.stranger, &mut |other| {
                 let other_end = other.fixed_end().to_ascii_lowercase();
                 let may_overlap = end.ends_with(&other_end) && !other.is_exact()
                     || other_end.ends_with(&end) && !text.is_exact();
@@ -150,7 +150,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
 
     fn satisfies(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
         self.spend_budget(constraint.question.cost);
-        self.stranger.answer(constraint.question, Some((self.slot.fact, text)))
+        self.stranger.answer(constraint.question, Some((self.input.fact, text)))
             == constraint.answer.1
     }
 

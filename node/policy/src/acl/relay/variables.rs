@@ -116,8 +116,9 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Whether the placeholders in a value still mean what they did when it was set.
     fn is_current(&self, number: usize) -> bool {
         let Value::Text(_, slots) = &self.variables.values[number] else { return false };
-        slots.iter().all(|slot| {
-            self.latest_inputs.slot(slot.fact) == Some(*slot) && slot.fact.is_known_in(self.stage)
+        slots.iter().all(|input| {
+            self.latest_inputs.input(input.fact) == Some(*input)
+                && input.fact.is_known_in(self.stage)
         })
     }
 
@@ -171,8 +172,8 @@ impl<'a> RelaySearch<'_, 'a> {
         // Record which inputs the remaining placeholders refer to, for `is_current`.
         let mut slots = Vec::new();
         for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
-            match self.latest_inputs.slot(fact) {
-                Some(slot) if fact.is_known_in(self.stage) => slots.push(slot),
+            match self.latest_inputs.input(fact) {
+                Some(input) if fact.is_known_in(self.stage) => slots.push(input),
                 _ => return Value::Any,
             }
         }

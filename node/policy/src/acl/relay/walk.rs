@@ -1,4 +1,5 @@
-//! Runs rules for all sessions of a stranger at once, and splits them at each condition.
+//! Finds the sessions of an untrusted client (a *stranger*) that the rules accept, so that an open
+//! relay can be reported. The rules run for all sessions at once, and each condition splits them.
 //!
 //! This is a symbolic version of `acl::evaluate`. A session is described by its answers to numbered
 //! *questions*, such as whether the sender is in a list, and a [`SessionSet`] stands for all sessions
@@ -77,8 +78,8 @@ pub(super) struct LatestClientInputs {
 }
 
 impl LatestClientInputs {
-    /// Returns the slot of a fact that is a text.
-    pub(super) fn slot(self, fact: Fact) -> Option<ClientInputId> {
+    /// Identifies the input in which the client gave a fact, if that fact is a text.
+    pub(super) fn input(self, fact: Fact) -> Option<ClientInputId> {
         let number = match fact {
             Fact::ClientName => 0,
             Fact::Helo => self.helo,
@@ -115,12 +116,12 @@ pub(super) struct RelaySearch<'w, 'a> {
     pub(super) defer_if_permit_sessions: SessionSet,
     /// The questions about texts, by their numbers. All other questions are independent.
     pub(super) questions: HashMap<usize, (ClientInputId, Question<'a>)>,
-    /// The numbers of these questions, by topic, slot and the values of their variables.
+    /// The numbers of these questions, by subject, input and the values of their variables.
     pub(super) question_numbers: HashMap<(QuestionSubjectId<'a>, ClientInputId, Vec<usize>), usize>,
     /// The question whether the client uses TLS, by the number of its greeting.
     pub(super) tls_questions: HashMap<u32, usize>,
     /// The rules that have matched, from which the path of an open relay is described.
-    pub(super) events: Vec<RuleEffect<'a>>,
+    pub(super) rule_effects: Vec<RuleEffect<'a>>,
     /// The routers can route some address in a foreign domain.
     pub(super) routes_foreign_domains: bool,
     /// The work so far, which [`STEPS_MAX`] limits.
@@ -149,7 +150,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             questions: HashMap::new(),
             question_numbers: HashMap::new(),
             tls_questions: HashMap::new(),
-            events: Vec::new(),
+            rule_effects: Vec::new(),
             routes_foreign_domains,
             steps: 0,
             depth: 0,
@@ -180,12 +181,16 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         self.sets.minus(accepted, self.defer_if_permit_sessions)
     }
 
-    /// Counts a step, and returns whether the search has become too long.
-    pub(super) const fn is_exhausted(&mut self) -> bool {
+    /// Counts a visited rule or list item towards [`STEPS_MAX`].
+    pub(super) const fn count_step(&mut self) {
         self.steps += 1;
-        if self.steps > STEPS_MAX {
+        if self.is_exhausted() {
             self.sets.overflow();
         }
+    }
+
+    /// Whether the search has become too long, so that every result counts as possible.
+    pub(super) const fn is_exhausted(&self) -> bool {
         self.steps > STEPS_MAX
     }
 
@@ -221,6 +226,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             if sessions == SessionSet::NONE {
                 break;
             }
+            self.count_step();
             if self.is_exhausted() {
                 *verdicts = Verdicts {
                     accepted_sessions: SessionSet::ALL,
@@ -289,7 +295,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     fn record_effect(&mut self, rule: &'a Rule, sessions: SessionSet, variable: Option<&'a str>) {
         let is_relaying = self.latest_inputs.is_relaying;
         if sessions != SessionSet::NONE && (is_relaying || variable.is_some()) {
-            self.events.push(RuleEffect {
+            self.rule_effects.push(RuleEffect {
                 rule,
                 stage: self.stage,
                 sessions,
@@ -340,17 +346,17 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             }
             Source::SenderLogins(_, SenderLoginCheck::Authenticated) => sessions,
             Source::SenderLogins(search, _) => {
-                let topic =
+                let subject =
                     QuestionSubject::Entry(Key::Address(EnvelopeRole::Sender), search, None);
                 let listed =
-                    self.split_by_topic(topic, FactSet::of(&[Fact::Sender]), &[], sessions);
+                    self.split_by_subject(subject, FactSet::of(&[Fact::Sender]), &[], sessions);
                 self.sets.add(&mut verdicts.refused_sessions, listed.yes);
                 listed.no
             }
             // Whom a service accepts is its own affair, so it counts as having no opinion.
             Source::Service(_) => sessions,
             Source::Content(_) | Source::MilterFields(_) => {
-                self.apply_sender_controlled_test(sessions, verdicts)
+                self.apply_client_controlled_test(sessions, verdicts)
             }
         }
     }
@@ -363,17 +369,9 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         sessions: SessionSet,
         verdicts: &mut Verdicts,
     ) -> SessionSet {
-        let facts = match key {
-            Key::Login => return sessions,
-            Key::Client => ListSubject::Client.facts(),
-            Key::Helo => ListSubject::Helo.facts(),
-            Key::Address(EnvelopeRole::Sender) => ListSubject::Sender.facts(),
-            Key::Address(EnvelopeRole::Recipient) => ListSubject::Domain.facts(),
-            // The stranger publishes these keys in the DNS.
-            Key::ReverseClient | Key::Mx(_) => FactSet::of(&[Fact::ReverseDns]),
-        };
+        let Some(facts) = facts_of_key(key) else { return sessions };
         let entry =
-            self.split_by_topic(QuestionSubject::Entry(key, search, None), facts, &[], sessions);
+            self.split_by_subject(QuestionSubject::Entry(key, search, None), facts, &[], sessions);
         let mut undecided = entry.no;
         for &ruling in self.rulings(search).iter() {
             let found = match ruling {
@@ -381,7 +379,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 AccessRuling::Restrictions(list) if list.contains('$') => {
                     self.split_by_free_choice(entry.yes)
                 }
-                _ => self.split_by_topic(
+                _ => self.split_by_subject(
                     QuestionSubject::Entry(key, search, Some(ruling)),
                     facts,
                     &[],
@@ -436,7 +434,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             AccessRuling::Discard => {}
             AccessRuling::GoOn => return sessions,
             AccessRuling::DeferIfReject => {
-                return self.apply_sender_controlled_test(sessions, verdicts);
+                return self.apply_client_controlled_test(sessions, verdicts);
             }
             AccessRuling::DeferIfPermit => {
                 if !self.warns_only {
@@ -470,7 +468,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         if name.contains('$') {
             let choice = self.split_by_free_choice(sessions);
             self.sets.add(&mut verdicts.accepted_sessions, choice.yes);
-            return self.apply_sender_controlled_test(choice.no, verdicts);
+            return self.apply_client_controlled_test(choice.no, verdicts);
         }
         let ruling = match (Restriction::named(name), self.stranger.acls.get(name)) {
             (Some(Restriction::Permit), _) => AccessRuling::Accept,
@@ -478,21 +476,34 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             (Some(Restriction::Defer), _) | (None, None) => AccessRuling::Defer,
             (Some(Restriction::DeferIfPermit), _) => AccessRuling::DeferIfPermit,
             (Some(Restriction::PermitAuthenticated), _) => AccessRuling::GoOn,
-            (Some(_), _) => return self.apply_sender_controlled_test(sessions, verdicts),
+            (Some(_), _) => return self.apply_client_controlled_test(sessions, verdicts),
             (None, Some(acl)) => return self.run_subroutine(&acl.body, sessions, verdicts),
         };
         self.apply_ruling(ruling, sessions, verdicts)
     }
 
     /// Applies a test that the stranger can pass or fail at will.
-    fn apply_sender_controlled_test(
+    fn apply_client_controlled_test(
         &mut self,
         sessions: SessionSet,
         verdicts: &mut Verdicts,
     ) -> SessionSet {
-        let objection = self.any_result(sessions);
+        let objection = self.split_by_any_result(sessions);
         self.sets.add(&mut verdicts.refused_sessions, objection.yes);
         self.sets.add(&mut verdicts.deferred_sessions, objection.deferred);
         objection.no
     }
+}
+
+/// Returns the facts behind the key of an access table, or `None` if a stranger has no such key.
+fn facts_of_key(key: Key) -> Option<FactSet> {
+    Some(match key {
+        Key::Login => return None,
+        Key::Client => ListSubject::Client.facts(),
+        Key::Helo => ListSubject::Helo.facts(),
+        Key::Address(EnvelopeRole::Sender) => ListSubject::Sender.facts(),
+        Key::Address(EnvelopeRole::Recipient) => ListSubject::Domain.facts(),
+        // The stranger publishes these keys in the DNS.
+        Key::ReverseClient | Key::Mx(_) => FactSet::of(&[Fact::ReverseDns]),
+    })
 }

@@ -11,12 +11,10 @@ use ppsw_mail::{
     smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal},
 };
 
+use super::positive_number;
 use crate::route::destination::LongLines;
 use crate::{
-    language::{
-        compiler::Compiler,
-        source::{Setting, number},
-    },
+    language::{compiler::Compiler, source::Setting},
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
     rewrite::RuleSet,
     route::{
@@ -99,21 +97,12 @@ impl TransportOptions {
         let errors = &mut compiler.errors;
         match setting.name {
             "connection-max-messages" => {
-                let entry = setting.value("a number", errors)?;
-                let most = number(entry, u64::from(MESSAGES_PER_CONNECTION_MAX), errors)?;
-                if most == 0 {
-                    errors.at(setting.span, "expected a number of at least 1");
-                    return None;
-                }
+                let most = positive_number(setting, MESSAGES_PER_CONNECTION_MAX.into(), compiler)?;
                 self.options.connection_max_messages = u32::try_from(most).ok()?;
             }
             "max-recipients" => {
-                let entry = setting.value("a number", errors)?;
-                let most = number(entry, u64::from(RECIPIENTS_PER_TRANSACTION_MAX), errors)?;
-                if most == 0 {
-                    errors.at(setting.span, "expected a number of at least 1");
-                    return None;
-                }
+                let most =
+                    positive_number(setting, RECIPIENTS_PER_TRANSACTION_MAX.into(), compiler)?;
                 self.options.max_recipients = u16::try_from(most).ok()?;
             }
             "arc-seal" => {
@@ -148,27 +137,45 @@ impl TransportOptions {
                     errors.unknown(setting.span, "long-lines", other, known);
                 }
             },
-            "auth" => self.mechanism = Some(choice(setting, MECHANISMS, compiler)?),
-            "auth-by-sender" => self.by_sender = setting.flag(errors),
-            "auth-credentials-file" => self.credentials_file = Some(path(setting, compiler)?),
-            "helo-name" => {
-                let name = setting.text("a host name", errors)?;
-                if !(name.is_ascii()
-                    && name.len() <= DOMAIN_BYTES_MAX
-                    && (is_domain(name) || is_literal(name)))
-                {
-                    let what =
-                        format!("expected a host name in ASCII or [ADDRESS], found {name:?}");
-                    errors.at(setting.span, what);
-                    return None;
-                }
-                self.options.helo_name = Some(name.to_owned());
+            "helo-name" => self.options.helo_name = Some(helo_name(setting, compiler)?),
+            "socket" => {
+                self.options.socket = absolute_path(setting, compiler)?.to_str().map(Arc::from)
             }
-            "socket" => self.options.socket = path(setting, compiler)?.to_str().map(Arc::from),
             "source" => {
                 self.options.source = Some(setting.text("the name of a source", errors)?.to_owned())
             }
             "ip-family" => self.options.ip_family = choice(setting, FAMILIES, compiler)?,
+            "via" => {
+                self.options.via = Some(setting.text("the name of a node", errors)?.to_owned())
+            }
+            _ => self.set_auth_or_tls(setting, compiler)?,
+        }
+        Some(())
+    }
+
+    /// Like [`Self::set`], for the options whose names begin with `auth` or `tls`.
+    fn set_auth_or_tls(
+        &mut self,
+        setting: &Setting<'_>,
+        compiler: &mut Compiler<'_>,
+    ) -> Option<()> {
+        let errors = &mut compiler.errors;
+        match setting.name {
+            "auth" => self.mechanism = Some(choice(setting, MECHANISMS, compiler)?),
+            "auth-by-sender" => self.by_sender = setting.flag(errors),
+            "auth-credentials-file" => {
+                self.credentials_file = Some(absolute_path(setting, compiler)?)
+            }
+            "auth-user" => {
+                let user = setting.text("a name", errors)?;
+                if user.contains('\0') || user.len() > USER_BYTES_MAX {
+                    let what = format!("expected a name of at most {USER_BYTES_MAX} bytes");
+                    errors.at(setting.span, what);
+                    return None;
+                }
+                self.user = Some(user.to_owned());
+            }
+            "auth-password-file" => self.password_file = Some(absolute_path(setting, compiler)?),
             "tls-certificate" => {
                 let name = setting.text("a host name", errors)?;
                 if !(name.is_ascii() && is_domain(name)) {
@@ -180,27 +187,16 @@ impl TransportOptions {
                 }
                 self.certificate_name = Some(canonical(name).into_owned());
             }
-            "tls-certificate-file" => self.certificate_file = Some(path(setting, compiler)?),
-            "tls-key-file" => self.key_file = Some(path(setting, compiler)?),
+            "tls-certificate-file" => {
+                self.certificate_file = Some(absolute_path(setting, compiler)?)
+            }
+            "tls-key-file" => self.key_file = Some(absolute_path(setting, compiler)?),
             "tls-implicit" => self.options.implicit_tls = setting.flag(errors),
-            "auth-user" => {
-                let user = setting.text("a name", errors)?;
-                if user.contains('\0') || user.len() > USER_BYTES_MAX {
-                    let what = format!("expected a name of at most {USER_BYTES_MAX} bytes");
-                    errors.at(setting.span, what);
-                    return None;
-                }
-                self.user = Some(user.to_owned());
-            }
-            "auth-password-file" => self.password_file = Some(path(setting, compiler)?),
-            "via" => {
-                self.options.via = Some(setting.text("the name of a node", errors)?.to_owned())
-            }
             "tls-match" => match NamePatterns::parse(setting.text("names", errors)?) {
                 Ok(patterns) => self.options.tls_match = Some(Arc::new(patterns)),
                 Err(error) => errors.at(setting.span, error.to_string()),
             },
-            "tls-ca-file" => self.options.tls_ca_file = Some(path(setting, compiler)?),
+            "tls-ca-file" => self.options.tls_ca_file = Some(absolute_path(setting, compiler)?),
             _ => {}
         }
         Some(())
@@ -307,6 +303,18 @@ impl TransportOptions {
     }
 }
 
+fn helo_name(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<String> {
+    let errors = &mut compiler.errors;
+    let name = setting.text("a host name", errors)?;
+    if !(name.is_ascii() && name.len() <= DOMAIN_BYTES_MAX && (is_domain(name) || is_literal(name)))
+    {
+        let what = format!("expected a host name in ASCII or [ADDRESS], found {name:?}");
+        errors.at(setting.span, what);
+        return None;
+    }
+    Some(name.to_owned())
+}
+
 /// Compiles an option whose value is one of the `known` words.
 fn choice<T: Copy, const N: usize>(
     setting: &Setting<'_>,
@@ -326,7 +334,7 @@ fn choice<T: Copy, const N: usize>(
 /// 12,288 bytes of base64).
 const USER_BYTES_MAX: usize = 1_000;
 
-fn path(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PathBuf> {
+fn absolute_path(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PathBuf> {
     let path = PathBuf::from(setting.text("a full path", &mut compiler.errors)?);
     if !path.is_absolute() {
         compiler.errors.at(setting.span, "expected an absolute path; each node reads its own file");

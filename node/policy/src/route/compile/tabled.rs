@@ -89,13 +89,13 @@ impl TabledRouter<'_> {
             }
         }
 
-        router.verifies_targets = self.is_on("verify-targets", compiler);
+        router.verifies_targets = self.flag_or("verify-targets", true, compiler);
         router.action = match self.kind {
             "aliases" => {
                 let search = self.tables(compiler)?;
                 Action::Aliases(Mapping {
                     search,
-                    keeps_suffix: self.is_on("keep-suffix", compiler),
+                    keeps_suffix: self.flag_or("keep-suffix", true, compiler),
                 })
             }
             "relocated" => {
@@ -109,8 +109,7 @@ impl TabledRouter<'_> {
                 )
             }
             "bcc" => {
-                router.names_envelope =
-                    self.get("envelope").is_some_and(|setting| setting.flag(&mut compiler.errors));
+                router.names_envelope = self.flag_or("envelope", false, compiler);
                 router.unseen = true;
                 router.no_verify = true;
                 router.is_blind = true;
@@ -131,31 +130,9 @@ impl TabledRouter<'_> {
 
     /// Compiles the options of a `nexthop` router.
     fn next_hop(&self, options: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
-        let order = match self.get("search") {
-            Some(setting) => {
-                let name = setting.text("a search order", &mut compiler.errors)?;
-                let order = compiler.order(name, setting.span)?;
-                if matches!(order, Order::Domain(_) | Order::Host(_)) {
-                    compiler
-                        .errors
-                        .at(setting.span, "expected an order for addresses, like \"transport\"");
-                }
-                order
-            }
-            None => Order::Transport(Parents::Dotted),
-        };
-
-        let relayhost = self.get("relayhost").and_then(|setting| {
-            let text =
-                setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
-            if let Err(error) = hops(text.into()) {
-                compiler.errors.at(setting.span, error.to_string());
-            }
-            Some(text.trim().to_owned())
-        });
-
-        let tables_only =
-            self.get("tables-only").is_some_and(|setting| setting.flag(&mut compiler.errors));
+        let order = self.search_order(compiler)?;
+        let relayhost = self.relayhost(compiler);
+        let tables_only = self.flag_or("tables-only", false, compiler);
         if tables_only {
             self.required(
                 self.get("tables").or_else(|| self.get("sender-transports")),
@@ -182,13 +159,37 @@ impl TabledRouter<'_> {
         })
     }
 
+    /// Compiles the option `search`, whose default is the order of Postfix's transport(5).
+    fn search_order(&self, compiler: &mut Compiler<'_>) -> Option<Order> {
+        let Some(setting) = self.get("search") else {
+            return Some(Order::Transport(Parents::Dotted));
+        };
+        let name = setting.text("a search order", &mut compiler.errors)?;
+        let order = compiler.order(name, setting.span)?;
+        if matches!(order, Order::Domain(_) | Order::Host(_)) {
+            compiler.errors.at(setting.span, "expected an order for addresses, like \"transport\"");
+        }
+        Some(order)
+    }
+
+    /// Returns the option `relayhost`, and reports an error if it is not a list of next hops.
+    fn relayhost(&self, compiler: &mut Compiler<'_>) -> Option<String> {
+        let setting = self.get("relayhost")?;
+        let text =
+            setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
+        if let Err(error) = hops(text.into()) {
+            compiler.errors.at(setting.span, error.to_string());
+        }
+        Some(text.trim().to_owned())
+    }
+
     fn get(&self, name: &str) -> Option<&Setting<'_>> {
         self.settings.iter().find(|setting| setting.name == name)
     }
 
-    /// Returns the value of a switch that is on by default.
-    fn is_on(&self, name: &str, compiler: &mut Compiler<'_>) -> bool {
-        self.get(name).is_none_or(|setting| setting.flag(&mut compiler.errors))
+    /// Returns the value of a switch, or `default` if it is absent.
+    fn flag_or(&self, name: &str, default: bool, compiler: &mut Compiler<'_>) -> bool {
+        self.get(name).map_or(default, |setting| setting.flag(&mut compiler.errors))
     }
 
     /// Compiles a search in the tables and table sets that the option `name` lists. Returns `None`

@@ -102,17 +102,17 @@ pub(crate) fn hops(text: Span<'_>) -> Result<Vec<Hop>, BadValue> {
         }
         check_host(word)?;
         let text = word.meaning();
-        let Some(hop) = hop(&text) else { return Err(no_hop(word)) };
+        let Some(hop) = parse_hop(&text) else { return Err(invalid_hop_error(word)) };
         hops.push(Hop { open_name: OpenName::of_host(word), ..hop });
     }
     Ok(hops)
 }
 
 /// Returns the error for a word that is not a valid next hop.
-fn no_hop(word: Span<'_>) -> BadValue {
+fn invalid_hop_error(word: Span<'_>) -> BadValue {
     // If the word is valid with "1" in place of each value from the client, the table is correct.
     let plain: String = word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
-    if hop(&plain).is_some() {
+    if parse_hop(&plain).is_some() {
         Misfit::new(word.shown(), "a next hop").into()
     } else if word.written_start().starts_with("unix:") {
         BadValue::Socket(word.shown().to_owned())
@@ -123,7 +123,7 @@ fn no_hop(word: Span<'_>) -> BadValue {
 
 /// Parses `DOMAIN`, `[HOST]` or `[ADDRESS]`, each with an optional `:PORT`. As in Postfix, brackets
 /// turn off the MX lookup.
-fn hop(text: &str) -> Option<Hop> {
+fn parse_hop(text: &str) -> Option<Hop> {
     let (host, port) = split_port(text.strip_prefix("inet:").unwrap_or(text));
     let port = match port {
         None => None,
@@ -190,7 +190,7 @@ pub(crate) struct TlsPolicy {
 /// Parses `LEVEL [match=NAMES] [tafile=/PATH]`. Only levels that verify may have the attributes.
 pub(crate) fn tls_policy(text: &str) -> Result<TlsPolicy, BadValue> {
     let mut words = text.split_whitespace();
-    let level = level(words.next().unwrap_or_default())?;
+    let level = parse_level(words.next().unwrap_or_default())?;
     let mut policy = TlsPolicy { level, names: None, ca_file: None };
     for word in words {
         match word.split_once('=') {
@@ -207,7 +207,7 @@ pub(crate) fn tls_policy(text: &str) -> Result<TlsPolicy, BadValue> {
     Ok(policy)
 }
 
-fn level(text: &str) -> Result<Tls, BadValue> {
+fn parse_level(text: &str) -> Result<Tls, BadValue> {
     match &*text.to_ascii_lowercase() {
         "none" | "never" => Ok(Tls::Never),
         // Published TLSA records always count.
@@ -237,7 +237,7 @@ mod tests {
             ("gw.example/mx", None),
             ("[]", None),
         ] {
-            let found = hop(text);
+            let found = parse_hop(text);
             assert_eq!(
                 found.as_ref().map(|hop| (&*hop.host, hop.port, hop.by_mx)),
                 expected,
