@@ -67,7 +67,7 @@ pub struct LineError {
     pub what: String,
 }
 
-/// Size of a file, or of the live copy.
+/// Size of an aliases file, or of the domain's active table (its live copy).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub aliases: usize,
@@ -85,8 +85,8 @@ impl Aliases {
             .map_err(|error| vec![LineError { line: error.line, what: error.what }])?;
         let mut aliases = Self::default();
         let mut errors = Vec::new();
-        for (line, text) in text.lines().enumerate().map(|(index, text)| (index + 1, text)) {
-            if let Err(error) = aliases.parse_line(line, text) {
+        for (index, line) in text.lines().enumerate() {
+            if let Err(error) = aliases.parse_line(index + 1, line) {
                 errors.push(error);
                 if errors.len() == CONFIGURATION_ERRORS_MAX {
                     break;
@@ -156,19 +156,26 @@ impl Aliases {
                 free.insert(Alias { addresses: Vec::new(), line, bytes })
             }
         };
+        entry.add_addresses(addresses, line)
+    }
+}
+
+impl Alias {
+    /// Adds the addresses from `line` that the alias does not have yet.
+    fn add_addresses(&mut self, addresses: Vec<String>, line: usize) -> Result<(), LineError> {
         for address in addresses {
-            if entry.addresses.contains(&address) {
+            if self.addresses.contains(&address) {
                 continue;
             }
-            entry.bytes += address.len() + ", ".len();
-            if entry.bytes > DOMAIN_ALIAS_BYTES_MAX {
+            self.bytes += address.len() + ", ".len();
+            if self.bytes > DOMAIN_ALIAS_BYTES_MAX {
                 let what = format!(
                     "an alias has at most {} bytes of addresses; use a mailing list",
                     DOMAIN_ALIAS_BYTES_MAX
                 );
                 return Err(LineError { line, what });
             }
-            entry.addresses.push(address);
+            self.addresses.push(address);
         }
         Ok(())
     }

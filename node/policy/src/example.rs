@@ -58,9 +58,9 @@ const DNS_LIST: &str = "bl.example";
 const CONNECTIONS_PER_RELAY_HOST: i128 = 200;
 /// Limits of the load average. They are set to a value that is never reached.
 const LOAD_LIMITS: [&str; 3] = ["smtp_load_reserve", "queue_only_load", "deliver_queue_load_max"];
-const LOAD_RESERVE: i128 = 10_000;
+const UNREACHABLE_LOAD: i128 = 10_000;
 /// Kinds of filters that look for spam.
-const SCORING: [&str; 2] = ["rspamd", "spamd"];
+const SPAM_FILTER_KINDS: [&str; 2] = ["rspamd", "spamd"];
 /// Time that a filter has to answer.
 const FILTER_TIMEOUT: &str = "10s";
 
@@ -86,7 +86,7 @@ pub fn content(
     files.push(("tables/addrparams", addrparams(nodes)));
     files.push(("tables/bad_nets", without_loopback(BAD_NETS)));
     files.push(("tables/cudn_nets", "# Who may relay.\n127.0.0.0/9\n".to_owned()));
-    files.push(("tables/special_routes", to_sink(SPECIAL_ROUTES, sink)));
+    files.push(("tables/special_routes", routes_to_sink(SPECIAL_ROUTES, sink)));
     files.push(("users/cyrus", user_table(accounts, |_, _| lmtp.to_string())));
     let aliases = user_table(accounts, |user, _| format!("{user}@hermes.cam.ac.uk"));
     files.push(("users/cam_aliases", aliases));
@@ -116,10 +116,11 @@ fn addrparams(nodes: u16) -> String {
         "name=smtp.hermes.cam.ac.uk acl=submit domain=hermes.cam.ac.uk msgsizelim=25M",
     ];
     let mut text = "# Parameters of our addresses.\n".to_owned();
-    for (last, kind) in KINDS.iter().enumerate() {
-        let _ = writeln!(text, "127.10.0.{} {kind}", last + 11);
+    // The first kind gets 127.10.0.11 at the load balancer, and 127.10.N.1 at node N.
+    for (index, kind) in KINDS.iter().enumerate() {
+        let _ = writeln!(text, "127.10.0.{} {kind}", index + 11);
         for node in 1..=nodes {
-            let _ = writeln!(text, "127.10.{node}.{} {kind}", last + 1);
+            let _ = writeln!(text, "127.10.{node}.{} {kind}", index + 1);
         }
     }
     text
@@ -130,7 +131,7 @@ fn without_loopback(nets: &str) -> String {
 }
 
 /// Replaces the destination of each domain by the sink.
-fn to_sink(routes: &str, sink: SocketAddr) -> String {
+fn routes_to_sink(routes: &str, sink: SocketAddr) -> String {
     let domains = routes.lines().filter(|line| !line.starts_with('#'));
     let domains = domains.filter_map(|line| line.split_whitespace().next());
     domains.map(|domain| format!("{domain} {sink}\n")).collect()
@@ -160,27 +161,27 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
     let has_value = node.entry(0).is_some();
     if name == "smtp_accept_max_per_relay_host" && has_value {
         node.entries_mut().iter_mut().for_each(|entry| {
-            replace(entry, KdlValue::Integer(CONNECTIONS_PER_RELAY_HOST));
+            set_value(entry, KdlValue::Integer(CONNECTIONS_PER_RELAY_HOST));
         });
     }
     if LOAD_LIMITS.contains(&name.as_str()) && has_value {
         // All nodes, their clients and maybe a compiler share one machine.
         node.entries_mut().iter_mut().for_each(|entry| {
-            replace(entry, KdlValue::Integer(LOAD_RESERVE));
+            set_value(entry, KdlValue::Integer(UNREACHABLE_LOAD));
         });
     }
     for entry in node.entries_mut() {
         match (name.as_str(), entry.name().map(|name| name.value())) {
-            ("smtp", Some("port")) => replace(entry, KdlValue::Integer(smtp_port.into())),
+            ("smtp", Some("port")) => set_value(entry, KdlValue::Integer(smtp_port.into())),
             (_, Some("passes")) => {
-                let names = running(entry.value().as_string().unwrap_or_default(), filters);
+                let names = running_filters(entry.value().as_string().unwrap_or_default(), filters);
                 if !names.is_empty() {
-                    replace(entry, KdlValue::String(names));
+                    set_value(entry, KdlValue::String(names));
                 }
             }
             (_, Some("dnslists")) => {
                 let lists = entry.value().as_string().map(dns_lists).unwrap_or_default();
-                replace(entry, KdlValue::String(lists));
+                set_value(entry, KdlValue::String(lists));
             }
             _ => {}
         }
@@ -190,7 +191,7 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
 /// Comments out the statements that need a filter which does not run. They stay visible behind
 /// KDL's `/-`, so that people still see how to use them.
 fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String {
-    let has_scores = filters.iter().any(|(kind, _)| SCORING.contains(kind));
+    let has_scores = filters.iter().any(|(kind, _)| SPAM_FILTER_KINDS.contains(kind));
     for (is_possible, start) in [
         (!filters.is_empty(), "filters {"),
         (!filters.is_empty(), "require passes=\"virus spam\""),
@@ -200,7 +201,7 @@ fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String
             text = text.replace(start, &format!("/- {start}"));
         }
     }
-    if running("virus", filters).is_empty() {
+    if running_filters("virus", filters).is_empty() {
         text = text
             .replace("require passes=\"virus\"", "/- require passes=\"virus\"")
             .replace("endpass=#true passes=", "/- endpass=#true /- passes=");
@@ -209,10 +210,10 @@ fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String
 }
 
 /// Returns the running filters that stand for the example's filters `virus` and `spam`.
-fn running(names: &str, filters: &[(&str, &str)]) -> String {
+fn running_filters(names: &str, filters: &[(&str, &str)]) -> String {
     let mut kinds = Vec::new();
     for (kind, _) in filters {
-        let example_name = if SCORING.contains(kind) { "spam" } else { "virus" };
+        let example_name = if SPAM_FILTER_KINDS.contains(kind) { "spam" } else { "virus" };
         if names.split(' ').any(|name| name == example_name) {
             kinds.push(*kind);
         }
@@ -237,7 +238,7 @@ fn each_node(document: &mut KdlDocument, change: &mut dyn FnMut(&mut KdlNode)) {
     }
 }
 
-fn replace(entry: &mut KdlEntry, value: KdlValue) {
+fn set_value(entry: &mut KdlEntry, value: KdlValue) {
     if let Some(format) = entry.format_mut() {
         // Write texts in quotes, as the rest of the file does.
         format.value_repr = match &value {

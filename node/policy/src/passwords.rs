@@ -119,17 +119,17 @@ impl<'a> Hash<'a> {
     /// The hash has an unknown type, is damaged, or locks the user.
     pub fn parse(text: &'a str) -> Result<Self, BadHash> {
         let Some((scheme, rest)) = text.strip_prefix('{').and_then(|it| it.split_once('}')) else {
-            return crypt(text);
+            return parse_crypt(text);
         };
         let scheme = scheme.to_ascii_uppercase();
         let hash = match scheme.as_str() {
-            name if CRYPTS.contains(&name) => return crypt(rest),
-            "MD5" if rest.starts_with('$') => return crypt(rest),
+            name if CRYPTS.contains(&name) => return parse_crypt(rest),
+            "MD5" if rest.starts_with('$') => return parse_crypt(rest),
             "PLAIN" | "CLEAR" | "CLEARTEXT" if rest.is_empty() => None,
             "PLAIN" | "CLEAR" | "CLEARTEXT" => Some(Self::Plain(rest)),
-            "SCRAM-SHA-256" => scram(rest),
-            "PBKDF2" => pbkdf2(rest),
-            name => return digest(name, rest),
+            "SCRAM-SHA-256" => parse_scram(rest),
+            "PBKDF2" => parse_pbkdf2(rest),
+            name => return parse_digest(name, rest),
         };
         hash.ok_or(BadHash::Damaged)
     }
@@ -156,7 +156,7 @@ fn entry_fault(user: &str, hash: &str, line: usize) -> Option<TableError> {
 
 /// Reads a hash of the form `$TYPE$…`. Each type fixes the number of its fields and the length of
 /// its checksum.
-fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
+fn parse_crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     if text.starts_with(['*', '!']) {
         return Err(BadHash::Locked);
     }
@@ -166,19 +166,22 @@ fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     // The types `5` and `6` are SHA-256 and SHA-512. All lengths count digits of base64.
     let sha_length = if *kind == "5" { 43 } else { 86 };
     match (*kind, fields) {
-        ("1", &[salt, checksum]) if salt.len() <= 8 && is_encoded(checksum, 22) => {
+        ("1", &[salt, checksum]) if salt.len() <= 8 && is_crypt_base64(checksum, 22) => {
             Ok(Hash::Md5Crypt { salt, checksum })
         }
-        ("5" | "6", [_, checksum]) if is_encoded(checksum, sha_length) => Ok(Hash::ShaCrypt(text)),
+        ("5" | "6", [_, checksum]) if is_crypt_base64(checksum, sha_length) => {
+            Ok(Hash::ShaCrypt(text))
+        }
         ("5" | "6", [rounds, _, checksum])
-            if number(rounds, "rounds=").is_some() && is_encoded(checksum, sha_length) =>
+            if number_after(rounds, "rounds=").is_some()
+                && is_crypt_base64(checksum, sha_length) =>
         {
             Ok(Hash::ShaCrypt(text))
         }
-        ("y", [_, _, checksum]) if is_encoded(checksum, 43) => Ok(Hash::Yescrypt(text)),
+        ("y", [_, _, checksum]) if is_crypt_base64(checksum, 43) => Ok(Hash::Yescrypt(text)),
         // bcrypt joins 22 digits of salt and 31 of checksum in one field.
         ("2a" | "2b" | "2y", [cost, rest])
-            if matches!(number(cost, ""), Some(4..=31)) && is_encoded(rest, 53) =>
+            if matches!(number_after(cost, ""), Some(4..=31)) && is_crypt_base64(rest, 53) =>
         {
             Ok(Hash::Bcrypt(text))
         }
@@ -196,12 +199,12 @@ fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
 }
 
 /// Whether a text consists of exactly `length` digits of crypt's base64.
-fn is_encoded(text: &str, length: usize) -> bool {
+fn is_crypt_base64(text: &str, length: usize) -> bool {
     text.len() == length
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
 }
 
-fn number(text: &str, prefix: &str) -> Option<u32> {
+fn number_after(text: &str, prefix: &str) -> Option<u32> {
     text.strip_prefix(prefix)?.parse().ok()
 }
 
@@ -218,13 +221,13 @@ fn is_argon2(costs: &str, salt: &str, key: &str) -> bool {
 }
 
 fn has_cost(costs: &str, name: &str) -> bool {
-    costs.split(',').any(|cost| number(cost, name).is_some_and(|n| n > 0))
+    costs.split(',').any(|cost| number_after(cost, name).is_some_and(|n| n > 0))
 }
 
 /// Reads `ITERATIONS,SALT,STORED KEY,SERVER KEY`.
-fn scram(text: &str) -> Option<Hash<'_>> {
+fn parse_scram(text: &str) -> Option<Hash<'_>> {
     let mut fields = text.split(',');
-    let iterations = iterations(fields.next()?)?.get();
+    let iterations = parse_iterations(fields.next()?)?.get();
     let salt = STANDARD.decode(fields.next()?).ok()?;
     let stored_key = STANDARD.decode(fields.next()?).ok()?;
     let server_key = STANDARD.decode(fields.next()?).ok()?;
@@ -237,19 +240,19 @@ fn scram(text: &str) -> Option<Hash<'_>> {
 }
 
 /// Reads `$1$SALT$ITERATIONS$KEY`.
-fn pbkdf2(text: &str) -> Option<Hash<'_>> {
+fn parse_pbkdf2(text: &str) -> Option<Hash<'_>> {
     let (salt, rest) = text.strip_prefix("$1$")?.split_once('$')?;
     let (count, key) = rest.split_once('$')?;
     let key = hex(key).filter(|key| key.len() == Algorithm::Sha1.bytes())?;
-    Some(Hash::Pbkdf2 { iterations: iterations(count)?, salt, key })
+    Some(Hash::Pbkdf2 { iterations: parse_iterations(count)?, salt, key })
 }
 
-fn iterations(text: &str) -> Option<NonZeroU32> {
+fn parse_iterations(text: &str) -> Option<NonZeroU32> {
     text.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)
 }
 
 /// Reads one of [`DIGESTS`]. The scheme may end with an encoding, as in `SSHA.HEX`.
-fn digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
+fn parse_digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
     let (name, encoding) = scheme.split_once('.').unwrap_or((scheme, ""));
     let found = DIGESTS.into_iter().find(|(known, ..)| *known == name);
     let (_, algorithm, is_salted) = found.ok_or(BadHash::Unknown)?;

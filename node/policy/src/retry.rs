@@ -166,17 +166,19 @@ impl ErrorPattern {
             _ => (word, None),
         };
         match (name, mx) {
-            ("refused", mx) => return Some(Self::Refused(mx)),
-            ("timeout_connect", mx) => return Some(Self::TimeoutConnect(mx)),
-            ("timeout", mx) => return Some(Self::Timeout(mx)),
-            ("*", None) => return Some(Self::Any),
-            ("lost_connection", None) => return Some(Self::LostConnection),
-            ("tls_required", None) => return Some(Self::Tls),
-            ("quota", None) => return Some(Self::Quota),
-            _ => {}
+            ("refused", mx) => Some(Self::Refused(mx)),
+            ("timeout_connect", mx) => Some(Self::TimeoutConnect(mx)),
+            ("timeout", mx) => Some(Self::Timeout(mx)),
+            ("*", None) => Some(Self::Any),
+            ("lost_connection", None) => Some(Self::LostConnection),
+            ("tls_required", None) => Some(Self::Tls),
+            ("quota", None) => Some(Self::Quota),
+            _ => Self::parse_reply(word),
         }
+    }
 
-        // Only the form `COMMAND_4xx` remains.
+    /// Parses a command and a temporary reply code, as in `rcpt_45x`.
+    fn parse_reply(word: &str) -> Option<Self> {
         let (stage, code) = word.split_once('_')?;
         let stage = match stage {
             "mail" => Stage::Mail,
@@ -212,17 +214,16 @@ impl ErrorPattern {
             (
                 Self::Reply(stage, digits),
                 Cause::Reply { to, code, .. } | Cause::Throttled { to: Some(to), code, .. },
-            ) => {
-                let of_code = [code / 100, code / 10 % 10, code % 10];
-                *stage == to
-                    && digits
-                        .iter()
-                        .zip(of_code)
-                        .all(|(wanted, digit)| wanted.is_none_or(|w| u16::from(w) == digit))
-            }
+            ) => *stage == to && code_matches(*digits, code),
             _ => false,
         }
     }
+}
+
+/// Whether a reply code has these digits. `None` matches any digit.
+fn code_matches(pattern: [Option<u8>; 3], code: u16) -> bool {
+    let digits = [code / 100, code / 10 % 10, code % 10];
+    pattern.iter().zip(digits).all(|(wanted, digit)| wanted.is_none_or(|w| u16::from(w) == digit))
 }
 
 /// An error in the text of a retry rule.
@@ -271,6 +272,7 @@ impl RetryRule {
 
 impl Step {
     /// Returns the interval that applies at a time `within` the step.
+    /// With `G,16h,30m,1.5`, it is 30 minutes at first, 45 from minute 30, and 67.5 from minute 75.
     fn interval_at(&self, within: Duration) -> Duration {
         let mut interval = self.interval;
         let mut begin = Duration::ZERO;

@@ -133,7 +133,7 @@ struct Flags {
 }
 
 /// The bits of all positions in a header.
-const HEADER: u8 = 0b1111_1100;
+const HEADER_PLACES: u8 = 0b1111_1100;
 
 /// The bits of all positions, which is the default.
 const ALL_PLACES: u8 = u8::MAX;
@@ -143,7 +143,7 @@ const PLACES: [(char, u8); 10] = [
     ('E', 0b11),
     ('F', 0b01),
     ('T', 0b10),
-    ('h', HEADER),
+    ('h', HEADER_PLACES),
     ('f', 1 << 2),
     ('s', 1 << 3),
     ('r', 1 << 4),
@@ -231,7 +231,7 @@ impl Rewrites {
     ) -> Option<Rewriting> {
         let rules = &self.rules;
         let mut current = Cow::Borrowed(address);
-        let mut last = None;
+        let mut last_rule = None;
         let mut whole = false;
         let mut reverses_srs = false;
         if place == AddressPlace::EnvelopeRecipient
@@ -239,7 +239,7 @@ impl Rewrites {
             && let Some(restored) = definitions.restore(address)
         {
             current = Cow::Owned(restored);
-            last = Some(RETURN_PATH_RULE);
+            last_rule = Some(RETURN_PATH_RULE);
             let srs_domain = definitions.options.srs_domain.as_deref();
             reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
@@ -265,7 +265,7 @@ impl Rewrites {
                     break;
                 };
                 current = Cow::Owned(new);
-                last = Some(number + 1);
+                last_rule = Some(number + 1);
                 whole |= rule.flags.whole;
             }
             if matched && rule.flags.quit {
@@ -273,7 +273,7 @@ impl Rewrites {
             }
         }
 
-        let rule = last?;
+        let rule = last_rule?;
         let new = current.into_owned();
         if new == address {
             return None;
@@ -284,13 +284,18 @@ impl Rewrites {
     /// Whether any rule of a block applies to headers.
     pub(crate) fn are_for_headers(&self, set: &RuleSet) -> bool {
         self.qualify.iter().any(|(own, _)| own == set)
-            || self.rules.iter().any(|rule| rule.flags.places & HEADER != 0 && rule.set == *set)
+            || self
+                .rules
+                .iter()
+                .any(|rule| rule.flags.places & HEADER_PLACES != 0 && rule.set == *set)
     }
 
     /// Applies the rule `qualify` of a block to a header. Returns `None` if nothing changes.
     pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
         let (_, domain) = self.qualify.iter().find(|(own, _)| own == set)?;
-        completed(header, || qualified_header(header, domain, Recipients::MayHaveUnquotedNames))
+        edited_within_limit(header, || {
+            qualified_header(header, domain, Recipients::MayHaveUnquotedNames)
+        })
     }
 
     /// Looks up the addresses without a domain in those maps of a block that apply to the whole
@@ -301,7 +306,7 @@ impl Rewrites {
         definitions: &Definitions,
         header: &[u8],
     ) -> Option<Vec<u8>> {
-        completed(header, || {
+        edited_within_limit(header, || {
             replace_bare_names(header, |name| self.mapped_name(set, definitions, name))
         })
     }
@@ -311,7 +316,7 @@ impl Rewrites {
         let name = Filled::of_address(name, Origin::OTHER);
         let found = Match::new(definitions, name.span());
         for rule in &self.rules {
-            if rule.set != *set || rule.flags.places & HEADER != HEADER {
+            if rule.set != *set || rule.flags.places & HEADER_PLACES != HEADER_PLACES {
                 continue;
             }
             let Pattern::Replacer(map @ Replacer::Map(_)) = &rule.pattern else { continue };
@@ -333,16 +338,16 @@ impl Rewrites {
         header: &[u8],
         mut is_allowed: impl FnMut(&Rewriting) -> bool,
     ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        let mut done = Vec::new();
+        let mut changes = Vec::new();
         let new = replace_addresses(header, |field, address| {
             let rewriting = self.apply_set(set, definitions, address, AddressPlace::Header(field));
             let rewriting = rewriting.filter(&mut is_allowed)?;
             let replacement =
                 Replacement { address: rewriting.new.clone(), whole: rewriting.whole };
-            done.push(rewriting);
+            changes.push(rewriting);
             Some(replacement)
         })?;
-        Some((new, done))
+        Some((new, changes))
     }
 
     /// The tables of the rules `map`.
@@ -360,12 +365,12 @@ impl Rewrites {
     }
 }
 
-/// Returns the header that `complete` makes, if it differs and both are within the limit.
-fn completed(header: &[u8], complete: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
+/// Returns the header that `edit` makes, if it differs and both are within the limit.
+fn edited_within_limit(header: &[u8], edit: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
     if header.len() > QUALIFIED_BYTES_MAX {
         return None;
     }
-    let new = complete();
+    let new = edit();
     if new.len() <= QUALIFIED_BYTES_MAX && new != header { Some(new) } else { None }
 }
 
@@ -425,20 +430,20 @@ impl Rule {
         match &self.pattern {
             Pattern::Parts { local, domain: DomainPattern::Wild(domain) } => {
                 let of_domain = captures(domain, found.domain)?;
-                found.wild = captures(local, found.local)?;
-                found.wild.extend(of_domain);
+                found.captures = captures(local, found.local)?;
+                found.captures.extend(of_domain);
             }
             Pattern::Parts { local, domain: DomainPattern::Listed(list) } => {
                 if !list.holds(Subject::Domain(found.domain.shown()), &definitions.world(&found)) {
                     return None;
                 }
-                found.wild = captures(local, found.local)?;
+                found.captures = captures(local, found.local)?;
             }
             Pattern::Replacer(replacer) => return replacer.apply(&found).map(|new| new.map(Some)),
             Pattern::Whole(regex) => {
                 let groups = regex.captures(address.shown())?;
                 let ranges = groups.iter().skip(1).map(|group| group.map_or(0..0, |it| it.range()));
-                found.wild.extend(ranges.map(|range| address.slice(range)));
+                found.captures.extend(ranges.map(|range| address.slice(range)));
             }
         }
         let new = self.to.as_ref().and_then(|to| to.value(&found));
@@ -458,7 +463,7 @@ struct Match<'a> {
     local: Span<'a>,
     domain: Span<'a>,
     /// The captures, which a template calls `{1}`, `{2}` and so on. `{0}` is the whole address.
-    wild: Vec<Span<'a>>,
+    captures: Vec<Span<'a>>,
 }
 
 impl<'a> Match<'a> {
@@ -467,7 +472,7 @@ impl<'a> Match<'a> {
             Some((local, _)) => address.around(local.len(), '@'),
             None => (address, Span::default()),
         };
-        Self { definitions, address, local, domain, wild: Vec::new() }
+        Self { definitions, address, local, domain, captures: Vec::new() }
     }
 
     fn part(&self, field: Placeholder) -> Span<'a> {
@@ -494,7 +499,7 @@ impl Facts for Match<'_> {
     fn wildcard(&self, number: usize) -> Span<'_> {
         match number.checked_sub(1) {
             None => self.address,
-            Some(at) => self.wild.get(at).copied().unwrap_or_default(),
+            Some(at) => self.captures.get(at).copied().unwrap_or_default(),
         }
     }
 
@@ -546,22 +551,32 @@ fn compile_block(
         compiler.errors.at(node.name().span(), what);
     }
     for child in children {
-        if child.name().value() != "qualify" {
+        if child.name().value() == "qualify" {
+            compile_qualify(child, set, rewrites, compiler);
+        } else {
             rewrites.rules.extend(compile_rule(child, set, compiler));
-            continue;
         }
-        let setting = Setting::node(child);
-        setting.only(&[], &mut compiler.errors);
-        let Some(domain) = setting.text("a domain", &mut compiler.errors) else { continue };
-        let domain = canonical(domain).into_owned();
-        if !is_domain(&domain) {
-            compiler.errors.at(setting.span, format!("expected a domain, but found {domain:?}"));
-        }
-        if rewrites.qualify.iter().any(|(own, _)| own == set) {
-            compiler.errors.at(setting.span, "a block can have only one qualify");
-        }
-        rewrites.qualify.push((set.clone(), domain));
     }
+}
+
+/// Compiles the rule `qualify`, which names the domain for header addresses that have none.
+fn compile_qualify(
+    node: &KdlNode,
+    set: &RuleSet,
+    rewrites: &mut Rewrites,
+    compiler: &mut Compiler<'_>,
+) {
+    let setting = Setting::node(node);
+    setting.only(&[], &mut compiler.errors);
+    let Some(domain) = setting.text("a domain", &mut compiler.errors) else { return };
+    let domain = canonical(domain).into_owned();
+    if !is_domain(&domain) {
+        compiler.errors.at(setting.span, format!("expected a domain, but found {domain:?}"));
+    }
+    if rewrites.qualify.iter().any(|(own, _)| own == set) {
+        compiler.errors.at(setting.span, "a block can have only one qualify");
+    }
+    rewrites.qualify.push((set.clone(), domain));
 }
 
 /// The words of the `rewrite` block.
@@ -663,7 +678,7 @@ fn compile_replacement(
     compiler: &mut Compiler<'_>,
 ) -> Option<Template> {
     let template = compiler.template(span, text, Scope::Rewrite)?;
-    let known = match pattern {
+    let capture_count = match pattern {
         Pattern::Parts { local, domain: DomainPattern::Wild(domain) } => {
             local.stars() + domain.stars()
         }
@@ -671,8 +686,10 @@ fn compile_replacement(
         Pattern::Whole(regex) => regex.captures_len() - 1,
         Pattern::Replacer(_) => 0,
     };
-    if let Some(most) = template.wildcards().filter(|most| *most > known) {
-        compiler.errors.at(span, format!("{{{most}}}: the pattern has only {known} captures"));
+    if let Some(most) = template.wildcards().filter(|most| *most > capture_count) {
+        compiler
+            .errors
+            .at(span, format!("{{{most}}}: the pattern has only {capture_count} captures"));
     }
     if template.literal().is_some_and(|text| mailbox_fault(text).is_some()) {
         compiler.errors.at(span, format!("{text:?} is not an address; expected local-part@domain"));

@@ -44,13 +44,15 @@ struct ClientState {
     greylist: Greylist,
     resets: Resets,
     /// Resets that other nodes have not heard of yet.
-    forgotten: Vec<Reset>,
+    pending_resets: Vec<Reset>,
 }
 
 /// The changes to broadcast to the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateUpdate {
+    /// The events that were counted since the last update.
     pub acts: Vec<(ReputationKey, Counts)>,
+    /// The greylisted delivery attempts that have changed since then.
     pub tries: Vec<(TryId, GreylistEntry)>,
     /// Networks whose reputation an operator wants to be forgotten.
     pub forgotten: Vec<Reset>,
@@ -65,7 +67,7 @@ pub struct Records {
     pub resets: Vec<Reset>,
 }
 
-/// A record for people.
+/// The counts and the reputation of a network, as they are shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientRecord {
     pub subject: ReputationKey,
@@ -90,15 +92,15 @@ impl Clients {
     }
 
     /// Counts something that a client did. `domain` is that of the sender.
-    pub fn count(&self, client: IpAddr, domain: &str, act: ClientEvent, now: UnixMs) {
+    pub fn count(&self, client: IpAddr, domain: &str, event: ClientEvent, now: UnixMs) {
         if self.only_reads {
             return;
         }
-        self.with(|state| {
+        self.with_state(|state| {
             let subjects =
                 [Some(ReputationKey::network(client)), ReputationKey::domain(client, domain)];
             for subject in subjects.into_iter().flatten() {
-                state.reputations.count(subject, act.count(), now);
+                state.reputations.count(subject, event.count(), now);
             }
         });
     }
@@ -106,7 +108,7 @@ impl Clients {
     /// Returns the reputation of a client that sends in the name of this domain, with the reason. If
     /// the client's network has not sent enough for the domain, all of its mail counts.
     pub fn reputation(&self, client: IpAddr, domain: &str, now: UnixMs) -> (Reputation, String) {
-        self.with(|state| {
+        self.with_state(|state| {
             let subjects =
                 [ReputationKey::domain(client, domain), Some(ReputationKey::network(client))];
             for subject in subjects.into_iter().flatten() {
@@ -134,8 +136,9 @@ impl Clients {
         time: Duration,
         now: UnixMs,
     ) -> Option<Duration> {
-        let id = greylist::id(client.0, client.1, sender, recipient);
-        self.with(|state| {
+        let (address, name) = client;
+        let id = greylist::id(address, name, sender, recipient);
+        self.with_state(|state| {
             if self.only_reads {
                 state.greylist.would_wait(id, time, now)
             } else {
@@ -147,16 +150,16 @@ impl Clients {
     /// Returns what other nodes have not heard yet.
     #[must_use]
     pub fn take_pending(&self) -> StateUpdate {
-        self.with(|state| StateUpdate {
+        self.with_state(|state| StateUpdate {
             acts: state.reputations.take_pending(),
             tries: state.greylist.take_pending(),
-            forgotten: std::mem::take(&mut state.forgotten),
+            forgotten: std::mem::take(&mut state.pending_resets),
         })
     }
 
     /// Takes the update of another node.
     pub fn learn(&self, update: StateUpdate, now: UnixMs) {
-        self.with(|state| {
+        self.with_state(|state| {
             for reset in update.forgotten {
                 state.resets.add(reset, now);
                 state.reputations.forget(reset.network);
@@ -175,11 +178,11 @@ impl Clients {
     pub fn forget(&self, network: IpNet, now: UnixMs) -> IpNet {
         let shared = reputation::network_of(network.addr());
         let network = if shared.contains(&network) { shared } else { network.trunc() };
-        self.with(|state| {
+        self.with_state(|state| {
             state.reputations.forget(network);
             let reset = Reset { at: now, network };
             if state.resets.add(reset, now) {
-                state.forgotten.push(reset);
+                state.pending_resets.push(reset);
             }
         });
         network
@@ -190,14 +193,14 @@ impl Clients {
     #[must_use]
     pub fn list(
         &self,
-        wanted: &RecordFilter,
+        filter: &RecordFilter,
         period: Period,
         limit: usize,
         now: UnixMs,
     ) -> (Vec<ClientRecord>, usize) {
-        let mut found: Vec<ClientRecord> = self.with(|state| {
+        let mut found: Vec<ClientRecord> = self.with_state(|state| {
             let records = state.reputations.records.iter();
-            let records = records.filter(|(subject, _)| wanted.matches(subject));
+            let records = records.filter(|(subject, _)| filter.matches(subject));
             let records = records.map(|(subject, history)| ClientRecord {
                 subject: subject.clone(),
                 counts: history.counts(period, now),
@@ -205,27 +208,27 @@ impl Clients {
             });
             records.filter(|record| record.counts != Counts::default()).collect()
         });
-        let number = found.len();
+        let total = found.len();
         found.sort_by_cached_key(|record| {
             let ClientRecord { subject, counts, .. } = record;
             let domain = subject.domain.clone();
             (std::cmp::Reverse((counts.bad(), counts.sum())), subject.network, domain)
         });
         found.truncate(limit);
-        (found, number)
+        (found, total)
     }
 
     /// Returns everything that is known.
     #[must_use]
     pub fn records(&self) -> Records {
-        self.with(|state| state.records())
+        self.with_state(|state| state.records())
     }
 
     /// Returns the records for another node. They lack the events that the next update will report,
     /// which it would count twice.
     #[must_use]
     pub fn snapshot(&self) -> Records {
-        self.with(|state| {
+        self.with_state(|state| {
             let mut records = state.records();
             for (subject, history) in &mut records.histories {
                 *history = state.reputations.without_pending(subject, *history);
@@ -237,7 +240,7 @@ impl Clients {
     /// Merges records of another node, or from before a restart. If only one side knows of a reset,
     /// the other side's histories of that network are dropped.
     pub fn restore(&self, records: Records, now: UnixMs) {
-        self.with(|state| {
+        self.with_state(|state| {
             state.resets.expire(now);
             for reset in &records.resets {
                 if state.resets.add(*reset, now) {
@@ -257,7 +260,7 @@ impl Clients {
         });
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut ClientState) -> T) -> T {
+    fn with_state<T>(&self, act: impl FnOnce(&mut ClientState) -> T) -> T {
         act(&mut self.state.locked())
     }
 }

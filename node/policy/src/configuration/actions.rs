@@ -22,7 +22,7 @@ use crate::{
 
 /// First words by which a table of actions is recognized. `OK` is also the usual value in plain
 /// lists.
-const TELLING_WORDS: [&str; 10] = [
+const ACTION_KEYWORDS: [&str; 10] = [
     "DUNNO",
     "REJECT",
     "DEFER",
@@ -72,9 +72,9 @@ impl Configuration {
         found
     }
 
-    /// Finds the entries whose actions cannot be carried out. `looked_at` selects files by path. If
+    /// Finds entries whose actions cannot be carried out. `is_selected` selects files by path. If
     /// it selects the policy file, all tables are checked.
-    pub(super) fn action_faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
+    pub(super) fn action_faults(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<TableError> {
         let mut found = Vec::new();
         let mut done = Vec::new();
         for (purpose, search) in self.action_tables() {
@@ -82,7 +82,7 @@ impl Configuration {
                 let file =
                     if table.contains('/') { table.to_string() } else { format!("tables/{table}") };
                 let usage = (table, purpose);
-                if done.contains(&usage) || !looked_at(&file) && !looked_at(POLICY) {
+                if done.contains(&usage) || !is_selected(&file) && !is_selected(POLICY) {
                     continue;
                 }
                 done.push(usage);
@@ -121,32 +121,25 @@ impl Configuration {
                 }
                 Ok(Action::Permit) => return bare_code_warning(value),
                 Ok(Action::Restrictions(list)) => {
-                    let unknown = item_names(list).find(|name| {
-                        let is_filled_in_later = has_groups && name.contains('$');
-                        !is_filled_in_later && !self.is_class(name)
-                    })?;
+                    let unknown = self.unknown_restriction(list, has_groups)?;
                     Err(BadAction::Unknown(unknown.to_owned()))
                 }
                 other => Err(other.err()?),
             },
         };
+        effect_fault(effect, has_groups)
+    }
 
-        match effect {
-            Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
-                let address = address.shown();
-                mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
-            }
-            Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_))
-                if has_groups =>
-            {
-                None
-            }
-            other => other.err().map(|bad| bad.to_string()),
-        }
+    /// Returns the first name in a list that is neither a restriction nor an ACL.
+    fn unknown_restriction<'a>(&self, list: &'a str, has_groups: bool) -> Option<&'a str> {
+        item_names(list).find(|name| {
+            let is_filled_in_later = has_groups && name.contains('$');
+            !is_filled_in_later && !self.is_restriction_or_acl(name)
+        })
     }
 
     /// Whether an action can name this restriction or ACL.
-    fn is_class(&self, name: &str) -> bool {
+    fn is_restriction_or_acl(&self, name: &str) -> bool {
         Restriction::named(name).is_some()
             || self.acls().get(name).is_some_and(|acl| matches!(acl.body, Body::Rules(_)))
     }
@@ -157,12 +150,12 @@ impl Configuration {
         for rule in self.acls.iter().flat_map(Acl::rules) {
             let refuses =
                 matches!(rule.verb, Verb::Deny | Verb::Defer | Verb::Drop | Verb::Discard);
-            for (table, is_negated) in looked_up(rule) {
-                let telling_entry = self.tables().values(table).find(|(_, value, _)| {
+            for (table, is_negated) in lookup_tables(rule) {
+                let action_entry = self.tables().values(table).find(|(_, value, _)| {
                     let word = first_word(value);
-                    TELLING_WORDS.contains(&word) || (word == "OK" && refuses && !is_negated)
+                    ACTION_KEYWORDS.contains(&word) || (word == "OK" && refuses && !is_negated)
                 });
-                let Some((key, value, _)) = telling_entry else { continue };
+                let Some((key, value, _)) = action_entry else { continue };
 
                 let what = format!(
                     "table {table:?} contains actions, such as {} for {key}, but lookup treats all \
@@ -189,12 +182,26 @@ impl Configuration {
     }
 }
 
+/// Checks the result of parsing an effect. With `has_groups`, its argument is not known yet.
+fn effect_fault(effect: Result<Effect<'_>, BadAction>, has_groups: bool) -> Option<String> {
+    match effect {
+        Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
+            let address = address.shown();
+            mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
+        }
+        Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_)) if has_groups => {
+            None
+        }
+        other => other.err().map(|bad| bad.to_string()),
+    }
+}
+
 fn first_word(value: &str) -> &str {
     value.split_whitespace().next().unwrap_or_default()
 }
 
 /// Returns the tables in the `lookup` conditions of a rule, and whether each condition is negated.
-fn looked_up(rule: &Rule) -> Vec<(&str, bool)> {
+fn lookup_tables(rule: &Rule) -> Vec<(&str, bool)> {
     let tests = rule.steps.iter().filter_map(|step| match step {
         Step::Test(test) => Some((test, false)),
         _ => None,

@@ -49,6 +49,13 @@ struct Disguise<'a> {
     is_subaddress: bool,
 }
 
+impl Disguise<'_> {
+    /// Returns the disguised address, such as `anna+x@example.org` for `anna`.
+    fn apply(&self, local: &str, domain: &str) -> String {
+        format!("{}{local}{}@{domain}", self.prefix, self.suffix)
+    }
+}
+
 impl Configuration {
     /// Returns a warning for each rule that a sender can get past in this way.
     pub(super) fn bypass_warnings(&self) -> Vec<TableError> {
@@ -57,10 +64,11 @@ impl Configuration {
         let known = self.known_names();
         let mut warnings = Vec::new();
         for acl in self.personality_names() {
-            let mut all = barriers::of_acl(self.acls(), &acl);
-            all.truncate(BARRIERS_MAX);
-            for barrier in &all {
-                let Some(what) = self.bypass_of_rule(&acl, barrier, &all, &disguises, &known)
+            let mut acl_barriers = barriers::of_acl(self.acls(), &acl);
+            acl_barriers.truncate(BARRIERS_MAX);
+            for barrier in &acl_barriers {
+                let Some(what) =
+                    self.bypass_of_rule(&acl, barrier, &acl_barriers, &disguises, &known)
                 else {
                     continue;
                 };
@@ -81,7 +89,7 @@ impl Configuration {
         &self,
         acl: &str,
         barrier: &Barrier<'_>,
-        all: &[Barrier<'_>],
+        acl_barriers: &[Barrier<'_>],
         disguises: &[Disguise<'_>],
         known: &[String],
     ) -> Option<String> {
@@ -101,12 +109,12 @@ impl Configuration {
             if local.contains(disguise.mark) || !barrier.closes(&address, definitions) {
                 continue;
             }
-            let other = format!("{}{local}{}@{domain}", disguise.prefix, disguise.suffix);
-            let is_closed = barrier.closes(&other, definitions)
-                || all.iter().any(|it| it.refuses && it.closes(&other, definitions));
-            if !is_closed && self.is_taken_by(disguise.router, &other, acl) {
+            let disguised = disguise.apply(local, domain);
+            let is_closed = barrier.closes(&disguised, definitions)
+                || acl_barriers.iter().any(|it| it.refuses && it.closes(&disguised, definitions));
+            if !is_closed && self.is_taken_by(disguise.router, &disguised, acl) {
                 let is_access = matches!(barrier.selector, Selector::Access(_));
-                let what = self.describe_bypass(is_access, &address, &other, disguise);
+                let what = self.describe_bypass(is_access, &address, &disguised, disguise);
                 return Some(format!("this rule {what}"));
             }
         }
@@ -139,9 +147,9 @@ impl Configuration {
                 continue;
             }
             for disguise in disguises.iter().filter(|it| !local.contains(it.mark)) {
-                let other = format!("{}{local}{}@{domain}", disguise.prefix, disguise.suffix);
-                if self.is_taken_by(disguise.router, &other, acl) {
-                    let what = self.describe_bypass(false, &address, &other, disguise);
+                let disguised = disguise.apply(local, domain);
+                if self.is_taken_by(disguise.router, &disguised, acl) {
+                    let what = self.describe_bypass(false, &address, &disguised, disguise);
                     return Some(format!("this router {what}"));
                 }
             }
@@ -149,13 +157,13 @@ impl Configuration {
         None
     }
 
-    /// Words the warning that `address` is closed but `other` is not. `is_access` says whether an
+    /// Explains that `address` is closed but `disguised` is not. `is_access` says whether an
     /// access table closes it.
     fn describe_bypass(
         &self,
         is_access: bool,
         address: &str,
-        other: &str,
+        disguised: &str,
         disguise: &Disguise<'_>,
     ) -> String {
         let options = self.options();
@@ -170,7 +178,7 @@ impl Configuration {
             "make it match such addresses too".to_owned()
         };
         format!(
-            "closes {address}, but not {other}, which the router {:?} also takes; {advice}",
+            "closes {address}, but not {disguised}, which the router {:?} also takes; {advice}",
             disguise.router.name
         )
     }

@@ -47,7 +47,7 @@ const DOMAINS_MAX: usize = 4;
 const ENVELOPES_MAX: usize = 48;
 
 /// A local part whose way through the routers is followed.
-const CARRIED: &str = "carried-part";
+const TRACED_LOCAL_PART: &str = "carried-part";
 
 /// Maximum number of envelopes with which a session is simulated for one statement.
 const SESSIONS_MAX: usize = 100;
@@ -100,8 +100,8 @@ struct Entrance<'a> {
     /// count as accepted.
     is_assumed: bool,
     /// The domains to which accepted local parts are passed on, each with a recipient that leads
-    /// there. [`CARRIED`] stands for the local part.
-    inner: BTreeMap<String, String>,
+    /// there. [`TRACED_LOCAL_PART`] stands for the local part.
+    inner_domains: BTreeMap<String, String>,
 }
 
 impl Configuration {
@@ -177,12 +177,7 @@ impl Configuration {
     async fn find_entrance<'a>(&self, personality: &'a str) -> Option<Entrance<'a>> {
         let plain: Vec<Probe> =
             self.named_domains().iter().flat_map(|it| Probe::for_domain(it)).collect();
-        let mut special: Vec<Probe> = plain.iter().take(2).map(Probe::with_null_sender).collect();
-        let examples = envelope_examples(self.acls(), &self.rules_of(personality));
-        let varied = examples
-            .iter()
-            .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
-        special.extend(varied.take(ENVELOPES_MAX));
+        let special = self.special_probes(personality, &plain);
 
         for probes in [&plain, &special] {
             for connection in self.strangers_connections(personality) {
@@ -196,7 +191,7 @@ impl Configuration {
                     }
                 }
                 if !entrance.accepted.is_empty() {
-                    entrance.inner = self.inner_domains(&entrance).await;
+                    entrance.inner_domains = self.find_inner_domains(&entrance).await;
                     return Some(entrance);
                 }
             }
@@ -210,8 +205,19 @@ impl Configuration {
             is_assumed: true,
             ..Entrance::new(personality, connection)
         };
-        entrance.inner = self.inner_domains(&entrance).await;
+        entrance.inner_domains = self.find_inner_domains(&entrance).await;
         Some(entrance)
+    }
+
+    /// Varies the first plain envelopes, with the null sender and with examples from the rules.
+    fn special_probes(&self, personality: &str, plain: &[Probe]) -> Vec<Probe> {
+        let mut special: Vec<Probe> = plain.iter().take(2).map(Probe::with_null_sender).collect();
+        let examples = envelope_examples(self.acls(), &self.rules_of(personality));
+        let varied = examples
+            .iter()
+            .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
+        special.extend(varied.take(ENVELOPES_MAX));
+        special
     }
 
     /// Whether the rules may accept some recipient from two unrelated networks.
@@ -274,12 +280,14 @@ impl Configuration {
     }
 
     /// Finds the domains to which rewriting and routers pass on an accepted local part.
-    async fn inner_domains(&self, entrance: &Entrance<'_>) -> BTreeMap<String, String> {
+    async fn find_inner_domains(&self, entrance: &Entrance<'_>) -> BTreeMap<String, String> {
         let personality = entrance.personality;
         let mut probes = Vec::new();
         for router in &self.routing.routers {
             let affixes = ProbedRouter { routes: self.routes(), router, personality }.affixes();
-            for probe in entrance.accepted.iter().map(|probe| probe.with_local_part(CARRIED)) {
+            for probe in
+                entrance.accepted.iter().map(|probe| probe.with_local_part(TRACED_LOCAL_PART))
+            {
                 probes.extend(
                     affixes.iter().map(|(prefix, suffix)| probe.with_affixes(prefix, suffix)),
                 );
@@ -295,7 +303,7 @@ impl Configuration {
             let (_, steps) =
                 route::explain(self.routes(), &Permissive, &context, recipient, false).await;
             for address in steps.iter().skip(1).map(|step| AddrSpec::new(&step.address)) {
-                if address.local().contains(CARRIED) {
+                if address.local().contains(TRACED_LOCAL_PART) {
                     inner
                         .entry(address.domain().to_owned())
                         .or_insert_with(|| recipient.to_owned());
@@ -318,8 +326,10 @@ impl Configuration {
             let recipient = probe.recipient.shown();
             let (local, domain) = AddrSpec::new(recipient).parts_or("");
             // An inner domain can also be reached through the recipient that leads there.
-            let from_outside =
-                entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local));
+            let from_outside = entrance
+                .inner_domains
+                .get(domain)
+                .map(|outer| outer.replace(TRACED_LOCAL_PART, local));
             for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
                 let is_assumed =
                     entrance.is_assumed && entrance.is_open(AddrSpec::new(&recipient).domain());
@@ -367,14 +377,17 @@ impl<'a> Entrance<'a> {
             connection,
             accepted: Vec::new(),
             is_assumed: false,
-            inner: BTreeMap::new(),
+            inner_domains: BTreeMap::new(),
         }
     }
 
     /// Probes a statement, and returns each choice with the envelope that makes it.
     fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<(Choice, Probe)> {
-        let inner =
-            self.inner.keys().take(DOMAINS_MAX).flat_map(|domain| Probe::for_domain(domain));
+        let inner = self
+            .inner_domains
+            .keys()
+            .take(DOMAINS_MAX)
+            .flat_map(|domain| Probe::for_domain(domain));
         let probes = self.accepted.iter().take(2 * DOMAINS_MAX).cloned().chain(inner);
         let mut choices: Vec<_> = probes.flat_map(|it| prober.choices(statement, &it)).collect();
         // Only some can be simulated, and those in domains that are known to be open come first.
@@ -384,7 +397,8 @@ impl<'a> Entrance<'a> {
 
     /// Whether a stranger's mail can reach a domain, directly or by a redirection.
     fn is_open(&self, domain: &str) -> bool {
-        self.inner.contains_key(domain) || self.accepted.iter().any(|it| domain_of(it) == domain)
+        self.inner_domains.contains_key(domain)
+            || self.accepted.iter().any(|it| domain_of(it) == domain)
     }
 
     /// Describes a choice that no simulation has confirmed yet.

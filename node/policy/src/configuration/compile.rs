@@ -49,7 +49,7 @@ pub(super) struct Compiled {
 
 /// The ACL of addresses without a personality, if the policy does not define it. It relays only for
 /// this host.
-const LOCAL: &str = r#"
+const BUILT_IN_LOCAL_ACL: &str = r#"
 acl "local" {
     rcpt {
         require hosts="@[]" message="No SMTP service for unauthorized users"
@@ -68,7 +68,7 @@ pub(super) fn compile(
     let mut errors = Errors::new(file, source);
     let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
     let mut compiler = Compiler::new(errors, tables);
-    let compiled = statements(&document, &mut compiler);
+    let compiled = compile_statements(&document, &mut compiler);
     let fails = !compiler.errors.is_empty();
     let found = compiler.errors.into_found();
     if fails { Err(found) } else { Ok(Compiled { doubts: found, ..compiled }) }
@@ -141,12 +141,12 @@ fn compile_options<'a>(
     let mut blocks = Blocks::default();
     for node in nodes {
         match node.name().value() {
-            "routers" => once(&mut blocks.routers, node, &mut compiler.errors),
-            "transports" => once(&mut blocks.transports, node, &mut compiler.errors),
-            "filters" => once(&mut blocks.filters, node, &mut compiler.errors),
+            "routers" => set_once(&mut blocks.routers, node, &mut compiler.errors),
+            "transports" => set_once(&mut blocks.transports, node, &mut compiler.errors),
+            "filters" => set_once(&mut blocks.filters, node, &mut compiler.errors),
             "rewrite" if !node.entries().is_empty() => blocks.named_rewrites.push(node),
-            "rewrite" => once(&mut blocks.rewrites, node, &mut compiler.errors),
-            "retry" => once(&mut blocks.retry, node, &mut compiler.errors),
+            "rewrite" => set_once(&mut blocks.rewrites, node, &mut compiler.errors),
+            "retry" => set_once(&mut blocks.retry, node, &mut compiler.errors),
             "destination" => blocks.destinations.push(node),
             name if server::STATEMENTS.contains(&name) => blocks.server.push(node),
             name if texts::STATEMENTS.contains(&name) => {
@@ -155,28 +155,28 @@ fn compile_options<'a>(
             name if options::NAMES.contains(&name) => {
                 options::compile(&Setting::node(node), options, option_lists, compiler);
             }
-            name => {
-                let known = options::NAMES.into_iter().chain(LISTS.map(|(word, _)| word));
-                let known = known.chain([
-                    "acl",
-                    "destination",
-                    "filters",
-                    "retry",
-                    "rewrite",
-                    "routers",
-                    "transports",
-                ]);
-                let known = known.chain(server::STATEMENTS).chain(texts::STATEMENTS);
-                compiler.errors.unknown(node.name().span(), "statement", name, known);
-            }
+            name => report_unknown_statement(node, name, &mut compiler.errors),
         }
     }
     blocks
 }
 
-/// Compiles all statements, each kind after those to which it can refer.
-fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
-    let local = KdlDocument::parse_v2(LOCAL).unwrap_or_default();
+fn report_unknown_statement(node: &KdlNode, name: &str, errors: &mut Errors) {
+    let known = options::NAMES.into_iter().chain(LISTS.map(|(word, _)| word));
+    let known =
+        known.chain(["acl", "destination", "filters", "retry", "rewrite", "routers", "transports"]);
+    let known = known.chain(server::STATEMENTS).chain(texts::STATEMENTS);
+    errors.unknown(node.name().span(), "statement", name, known);
+}
+
+/// The top-level statements. Lists and ACLs are set apart, because their names are needed first.
+struct Statements<'a> {
+    lists: Vec<(Kind, &'a KdlNode)>,
+    acls: Vec<&'a KdlNode>,
+    rest: Vec<&'a KdlNode>,
+}
+
+fn group_statements(document: &KdlDocument) -> Statements<'_> {
     let mut lists: Vec<(Kind, &KdlNode)> = Vec::new();
     let mut acls: Vec<&KdlNode> = Vec::new();
     let mut rest: Vec<&KdlNode> = Vec::new();
@@ -188,6 +188,13 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             None => rest.push(node),
         }
     }
+    Statements { lists, acls, rest }
+}
+
+/// Compiles all statements, each kind after those to which it can refer.
+fn compile_statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
+    let local = KdlDocument::parse_v2(BUILT_IN_LOCAL_ACL).unwrap_or_default();
+    let Statements { lists, acls, rest } = group_statements(document);
 
     let defines_local = declare_acls(&acls, compiler);
     let lists = compiler.named_lists(&lists);
@@ -199,20 +206,20 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
 
     let server = Server::compile(&blocks.server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(blocks.filters, compiler);
-    let rewrites = for_routing(&mut options, &lists, compiler, |compiler| {
+    let rewrites = noting_people_tables(&mut options, &lists, compiler, |compiler| {
         rewrite::compile(blocks.rewrites, &blocks.named_rewrites, compiler)
     });
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
     let retry = rules::compile(blocks.retry, compiler);
     options.destinations =
         super::destinations::compile(&blocks.destinations, blocks.transports, compiler);
-    let routing = for_routing(&mut options, &lists, compiler, |compiler| {
+    let routing = noting_people_tables(&mut options, &lists, compiler, |compiler| {
         route::compile::compile(blocks.routers, blocks.transports, compiler)
     });
 
     if !defines_local {
         // Compile this last: from here on, positions refer to the built-in text.
-        compiler.errors.enter_built_in(LOCAL);
+        compiler.errors.enter_built_in(BUILT_IN_LOCAL_ACL);
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
     cycles::refuse_cycles(&acls, &mut compiler.errors);
@@ -235,7 +242,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
 }
 
 /// Compiles statements that decide where mail goes, and notes the tables that may list people.
-fn for_routing<T>(
+fn noting_people_tables<T>(
     options: &mut Options,
     lists: &[List],
     compiler: &mut Compiler<'_>,
@@ -249,7 +256,7 @@ fn for_routing<T>(
 }
 
 /// Stores a block that may appear only once, and reports a repetition.
-fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {
+fn set_once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {
     if slot.replace(node).is_some() {
         let what = format!("{:?} appears twice; merge the two", node.name().value());
         errors.at(node.name().span(), what);

@@ -94,6 +94,9 @@ use verifier::RouteVerifier;
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.
 const POLICY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
+/// Ends the local part of the return path of a mailing list.
+const LIST_BOUNCES: &str = "-bounces";
+
 /// The policy and the tables of one version. A node switches to a new version as a whole.
 /// Immutable, so sessions share it.
 #[derive(Debug)]
@@ -105,7 +108,7 @@ pub struct Configuration {
     routing: Arc<Routing>,
     rewrites: Arc<Rewrites>,
     retry: Arc<RetryRules>,
-    /// In the order of `acls`. Each session and each message asks for them.
+    /// What each ACL needs, in the order of `acls`. It is computed once, as every session asks.
     needs: Arc<[AclNeeds]>,
     /// Faults that fail `policy check`, but do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,
@@ -273,17 +276,22 @@ impl Configuration {
     pub async fn problems_of(loaded: &Result<Arc<Self>, Vec<miette::Report>>) -> Vec<Problem> {
         match loaded {
             Err(reports) => reports.iter().map(Problem::of_report).collect(),
-            Ok(configuration) => {
-                let doubts = configuration.doubts.iter().cloned();
-                let doubts = doubts.map(|error| Problem::of_report(&error.into()));
-                let doubts =
-                    doubts.chain(configuration.table_uses.problems(configuration.tables()));
-                let doubts = doubts.chain(configuration.ignored_actions());
-                let doubts = doubts.chain(configuration.options().people_tables.problems());
-                let open = configuration.open_relays().await;
-                doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
-            }
+            Ok(configuration) => configuration.problems_after_loading().await,
         }
+    }
+
+    /// Returns the faults that fail `policy check` although the configuration has loaded.
+    async fn problems_after_loading(&self) -> Vec<Problem> {
+        let doubts = self
+            .doubts
+            .iter()
+            .cloned()
+            .map(|error| Problem::of_report(&error.into()))
+            .chain(self.table_uses.problems(self.tables()))
+            .chain(self.ignored_actions())
+            .chain(self.options().people_tables.problems());
+        let open = self.open_relays().await;
+        doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
     }
 
     /// Returns warnings about statements and entries that do not mean what they seem to.
@@ -697,9 +705,6 @@ fn plain_error(what: String) -> Vec<miette::Report> {
 fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {
     errors.into_iter().map(|e| PlainError(e.to_string()).into()).collect()
 }
-
-/// Ends the local part of the return path of a mailing list.
-const LIST_BOUNCES: &str = "-bounces";
 
 #[cfg(test)]
 mod access_tests;

@@ -95,6 +95,36 @@ impl fmt::Display for OpenRelay {
         } else {
             write!(f, ") has a path on which any client can send to a foreign domain")?;
         }
+        self.describe_cause_and_remedy(f)
+    }
+}
+
+impl OpenRelay {
+    /// Returns a confirmed finding that needs no special name or TLS. The caller adds its cause.
+    fn confirmed(
+        personality: &str,
+        connection: &Connection,
+        sender: String,
+        recipient: String,
+    ) -> Self {
+        Self {
+            personality: personality.to_owned(),
+            server: connection.server.ip(),
+            client: connection.client.ip(),
+            client_name: None,
+            helo: None,
+            sender,
+            recipient,
+            is_encrypted: false,
+            is_confirmed: true,
+            path: Vec::new(),
+            by_local_part: false,
+            by_statement: false,
+            by_network: false,
+        }
+    }
+
+    fn describe_cause_and_remedy(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.by_local_part {
             return write!(
                 f,
@@ -123,9 +153,7 @@ impl fmt::Display for OpenRelay {
              earlier rule like: deny hosts=\"!+relay\" authenticated=\"!*\" domains=\"!+local\""
         )
     }
-}
 
-impl OpenRelay {
     fn describe_client(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, ", such as {}", self.client)?;
         match self.client_name.as_deref() {
@@ -221,7 +249,7 @@ impl Configuration {
                 let path =
                     relay::find(self.acls(), context, &connection, routes_foreign_domains, cache);
                 if let Some(path) = path {
-                    let open = describe(personality, &connection, path);
+                    let open = unconfirmed_relay(personality, &connection, path);
                     return Some((connection, open));
                 }
             }
@@ -231,21 +259,25 @@ impl Configuration {
 
     /// Whether some address in a foreign domain passes `verify="recipient"`.
     async fn routes_foreign_domains(&self, personality: &str) -> bool {
-        let mut of_domains = Vec::new();
-        let mut of_senders = Vec::new();
+        let mut domain_items = Vec::new();
+        let mut sender_items = Vec::new();
         for (condition, _) in self.routing.routers.iter().flat_map(|router| &router.conditions) {
             let (items, list) = match condition {
-                Precondition::Domains(list) => (&mut of_domains, list),
-                Precondition::Senders(list) => (&mut of_senders, list),
+                Precondition::Domains(list) => (&mut domain_items, list),
+                Precondition::Senders(list) => (&mut sender_items, list),
                 _ => continue,
             };
             items.extend(list.all_items(&self.definitions.lists));
         }
         let tables = self.tables();
-        let recipients =
-            candidates::addresses(ListSubject::Domain, &of_domains, tables, ROUTED_RECIPIENTS_MAX);
+        let recipients = candidates::addresses(
+            ListSubject::Domain,
+            &domain_items,
+            tables,
+            ROUTED_RECIPIENTS_MAX,
+        );
         let senders =
-            candidates::addresses(ListSubject::Sender, &of_senders, tables, ROUTED_SENDERS_MAX);
+            candidates::addresses(ListSubject::Sender, &sender_items, tables, ROUTED_SENDERS_MAX);
         let verifier = self.simulated_verifier();
         for sender in &senders {
             for address in &recipients {
@@ -287,21 +319,13 @@ impl Configuration {
                 let (targets, _) =
                     route::explain(self.routes(), &*dns, &context, &recipient, false).await;
                 if targets.iter().any(reaches_foreign_domain) {
-                    return Some(OpenRelay {
-                        personality: personality.to_owned(),
-                        server: connection.server.ip(),
-                        client,
-                        client_name: None,
-                        helo: None,
-                        sender: SENDER.to_owned(),
+                    let open = OpenRelay::confirmed(
+                        personality,
+                        &connection,
+                        SENDER.to_owned(),
                         recipient,
-                        is_encrypted: false,
-                        is_confirmed: true,
-                        path: Vec::new(),
-                        by_local_part: true,
-                        by_statement: false,
-                        by_network: false,
-                    });
+                    );
+                    return Some(OpenRelay { client, by_local_part: true, ..open });
                 }
             }
         }
@@ -314,19 +338,9 @@ impl Configuration {
             self.strangers_choices(personality).await.into_iter().find(|it| it.is_relayed)?;
         let (sender, recipient) = found.envelope?;
         Some(OpenRelay {
-            personality: personality.to_owned(),
-            server: found.connection.server.ip(),
-            client: found.connection.client.ip(),
-            client_name: None,
-            helo: None,
-            sender,
-            recipient,
-            is_encrypted: false,
-            is_confirmed: true,
             path: vec![format!("line {} ({})", found.place.line, found.place.text)],
-            by_local_part: false,
             by_statement: true,
-            by_network: false,
+            ..OpenRelay::confirmed(personality, &found.connection, sender, recipient)
         })
     }
 
@@ -374,6 +388,9 @@ const fn far_from(stranger: IpAddr) -> IpAddr {
 }
 
 /// Returns an address in another network, which may still belong to the same large site.
+///
+/// It flips the 11th bit of an IPv4 address, so that 9.9.9.9 becomes 9.41.9.9 in the same /10.
+/// An IPv6 address stays in its /20.
 fn neighbour_of(stranger: IpAddr) -> IpAddr {
     match stranger {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ (1 << 21)).into(),
@@ -382,7 +399,7 @@ fn neighbour_of(stranger: IpAddr) -> IpAddr {
 }
 
 /// Turns a path through the rules into a finding that is not confirmed yet.
-fn describe(personality: &str, connection: &Connection, path: Path<'_>) -> OpenRelay {
+fn unconfirmed_relay(personality: &str, connection: &Connection, path: Path<'_>) -> OpenRelay {
     let mut rules = Vec::new();
     for (rule, stage, is_earlier) in path.rules {
         let when = match stage {
@@ -390,7 +407,7 @@ fn describe(personality: &str, connection: &Connection, path: Path<'_>) -> OpenR
             Stage::Rcpt => String::new(),
             _ => format!(" in the stage {}", stage.name()),
         };
-        rules.push(format!("line {}{when} ({})", rule.place.line, with_block(rule)));
+        rules.push(format!("line {}{when} ({})", rule.place.line, text_with_block(rule)));
     }
     OpenRelay {
         personality: personality.to_owned(),
@@ -410,7 +427,7 @@ fn describe(personality: &str, connection: &Connection, path: Path<'_>) -> OpenR
 }
 
 /// Returns the text of a rule, with the conditions and variables in its block.
-fn with_block(rule: &Rule) -> String {
+fn text_with_block(rule: &Rule) -> String {
     let mut block = Vec::new();
     for step in &rule.steps {
         match step {

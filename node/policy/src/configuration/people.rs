@@ -134,9 +134,10 @@ impl Configuration {
         let periods = routes.history(&old.address).periods.into_iter();
         let mut renames = periods.filter(|it| it.id == old.id).filter_map(|it| it.rename);
         let rename = renames.rfind(|rename| rename.from == new.address)?;
-        let first = routes.history(&new.address);
-        let is_untouched =
-            first.period_ended_by_rename(self.tables()).is_some_and(|it| it.id == old.id);
+        let original_history = routes.history(&new.address);
+        let is_untouched = original_history
+            .period_ended_by_rename(self.tables())
+            .is_some_and(|it| it.id == old.id);
         if rename.prior_use.is_in_use || is_untouched { Some(rename.prior_use) } else { None }
     }
 
@@ -165,21 +166,21 @@ impl Configuration {
             ));
         }
 
-        let mut target = self.history_of(new);
-        target.inherit_lost_passwords(self.routes().lost_passwords(&old.address));
-        let source = if self.rename_to_undo(old, new).is_some() {
-            return_to(&mut target, &old.id);
-            Some(given_back(self.history_of(old), &old.id))
+        let mut new_history = self.history_of(new);
+        new_history.inherit_lost_passwords(self.routes().lost_passwords(&old.address));
+        let old_history = if self.rename_to_undo(old, new).is_some() {
+            prepare_return(&mut new_history, &old.id);
+            Some(returned_to_displaced(self.history_of(old), &old.id))
         } else {
             let from = old.address.clone();
             let rename =
                 Rename { from, displaced_account_id: new.id.clone(), prior_use: prior_use.clone() };
-            note_rename(&mut target, rename);
+            note_rename(&mut new_history, rename);
             self.vacated_history(old, moment).map(|history| with_move(history, old, new))
         };
-        replace_person(&mut target, &new.id, &old.id);
-        let mut entries = vec![target.table_line(&new.address)];
-        entries.extend(source.map(|history| history.table_line(&old.address)));
+        replace_person(&mut new_history, &new.id, &old.id);
+        let mut entries = vec![new_history.table_line(&new.address)];
+        entries.extend(old_history.map(|history| history.table_line(&old.address)));
         Ok(entries)
     }
 
@@ -345,7 +346,7 @@ fn with_move(mut history: History, old: &Account, new: &Account) -> History {
 }
 
 /// Gives the periods that a person has got by a rename back to whoever was displaced.
-fn given_back(mut history: History, person: &str) -> History {
+fn returned_to_displaced(mut history: History, person: &str) -> History {
     let mut displaced = None;
     for period in history.periods.iter_mut().filter(|it| it.id == person) {
         displaced = period.rename.take().map(|rename| rename.displaced_account_id).or(displaced);
@@ -357,7 +358,7 @@ fn given_back(mut history: History, person: &str) -> History {
 }
 
 /// Prepares the history of an old name for the return of its person, who keeps their grants.
-fn return_to(history: &mut History, person: &str) {
+fn prepare_return(history: &mut History, person: &str) {
     let Some(own) = history.periods.iter_mut().rfind(|it| it.id == person) else { return };
     own.moved_to = None;
     let void = own.void_grants.clone();

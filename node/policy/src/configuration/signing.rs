@@ -132,11 +132,20 @@ impl Configuration {
             let is_signed = authors.iter().all(|author| self.signs_relayed_mail_of(author));
             return if is_signed { Signing::RelayHost } else { Signing::OtherRelayDomain };
         };
+        self.signing_for_user(&user, transaction, given_sender).await
+    }
 
-        // Every author must be allowed. The reason for the first one is reported.
+    /// Decides about a user's message. Every author must be allowed, and the reason for the first
+    /// one is returned.
+    async fn signing_for_user(
+        &self,
+        user: &User<'_>,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
         let verifier = self.simulated_verifier();
         let mut first = None;
-        for author in authors {
+        for author in transaction.authors.addresses() {
             let domain = AddrSpec::new(author).canonical_domain();
             let reason = match user.owns(author, &verifier).await {
                 Some(ownership) => Signing::UsersAddress(ownership),
@@ -330,10 +339,7 @@ impl Configuration {
                     let keys =
                         item.matcher.tables().iter().flat_map(|name| self.tables().values(name));
                     let keys = keys.take(EXAMPLES_OF_TABLE_MAX);
-                    hosts.extend(keys.filter_map(|(key, ..)| match key.parse::<ipnet::IpNet>() {
-                        Ok(net) => net.hosts().next(),
-                        Err(_) => key.parse().ok(),
-                    }));
+                    hosts.extend(keys.filter_map(|(key, ..)| first_host(key)));
                 }
                 // The recursion ends: lists that contain themselves do not compile.
                 Matcher::Named(index) => {
@@ -348,6 +354,14 @@ impl Configuration {
                 | Matcher::Placeholder(_) => {}
             }
         }
+    }
+}
+
+/// Returns the address in a table's key, or the first host if the key is a network.
+fn first_host(key: &str) -> Option<IpAddr> {
+    match key.parse::<ipnet::IpNet>() {
+        Ok(net) => net.hosts().next(),
+        Err(_) => key.parse().ok(),
     }
 }
 

@@ -27,7 +27,10 @@ use crate::{
 };
 
 /// An address that no pattern for a site's own domains covers (RFC 2606 §2).
-const NOBODYS_ADDRESS: &str = "victim@relay-test.invalid";
+const FOREIGN_ADDRESS: &str = "victim@relay-test.invalid";
+
+/// The source port of simulated strangers. Its value is arbitrary.
+const STRANGER_PORT: u16 = 40_000;
 
 impl Configuration {
     /// Returns the kind of sender of a message. `recipient` is one that the rules have accepted.
@@ -89,7 +92,7 @@ impl Configuration {
         sender: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
-        self.accepts(Stage::Rcpt, &mut connection.clone(), sender, NOBODYS_ADDRESS, eval_context)
+        self.accepts(Stage::Rcpt, &mut connection.clone(), sender, FOREIGN_ADDRESS, eval_context)
             .await
     }
 
@@ -102,7 +105,7 @@ impl Configuration {
         eval_context: &EvaluationContext,
     ) -> bool {
         let mut after = connection.clone();
-        self.accepts(Stage::Rcpt, &mut after, sender, NOBODYS_ADDRESS, eval_context).await
+        self.accepts(Stage::Rcpt, &mut after, sender, FOREIGN_ADDRESS, eval_context).await
             && after.variables == connection.variables
     }
 
@@ -118,12 +121,17 @@ impl Configuration {
         if !self.relays_for(connection, sender, eval_context).await {
             return false;
         }
-        is_private(client)
+        if is_private(client)
             || self.is_reserve_host(client)
-            || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, eval_context).await
-            // Everybody may relay with this sender, but perhaps only this client may with others.
-            || self.relays_for(connection, NOBODYS_ADDRESS, eval_context).await
-                && self.refuses_strangers(connection, NOBODYS_ADDRESS, NOBODYS_ADDRESS, eval_context).await
+            || self.refuses_strangers(connection, sender, FOREIGN_ADDRESS, eval_context).await
+        {
+            return true;
+        }
+        // Everybody may relay with this sender, but perhaps only this client may with others.
+        self.relays_for(connection, FOREIGN_ADDRESS, eval_context).await
+            && self
+                .refuses_strangers(connection, FOREIGN_ADDRESS, FOREIGN_ADDRESS, eval_context)
+                .await
     }
 
     /// Whether the client uses a service for the site's own hosts that admits it for this recipient,
@@ -137,12 +145,12 @@ impl Configuration {
     ) -> bool {
         self.options().is_for_own_hosts(self.definitions.personality(connection.ends()))
             && !recipient.is_empty()
-            && (self.is_singled_out(connection)
+            && (self.gets_acl_by_address(connection)
                 || self.refuses_strangers(connection, sender, recipient, eval_context).await)
     }
 
     /// Whether the client gets its ACL because of its address, so that unknown clients get another.
-    fn is_singled_out(&self, connection: &Connection) -> bool {
+    fn gets_acl_by_address(&self, connection: &Connection) -> bool {
         let ends = connection.ends();
         let own_acl = self.acl_for_client(ends, ends.client);
         STRANGERS.into_iter().all(|stranger| {
@@ -159,7 +167,7 @@ impl Configuration {
     /// Whether the rules refuse every unknown client that says the same as this one.
     async fn refuses_strangers(
         &self,
-        like: &Connection,
+        original: &Connection,
         sender: &str,
         recipient: &str,
         eval_context: &EvaluationContext,
@@ -168,12 +176,7 @@ impl Configuration {
         // because the policy might happen to trust the network of the made-up address.
         'clients: for first in STRANGERS {
             for client in [first, address_outside_network_of(first)] {
-                let mut stranger = Connection {
-                    client_name: Some(NAME.to_owned()),
-                    helo: like.helo.clone(),
-                    tls: like.tls.clone(),
-                    ..Connection::new(SocketAddr::new(client, 40_000), like.server, like.service)
-                };
+                let mut stranger = stranger_like(original, client);
                 for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
                     if !self.accepts(stage, &mut stranger, sender, recipient, eval_context).await {
                         continue 'clients;
@@ -229,5 +232,15 @@ impl Configuration {
             callouts: &Permissive,
             trust: None,
         }
+    }
+}
+
+/// Returns a connection from `client` with the listener, greeting and encryption of `original`.
+fn stranger_like(original: &Connection, client: IpAddr) -> Connection {
+    Connection {
+        client_name: Some(NAME.to_owned()),
+        helo: original.helo.clone(),
+        tls: original.tls.clone(),
+        ..Connection::new(SocketAddr::new(client, STRANGER_PORT), original.server, original.service)
     }
 }

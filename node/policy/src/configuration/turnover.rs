@@ -43,7 +43,7 @@ impl Configuration {
             after,
             moment,
             old_grants: OnceCell::new(),
-            kept_grants: OnceCell::new(),
+            inherited_grants: OnceCell::new(),
             new_grants: OnceCell::new(),
             hash_counts: OnceCell::new(),
             references: OnceCell::new(),
@@ -76,8 +76,8 @@ struct Turnover<'a> {
     moment: Moment,
     /// The grants before the change.
     old_grants: OnceCell<Grants>,
-    /// The old grants, for the people whom they will name.
-    kept_grants: OnceCell<Grants>,
+    /// The grants from before the change, indexed by the addresses that they name after it.
+    inherited_grants: OnceCell<Grants>,
     /// The grants after the change.
     new_grants: OnceCell<Grants>,
     /// How many users will have each password hash.
@@ -109,7 +109,11 @@ impl Turnover<'_> {
         if !is_touched && history.periods.is_empty() {
             return;
         }
+        self.compare_mailboxes(address, history, is_touched);
+    }
 
+    /// Records whether the holder of an address stays, leaves or arrives.
+    fn compare_mailboxes(&self, address: &str, history: &mut History, is_touched: bool) {
         let before = self.before.routes();
         let after = self.after.routes();
         let old = before.own_mailbox(address);
@@ -119,7 +123,7 @@ impl Turnover<'_> {
         {
             match new.filter(|new| after.still_has(new, before.standing(old))) {
                 Some(new) if is_touched => {
-                    self.follow_password(history, address, &id);
+                    self.record_password_loss(history, address, &id);
                     self.stay(history, old, id, &new);
                 }
                 Some(new) => self.stay(history, old, id, &new),
@@ -174,7 +178,7 @@ impl Turnover<'_> {
 
     /// Records the loss of a password by a person who stays. An earlier loss is forgotten if that
     /// password has come back since.
-    fn follow_password(&self, history: &mut History, address: &str, id: &str) {
+    fn record_password_loss(&self, history: &mut History, address: &str, id: &str) {
         let before = self.before.routes();
         let Some((_, hash)) = before.login_entry(address) else { return };
         let digest = password_digest(hash);
@@ -201,7 +205,9 @@ impl Turnover<'_> {
 
     /// Handles a mailbox that exists on both sides. A rollback may still give it an earlier holder.
     fn stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
-        if let Some(earlier) = self.holder_in_version(history).filter(|earlier| *earlier != id) {
+        if let Some(earlier) =
+            self.holder_at_rollback_target(history).filter(|earlier| *earlier != id)
+        {
             self.leave(history, old, id);
             let period = Period { is_pending: true, ..self.new_period(history, new, earlier) };
             history.begin_period(&new.address, period);
@@ -286,7 +292,7 @@ impl Turnover<'_> {
         }
 
         // If nothing identifies a returning person, the empty id stands for a new one.
-        let known = self.holder_in_version(history).or(moved);
+        let known = self.holder_at_rollback_target(history).or(moved);
         let id = known.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
         let period = self.new_period(history, new, id);
         history.begin_period(&new.address, period);
@@ -294,9 +300,10 @@ impl Turnover<'_> {
 
     /// Returns the period that begins for a person, who gets no grants but their own and new ones.
     fn new_period(&self, history: &History, new: &Mailbox, id: String) -> Period {
-        let kept_grants =
-            self.kept_grants.get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
-        let mut void_grants = kept_grants.held_by(&new.address);
+        let inherited_grants = self
+            .inherited_grants
+            .get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
+        let mut void_grants = inherited_grants.held_by(&new.address);
         let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
         let held_grants = own.map(|own| own.held_grants.clone()).unwrap_or_default();
         void_grants.retain(|grant| !held_grants.contains(grant));
@@ -339,7 +346,7 @@ impl Turnover<'_> {
     }
 
     /// Returns the person who held an address when the version of a rollback was pushed.
-    fn holder_in_version(&self, history: &History) -> Option<String> {
+    fn holder_at_rollback_target(&self, history: &History) -> Option<String> {
         let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
         // A rollback that takes away the new name of a rename gives the person their old one back.
         if let Some(renamed) = history.period_ended_by_rename(self.before.tables())
@@ -362,13 +369,7 @@ impl Turnover<'_> {
     fn holder_of_password(&self, history: &History, new: &Mailbox) -> Option<String> {
         let routes = self.after.routes();
         let (_, hash) = routes.login_entry(&new.address)?;
-        let counts = self.hash_counts.get_or_init(|| {
-            let mut counts = HashMap::new();
-            for (_, hash, _) in self.after.tables().entries(PASSWORDS) {
-                *counts.entry(hash).or_default() += 1;
-            }
-            counts
-        });
+        let counts = self.hash_counts.get_or_init(|| count_password_hashes(self.after));
         let is_personal = hash.starts_with(['$', '{']) && counts.get(hash) == Some(&1);
         let period = history
             .periods
@@ -419,6 +420,15 @@ impl Turnover<'_> {
         mailbox.is_listed()
             && !before.own_mailbox(&mailbox.address).is_some_and(|old| old.is_listed())
     }
+}
+
+/// Returns how many users have each password hash.
+fn count_password_hashes(configuration: &Configuration) -> HashMap<&str, usize> {
+    let mut counts = HashMap::new();
+    for (_, hash, _) in configuration.tables().entries(PASSWORDS) {
+        *counts.entry(hash).or_default() += 1;
+    }
+    counts
 }
 
 #[cfg(test)]

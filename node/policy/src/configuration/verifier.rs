@@ -60,11 +60,11 @@ impl Verifier for RouteVerifier<'_> {
         // Messages to the sender, such as bounces, have the null sender.
         let sender = if request.is_sender { "" } else { request.sender };
         let context = MessageContext { sender, personality: request.personality, ..<_>::default() };
-        let address = self.rewritten(request);
+        let address = self.address_to_verify(request);
         let purpose = Purpose { calls_out: callout.is_some(), is_sender: request.is_sender };
         match route::verify_for(self.routes, self.dns, &context, &address, purpose).await {
-            Verified::Yes(Some(to)) => match callout {
-                Some(options) => self.call_out(request, &to, options).await,
+            Verified::Yes(Some(reached)) => match callout {
+                Some(options) => self.call_out(request, &reached, options).await,
                 None => Verification::Yes,
             },
             Verified::Yes(None) => Verification::Yes,
@@ -100,7 +100,7 @@ impl Verifier for RouteVerifier<'_> {
     }
 
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {
-        let address = self.rewritten(request);
+        let address = self.address_to_verify(request);
         let domain = AddrSpec::new(&address).domain();
         for router in &self.routes.routing.routers {
             if !self.applies_to_domain(router, domain) {
@@ -137,7 +137,7 @@ impl RouteVerifier<'_> {
 
     /// Rewrites the address as for an accepted message. A sender that we have tagged is as valid
     /// as the address that a bounce to it would reach.
-    fn rewritten<'r>(&self, request: &Request<'r>) -> Cow<'r, str> {
+    fn address_to_verify<'r>(&self, request: &Request<'r>) -> Cow<'r, str> {
         let is_untagged_sender =
             request.is_sender && self.routes.definitions.restore(request.address).is_none();
         let place = if is_untagged_sender {
@@ -150,20 +150,27 @@ impl RouteVerifier<'_> {
 
     /// Returns the sender with which the message would be delivered. The host may treat another
     /// one differently, for example because of SPF.
-    fn delivery_sender(&self, request: &Request<'_>, to: &Reached) -> String {
+    fn delivery_sender(&self, request: &Request<'_>, reached: &Reached) -> String {
         let Routes { rewrites, definitions, .. } = self.routes;
         let rewriting =
             rewrites.apply(definitions, request.address, AddressPlace::EnvelopeRecipient);
-        let is_srs_reply = request.user.is_empty() && rewriting.is_some_and(|to| to.reverses_srs);
+        let is_srs_reply = request.user.is_empty() && rewriting.is_some_and(|it| it.reverses_srs);
         if request.sender.is_empty() || is_srs_reply {
             return String::new();
         }
         let sender = self.rewrite(request.sender, AddressPlace::EnvelopeSender);
-        if let Some(errors_to) = to.errors_to.as_ref().filter(|errors_to| **errors_to != sender) {
+        if let Some(errors_to) =
+            reached.errors_to.as_ref().filter(|errors_to| **errors_to != sender)
+        {
             return errors_to.clone();
         }
-        let tagged =
-            senders::tagged(self.routes, &sender, request.user, &to.address, to.redirected);
+        let tagged = senders::tagged(
+            self.routes,
+            &sender,
+            request.user,
+            &reached.address,
+            reached.redirected,
+        );
         tagged.unwrap_or_else(|| sender.into_owned())
     }
 
@@ -172,37 +179,38 @@ impl RouteVerifier<'_> {
         rewriting.map_or(Cow::Borrowed(address), |rewriting| Cow::Owned(rewriting.new))
     }
 
-    /// Applies the rewriting of the transport that leads to `to`. Returns `None` if nothing changes.
+    /// Applies the rewriting of the transport for `reached`. Returns `None` if nothing changes.
     fn rewrite_for_transport(
         &self,
-        to: &Reached,
+        reached: &Reached,
         address: &str,
         place: AddressPlace,
     ) -> Option<String> {
-        let set = to.destination.client.changes.as_ref()?.rewriting.as_ref()?;
+        let set = reached.destination.client.changes.as_ref()?.rewriting.as_ref()?;
         Some(self.routes.rewrites.apply_set(set, self.routes.definitions, address, place)?.new)
     }
 
     async fn call_out(
         &self,
         request: &Request<'_>,
-        to: &Reached,
+        reached: &Reached,
         options: &CalloutOptions,
     ) -> Verification {
         let reverse_path = match options.reverse_path {
             ReversePath::Null => String::new(),
-            ReversePath::Sender => self.delivery_sender(request, to),
+            ReversePath::Sender => self.delivery_sender(request, reached),
             ReversePath::Postmaster => {
                 format!("postmaster@{}", self.routes.definitions.options.qualify_domain)
             }
         };
-        let destination = &*to.destination;
+        let destination = &*reached.destination;
         // The host is asked about the addresses that a delivery would give it.
         let rewritten_path =
-            self.rewrite_for_transport(to, &reverse_path, AddressPlace::EnvelopeSender);
+            self.rewrite_for_transport(reached, &reverse_path, AddressPlace::EnvelopeSender);
         let reverse_path = &*rewritten_path.unwrap_or(reverse_path);
-        let address = self.rewrite_for_transport(to, &to.address, AddressPlace::EnvelopeRecipient);
-        let address = address.as_deref().unwrap_or(&to.address);
+        let address =
+            self.rewrite_for_transport(reached, &reached.address, AddressPlace::EnvelopeRecipient);
+        let address = address.as_deref().unwrap_or(&reached.address);
 
         let calls_back = request.is_sender;
         let question = CalloutRequest { address, destination, reverse_path, calls_back, options };

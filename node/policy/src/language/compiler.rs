@@ -109,46 +109,50 @@ impl<'t> Compiler<'t> {
             self.words(kind, entry, &mut items);
         }
         for child in setting.children.into_iter().flat_map(KdlDocument::nodes) {
-            let child = Setting::node(child);
-            match child.name {
-                "table" => items.extend(self.table_item(kind, &child)),
-                "list" => {
-                    child.only(&[], &mut self.errors);
-                    for entry in &child.values {
-                        let Some(word) = text(entry, "a list's name", &mut self.errors) else {
-                            continue;
-                        };
-                        let (negated, name) = negation(word);
-                        let matcher = self.reference(kind, name, entry.span());
-                        let text = format!("{}+{name}", if negated { "!" } else { "" });
-                        items.extend(matcher.map(|matcher| Item::new(&text, matcher)));
-                    }
-                }
-                "item" => {
-                    child.only(&[], &mut self.errors);
-                    for entry in &child.values {
-                        self.words(kind, entry, &mut items);
-                    }
-                }
-                "helpdesk" if kind == Kind::Domains => {
-                    child.only(&[], &mut self.errors);
-                    let patterns = child.text("patterns like \"*.example.edu\"", &mut self.errors);
-                    items.extend(patterns.unwrap_or_default().split_whitespace().map(|pattern| {
-                        let text = format!("helpdesk {pattern}");
-                        Item::new(&text, Matcher::Created(NamePattern::new(pattern)))
-                    }));
-                }
-                other => {
-                    let known = ["table", "list", "item"];
-                    self.errors.unknown(child.span, "kind of list item", other, known);
+            self.add_block_items(kind, &Setting::node(child), &mut items);
+        }
+        self.finish_list(items, node.span_of_name())
+    }
+
+    /// Compiles one statement in the block of a list.
+    fn add_block_items(&mut self, kind: Kind, child: &Setting<'_>, items: &mut Vec<Item>) {
+        match child.name {
+            "table" => items.extend(self.table_item(kind, child)),
+            "list" => {
+                child.only(&[], &mut self.errors);
+                for entry in &child.values {
+                    let Some(word) = text(entry, "a list's name", &mut self.errors) else {
+                        continue;
+                    };
+                    let (negated, name) = negation(word);
+                    let matcher = self.reference(kind, name, entry.span());
+                    let text = format!("{}+{name}", if negated { "!" } else { "" });
+                    items.extend(matcher.map(|matcher| Item::new(&text, matcher)));
                 }
             }
+            "item" => {
+                child.only(&[], &mut self.errors);
+                for entry in &child.values {
+                    self.words(kind, entry, items);
+                }
+            }
+            "helpdesk" if kind == Kind::Domains => {
+                child.only(&[], &mut self.errors);
+                let patterns = child.text("patterns like \"*.example.edu\"", &mut self.errors);
+                items.extend(patterns.unwrap_or_default().split_whitespace().map(|pattern| {
+                    let text = format!("helpdesk {pattern}");
+                    Item::new(&text, Matcher::Created(NamePattern::new(pattern)))
+                }));
+            }
+            other => {
+                let known = ["table", "list", "item"];
+                self.errors.unknown(child.span, "kind of list item", other, known);
+            }
         }
-        self.list(items, node.span_of_name())
     }
 
     /// Makes a list, and reports its items that can have no effect.
-    fn list(&mut self, items: Vec<Item>, span: SourceSpan) -> List {
+    fn finish_list(&mut self, items: Vec<Item>, span: SourceSpan) -> List {
         dead_items::shadowed(&items).for_each(|what| self.errors.doubt(span, what));
         List { items }
     }
@@ -166,19 +170,7 @@ impl<'t> Compiler<'t> {
             if partial {
                 self.errors.at(child.span, "partial is only for a map without search=; remove it");
             }
-            let order = match child.option("search") {
-                Some(entry) => {
-                    let order = text(entry, "a search order", &mut self.errors)?;
-                    self.order(order, entry.span())?
-                }
-                None => Order::Exact,
-            };
-            if kind == Kind::Domains
-                && matches!(order, Order::Address | Order::Access(_) | Order::Transport(_))
-            {
-                self.errors.at(child.span, "this order is for addresses; write search=\"domain\"");
-                return None;
-            }
+            let order = self.item_search_order(kind, child)?;
             let search = self.existing_tables(order, name, span)?;
             for table in &search.tables {
                 self.table_uses.add_list(table, kind, Use::Search(order));
@@ -186,7 +178,7 @@ impl<'t> Compiler<'t> {
             return Some(Item::new(&shown, Matcher::Search(search)));
         }
 
-        self.table_for(Use::List { kind, partial }, name, span)?;
+        self.use_table(Use::List { kind, partial }, name, span)?;
         self.table_uses.add_list(name, kind, Use::List { kind, partial });
         if self.tables.lines(name).is_some() {
             self.errors.warn(span, text_syntax::list_table(name));
@@ -196,6 +188,24 @@ impl<'t> Compiler<'t> {
             self.errors.help(child.span, what, "to match host names too, add search=\"host\"");
         }
         Some(Item::new(&shown, Matcher::Table { name: name.into(), partial }))
+    }
+
+    /// Returns the order in the option `search` of a table item, if it suits the kind of list.
+    fn item_search_order(&mut self, kind: Kind, child: &Setting<'_>) -> Option<Order> {
+        let order = match child.option("search") {
+            Some(entry) => {
+                let order = text(entry, "a search order", &mut self.errors)?;
+                self.order(order, entry.span())?
+            }
+            None => Order::Exact,
+        };
+        if kind == Kind::Domains
+            && matches!(order, Order::Address | Order::Access(_) | Order::Transport(_))
+        {
+            self.errors.at(child.span, "this order is for addresses; write search=\"domain\"");
+            return None;
+        }
+        Some(order)
     }
 
     /// Returns the search order with this name.
@@ -223,7 +233,7 @@ impl<'t> Compiler<'t> {
             return None;
         }
         for name in &search.tables {
-            self.table_for(Use::Search(order), name, span)?;
+            self.use_table(Use::Search(order), name, span)?;
             if self.tables.lines(name).is_some() {
                 self.errors
                     .at(span, format!("{name:?} is a list table; expected a map or patterns"));
@@ -243,7 +253,7 @@ impl<'t> Compiler<'t> {
     }
 
     /// Notes the use of a table, which must exist.
-    fn table_for(&mut self, usage: Use, name: &str, span: SourceSpan) -> Option<()> {
+    fn use_table(&mut self, usage: Use, name: &str, span: SourceSpan) -> Option<()> {
         self.note_use(name, usage);
         self.table(name, span)
     }
@@ -274,7 +284,7 @@ impl<'t> Compiler<'t> {
         for entry in &setting.values {
             self.words(kind, entry, &mut items);
         }
-        self.list(items, setting.span)
+        self.finish_list(items, setting.span)
     }
 
     /// Compiles items that are separated by blanks. An empty text is the empty item: `senders=""`
@@ -371,24 +381,29 @@ impl<'t> Compiler<'t> {
             self.errors.warn(entry.span(), what);
         }
 
+        Some(self.plain_matcher(kind, word, entry))
+    }
+
+    /// Compiles an item that is `@[]`, a network, or a name or address with wildcards.
+    fn plain_matcher(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Matcher {
         match kind {
-            Kind::Domains | Kind::Hosts if word == "@[]" => Some(Matcher::Own),
+            Kind::Domains | Kind::Hosts if word == "@[]" => Matcher::Own,
             Kind::Hosts => {
                 let net = word.parse::<IpNet>().ok();
                 let net = net.or_else(|| word.parse::<std::net::IpAddr>().ok().map(IpNet::from));
                 if net.is_none() && word.contains('/') {
                     self.errors.at(entry.span(), format!("{word:?} is not a network"));
                 }
-                Some(net.map_or_else(|| Matcher::Glob(NamePattern::new(word)), Matcher::Net))
+                net.map_or_else(|| Matcher::Glob(NamePattern::new(word)), Matcher::Net)
             }
             Kind::Addresses => match AddrSpec::new(word).parts() {
                 Some((local, domain)) => {
-                    Some(Matcher::Address(NamePattern::new(local), NamePattern::new(domain)))
+                    Matcher::Address(NamePattern::new(local), NamePattern::new(domain))
                 }
-                None if word == "*" => Some(Matcher::Glob(NamePattern::new("*"))),
-                None => Some(Matcher::Address(NamePattern::new("*"), NamePattern::new(word))),
+                None if word == "*" => Matcher::Glob(NamePattern::new("*")),
+                None => Matcher::Address(NamePattern::new("*"), NamePattern::new(word)),
             },
-            Kind::Domains | Kind::LocalParts => Some(Matcher::Glob(NamePattern::new(word))),
+            Kind::Domains | Kind::LocalParts => Matcher::Glob(NamePattern::new(word)),
         }
     }
 

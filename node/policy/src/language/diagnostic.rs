@@ -83,7 +83,7 @@ pub(crate) struct Errors {
     /// The built-in text that spans refer to after [`Self::enter_built_in`].
     built_in: Option<&'static str>,
     /// The errors. Only these count for `len` and `is_empty`.
-    found: Vec<PolicyError>,
+    errors: Vec<PolicyError>,
     doubts: Vec<PolicyError>,
     warnings: Vec<TableError>,
 }
@@ -94,7 +94,7 @@ impl Errors {
             file: file.to_owned(),
             text: text.into(),
             built_in: None,
-            found: Vec::new(),
+            errors: Vec::new(),
             doubts: Vec::new(),
             warnings: Vec::new(),
         }
@@ -114,7 +114,7 @@ impl Errors {
     /// fails because of it.
     pub(crate) fn doubt(&mut self, span: SourceSpan, what: String) {
         if self.doubts.len() < limits::CONFIGURATION_ERRORS_MAX {
-            let error = self.error(span, what, None);
+            let error = self.locate(span, what, None);
             self.doubts.push(error);
         }
     }
@@ -161,29 +161,29 @@ impl Errors {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.found.len()
+        self.errors.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.found.is_empty()
+        self.errors.is_empty()
     }
 
     /// Returns errors and doubts, sorted by position.
     pub(crate) fn into_found(mut self) -> Vec<PolicyError> {
-        self.found.append(&mut self.doubts);
-        self.found.sort_by_key(|error| error.span.offset());
-        self.found
+        self.errors.append(&mut self.doubts);
+        self.errors.sort_by_key(|error| error.span.offset());
+        self.errors
     }
 
     fn push(&mut self, span: SourceSpan, what: String, help: Option<String>) {
-        if self.found.len() >= limits::CONFIGURATION_ERRORS_MAX {
+        if self.errors.len() >= limits::CONFIGURATION_ERRORS_MAX {
             return;
         }
-        let error = self.error(span, what, help);
-        self.found.push(error);
+        let error = self.locate(span, what, help);
+        self.errors.push(error);
     }
 
-    fn error(&self, span: SourceSpan, what: String, help: Option<String>) -> PolicyError {
+    fn locate(&self, span: SourceSpan, what: String, help: Option<String>) -> PolicyError {
         let (line, column) = self.line_and_column(span);
         PolicyError {
             file: self.file.clone(),
@@ -209,11 +209,12 @@ fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Optio
     let mut known: Vec<&str> = known.into_iter().collect();
     known.sort_unstable();
     known.dedup();
+    // One typing mistake is tolerated, and another for every four letters: two in "hosts".
     let near = known
         .iter()
-        .map(|k| (strsim::damerau_levenshtein(&word.to_ascii_lowercase(), k), *k))
+        .map(|name| (strsim::damerau_levenshtein(&word.to_ascii_lowercase(), name), *name))
         .min()
-        .filter(|(distance, k)| *distance <= 1 + k.len() / 4);
+        .filter(|(distance, name)| *distance <= 1 + name.len() / 4);
     match near {
         Some((_, near)) => Some(format!("did you mean {near:?}?")),
         None if !known.is_empty() && known.len() <= LISTED_WORDS_MAX => {

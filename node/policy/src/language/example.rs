@@ -132,7 +132,7 @@ impl Example {
             return fixed_bytes < domain.len();
         }
         let domain = domain.trim_end_matches('.').to_ascii_lowercase();
-        registered_bytes(&domain).is_some_and(|bytes| bytes > fixed_bytes) && is_domain(&domain)
+        registered_name_len(&domain).is_some_and(|bytes| bytes > fixed_bytes) && is_domain(&domain)
     }
 
     /// Like [`Self::is_foreign`], for a choice of suffixes.
@@ -222,7 +222,8 @@ fn parse_regex(source: &str, unicode: bool) -> Option<Hir> {
 }
 
 /// Returns the length of the name that somebody must register to own a domain, if anybody can.
-fn registered_bytes(domain: &str) -> Option<usize> {
+/// For `mail.example.co.uk`, that name is `example.co.uk`: the public suffix and one more label.
+fn registered_name_len(domain: &str) -> Option<usize> {
     let top_level = domain.rsplit('.').next()?;
     let suffix = psl::suffix(domain.as_bytes())?;
     // This suffix is reserved for private networks (RFC 8375).
@@ -246,26 +247,28 @@ fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
     let mut examples = match tree.kind() {
         HirKind::Empty | HirKind::Look(_) => vec![Example::default()],
         HirKind::Literal(literal) => vec![Example::fixed(&String::from_utf8_lossy(&literal.0))],
-        HirKind::Class(class) => of_class(&characters(class)),
+        HirKind::Class(class) => class_examples(&characters(class)),
         HirKind::Capture(group) => alternatives(&group.sub, is_complete),
-        HirKind::Repetition(repetition) => of_repetition(repetition, is_complete),
+        HirKind::Repetition(repetition) => repetition_examples(repetition, is_complete),
         HirKind::Alternation(branches) => {
             branches.iter().flat_map(|branch| alternatives(branch, is_complete)).collect()
         }
-        HirKind::Concat(parts) => {
-            let mut starts = vec![Example::default()];
-            for part in parts {
-                let ends = alternatives(part, is_complete);
-                let joined =
-                    starts.iter().flat_map(|start| ends.iter().map(|end| start.followed_by(end)));
-                starts = joined.collect();
-                enforce_limits(&mut starts, is_complete);
-            }
-            starts
-        }
+        HirKind::Concat(parts) => concatenation_examples(parts, is_complete),
     };
     enforce_limits(&mut examples, is_complete);
     examples
+}
+
+/// Combines each example of a part with each example of the parts after it.
+fn concatenation_examples(parts: &[Hir], is_complete: &mut bool) -> Vec<Example> {
+    let mut starts = vec![Example::default()];
+    for part in parts {
+        let ends = alternatives(part, is_complete);
+        let joined = starts.iter().flat_map(|start| ends.iter().map(|end| start.followed_by(end)));
+        starts = joined.collect();
+        enforce_limits(&mut starts, is_complete);
+    }
+    starts
 }
 
 /// Drops examples beyond the limits. Those that a stranger could own are dropped last.
@@ -302,7 +305,7 @@ fn contains(class: &Class, byte: u8) -> bool {
 }
 
 /// Returns examples for a class that occurs once.
-fn of_class(characters: &[char]) -> Vec<Example> {
+fn class_examples(characters: &[char]) -> Vec<Example> {
     if characters.len() <= SMALL_CLASS {
         return characters.iter().map(|c| Example::fixed(&c.to_string())).collect();
     }
@@ -326,7 +329,7 @@ fn typical_characters(characters: &[char]) -> Vec<char> {
 
 /// Returns examples for a repetition. A large class, as in `[a-z]+`, gives words that the client
 /// chooses. Anything else is repeated as few times as possible, but also once if it is optional.
-fn of_repetition(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
+fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
     let times = (repetition.min as usize).clamp(1, EXAMPLE_BYTES_MAX);
     let max = repetition.max.map_or(usize::MAX, |max| max as usize);
     let mut examples = Vec::new();

@@ -45,7 +45,7 @@ impl Origin {
         Self { role, is_recipient: true }
     }
 
-    const fn with(self, role: Role) -> Self {
+    const fn with_role(self, role: Role) -> Self {
         Self { role, ..self }
     }
 }
@@ -58,7 +58,7 @@ struct Slot {
 }
 
 /// Most texts fit into this, so they need not grow with each piece.
-const USUAL_BYTES: usize = 64;
+const INITIAL_CAPACITY: usize = 64;
 
 /// A text that knows which of its parts are values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Filled {
     /// Appends a value, or without an origin a written text.
     pub(crate) fn push(&mut self, text: &str, origin: Option<Origin>) {
         if self.text.capacity() == 0 && !text.is_empty() {
-            self.text.reserve(text.len().max(USUAL_BYTES));
+            self.text.reserve(text.len().max(INITIAL_CAPACITY));
         }
         let start = self.text.len();
         self.text.push_str(text);
@@ -101,14 +101,14 @@ impl Filled {
             return self.push_local_part(address, origin);
         };
         self.push_local_part(local, origin);
-        self.push("@", Some(origin.with(Role::At)));
-        self.push(domain, Some(origin.with(Role::Domain)));
+        self.push("@", Some(origin.with_role(Role::At)));
+        self.push(domain, Some(origin.with_role(Role::Domain)));
     }
 
     /// Appends a local part that may be in quotation marks. The role of `origin` is ignored.
     pub(crate) fn push_local_part(&mut self, local: &str, origin: Origin) {
-        let data = Some(origin.with(Role::Local));
-        let quoting = Some(origin.with(Role::Quoting));
+        let data = Some(origin.with_role(Role::Local));
+        let quoting = Some(origin.with_role(Role::Quoting));
         let Some(mut rest) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
             return self.push(local, data);
         };
@@ -186,7 +186,12 @@ pub(crate) struct Run<'a> {
     pub(crate) origin: Option<Origin>,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    /// Returns the characters with their positions in the span.
+    fn positioned_chars(self) -> impl Iterator<Item = (usize, char)> + 'a {
+        self.text.char_indices().map(move |(at, c)| (self.start + at, c))
+    }
+
     pub(crate) fn is(&self, role: Role) -> bool {
         self.origin.is_some_and(|origin| origin.role == role)
     }
@@ -258,18 +263,19 @@ impl<'a> Span<'a> {
 
     /// Returns the written text before the first value.
     pub(crate) fn written_start(self) -> &'a str {
-        let end = self.slots.first().map_or(self.len(), |slot| self.place(slot).start);
+        let end = self.slots.first().map_or(self.len(), |slot| self.range_of(slot).start);
         &self.text[..end]
     }
 
     /// Returns the written text after the last value.
     pub(crate) fn written_end(self) -> &'a str {
-        let start = self.slots.last().map_or(0, |slot| self.place(slot).end);
+        let start = self.slots.last().map_or(0, |slot| self.range_of(slot).end);
         &self.text[start..]
     }
 
     /// Returns the position of a slot within this span, cut off at its ends.
-    fn place(self, slot: &Slot) -> Range<usize> {
+    /// For example, the slot 2..9 is at 0..3 in the span that covers 4..7 of the whole text.
+    fn range_of(self, slot: &Slot) -> Range<usize> {
         let start = slot.range.start.saturating_sub(self.offset);
         start..(slot.range.end - self.offset).min(self.len())
     }
@@ -279,12 +285,12 @@ impl<'a> Span<'a> {
         let mut slots = self.slots.iter().peekable();
         let mut start = 0;
         std::iter::from_fn(move || {
-            let next = slots.peek().map(|slot| (self.place(slot), slot.origin));
+            let next = slots.peek().map(|slot| (self.range_of(slot), slot.origin));
             let (end, origin) = match next {
-                Some((place, _)) if place.start > start => (place.start, None),
-                Some((place, origin)) => {
+                Some((range, _)) if range.start > start => (range.start, None),
+                Some((range, origin)) => {
                     slots.next();
-                    (place.end, Some(origin))
+                    (range.end, Some(origin))
                 }
                 None if start < self.len() => (self.len(), None),
                 None => return None,
@@ -302,7 +308,7 @@ impl<'a> Span<'a> {
     /// Returns the written characters with their positions.
     pub(crate) fn written_chars(self) -> impl Iterator<Item = (usize, char)> {
         let written = self.runs().filter(|run| run.origin.is_none());
-        written.flat_map(|run| run.text.char_indices().map(move |(at, c)| (run.start + at, c)))
+        written.flat_map(Run::positioned_chars)
     }
 
     /// Returns a part. An empty value at either of its ends belongs to it.
@@ -384,8 +390,7 @@ impl<'a> Span<'a> {
     /// written ones and the `@` of an address, unless they are quoted or escaped.
     pub(crate) fn unquoted_chars(self) -> impl Iterator<Item = (usize, char)> {
         let runs = self.runs().filter(|run| run.origin.is_none() || run.is(Role::At));
-        let chars =
-            runs.flat_map(|run| run.text.char_indices().map(move |(at, c)| (run.start + at, c)));
+        let chars = runs.flat_map(Run::positioned_chars);
         let mut is_quoted = false;
         let mut is_escaped = false;
         chars.filter(move |(_, c)| {

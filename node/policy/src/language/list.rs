@@ -107,18 +107,7 @@ impl List {
     pub(crate) fn holds(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         for item in &self.items {
             if item.matcher.matches(subject, world) {
-                if let Subject::LocalPart(key) | Subject::Address(key) = subject
-                    && item.matcher.is_entry(key, world.tables)
-                {
-                    world.facts.found_entry(key);
-                }
-                // An item for `anna` does not list `anna+user%b.example`, which contains a route.
-                if let Subject::Subaddress(key, _) = subject
-                    && item.matcher.is_entry(key, world.tables)
-                    && item.matcher.matches(Subject::LocalPart(key), world)
-                {
-                    world.facts.found_entry(key);
-                }
+                item.matcher.report_exact_entry(subject, world);
                 return !item.negated;
             }
         }
@@ -202,8 +191,24 @@ impl Matcher {
         }
     }
 
+    /// After a match, calls [`Facts::found_entry`] if this names the subject exactly.
+    fn report_exact_entry(&self, subject: Subject<'_>, world: &World<'_>) {
+        if let Subject::LocalPart(key) | Subject::Address(key) = subject
+            && self.names_exactly(key, world.tables)
+        {
+            world.facts.found_entry(key);
+        }
+        // An item for `anna` does not list `anna+user%b.example`, which contains a route.
+        if let Subject::Subaddress(key, _) = subject
+            && self.names_exactly(key, world.tables)
+            && self.matches(Subject::LocalPart(key), world)
+        {
+            world.facts.found_entry(key);
+        }
+    }
+
     /// Whether a local part or address that matches is named, and not only part of a pattern.
-    fn is_entry(&self, key: &str, tables: &Tables) -> bool {
+    fn names_exactly(&self, key: &str, tables: &Tables) -> bool {
         match self {
             Self::Glob(glob) | Self::Address(glob, _) => glob.folded.parts().len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
@@ -262,16 +267,7 @@ impl Matcher {
 
     fn matches_as_written(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         match self {
-            Self::Glob(glob) => match subject {
-                Subject::Domain(text) => glob.matches_domain(text),
-                Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
-                    glob.matches_local_part(text)
-                }
-                Subject::Address(text) => glob.matches(&folded(text)),
-                Subject::Host(_, name, _) => {
-                    glob.is_any() || name.is_some_and(|name| glob.matches_domain(name))
-                }
-            },
+            Self::Glob(glob) => glob_matches(glob, subject),
             Self::Address(local_glob, domain_glob) => match subject {
                 Subject::Address(text) => {
                     AddrSpec::new(text).parts().is_some_and(|(local, domain)| {
@@ -299,30 +295,47 @@ impl Matcher {
                         || search_in(world, tables, &address.to_canonical().to_string())
                 }
             },
-            Self::Expression(expression) => match subject {
-                Subject::Domain(text) => expression.is_match(&canonical(text)),
-                Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
-                    expression.is_match(&unquoted(text))
-                }
-                Subject::Address(text) => expression.is_match(&canonical_address(text)),
-                Subject::Host(_, name, _) => name.is_some_and(|name| expression.is_match(name)),
-            },
+            Self::Expression(expression) => expression_matches(expression, subject),
             Self::Created(glob) => matches!(subject, Subject::Domain(text)
                 if glob.matches_domain(text)
                     && world.tables.has(&format!("domains/{}/{ORIGIN}", canonical(text)))),
             Self::Own => is_own(subject, world.personalities),
-            Self::Placeholder(template) => {
-                let Some(filled) = template.fill(world.facts) else { return false };
-                match subject {
-                    Subject::Domain(text) => canonical(&filled) == canonical(text),
-                    Subject::Address(text) => AddrSpec::new(&filled).is_same(text),
-                    Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
-                        filled.eq_ignore_ascii_case(text)
-                    }
-                    Subject::Host(..) => false,
-                }
-            }
+            Self::Placeholder(template) => template_matches(template, subject, world),
         }
+    }
+}
+
+fn glob_matches(glob: &NamePattern, subject: Subject<'_>) -> bool {
+    match subject {
+        Subject::Domain(text) => glob.matches_domain(text),
+        Subject::LocalPart(text) | Subject::Subaddress(text, _) => glob.matches_local_part(text),
+        Subject::Address(text) => glob.matches(&folded(text)),
+        Subject::Host(_, name, _) => {
+            glob.is_any() || name.is_some_and(|name| glob.matches_domain(name))
+        }
+    }
+}
+
+fn expression_matches(expression: &Expression, subject: Subject<'_>) -> bool {
+    match subject {
+        Subject::Domain(text) => expression.is_match(&canonical(text)),
+        Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
+            expression.is_match(&unquoted(text))
+        }
+        Subject::Address(text) => expression.is_match(&canonical_address(text)),
+        Subject::Host(_, name, _) => name.is_some_and(|name| expression.is_match(name)),
+    }
+}
+
+fn template_matches(template: &Template, subject: Subject<'_>, world: &World<'_>) -> bool {
+    let Some(filled) = template.fill(world.facts) else { return false };
+    match subject {
+        Subject::Domain(text) => canonical(&filled) == canonical(text),
+        Subject::Address(text) => AddrSpec::new(&filled).is_same(text),
+        Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
+            filled.eq_ignore_ascii_case(text)
+        }
+        Subject::Host(..) => false,
     }
 }
 
@@ -377,20 +390,20 @@ pub(crate) fn domain_literal(domain: &str) -> Option<IpAddr> {
 pub(crate) struct NamePattern {
     folded: Glob,
     /// The pattern for domains, if their canonical form differs.
-    of_domain: Option<Glob>,
+    for_domains: Option<Glob>,
 }
 
 impl NamePattern {
     pub(crate) fn new(text: &str) -> Self {
         let folded = folded(text);
         let domain = canonical(text);
-        let of_domain = if *domain == *folded { None } else { Some(Glob::new(&domain)) };
-        Self { folded: Glob::new(&folded), of_domain }
+        let for_domains = if *domain == *folded { None } else { Some(Glob::new(&domain)) };
+        Self { folded: Glob::new(&folded), for_domains }
     }
 
     /// Whether a domain matches. Either may be in Unicode or in ASCII form.
     pub(crate) fn matches_domain(&self, domain: &str) -> bool {
-        self.of_domain.as_ref().unwrap_or(&self.folded).matches(&canonical(domain))
+        self.for_domains.as_ref().unwrap_or(&self.folded).matches(&canonical(domain))
     }
 
     /// Whether a local part matches, with or without its quotes, even if it needs them.

@@ -1,4 +1,7 @@
 //! The options of `policy.kdl` outside of ACLs and routers, named as in Exim.
+//!
+//! Plain values are compiled into [`Options`], and lists of hosts, domains or addresses into
+//! [`OptionLists`]. docs/reference/policy.md describes each option.
 
 use std::time::Duration;
 
@@ -314,8 +317,10 @@ impl Options {
     }
 }
 
-/// Compiles one option into `options` or `lists`. Lists and the options for login servers are
-/// handled here; the rest go to [`compile_single_value`], which passes texts to [`compile_text`].
+/// Compiles one option into `options` or `lists`.
+///
+/// Lists are handled here. Other names are passed along until a function knows them:
+/// [`compile_names`], then [`compile_single_value`], then [`compile_text`].
 pub(crate) fn compile(
     setting: &Setting<'_>,
     options: &mut Options,
@@ -333,9 +338,6 @@ pub(crate) fn compile(
         "dkim_relay_domains" => {
             lists.relay_signed_domains = Some(compiler.list_of(Kind::Domains, setting));
         }
-        "dkim_sign_headers" => {
-            options.dkim_sign_headers = signed_names(setting, &mut compiler.errors);
-        }
         "own_domains" => lists.own_domains = compiler.list_of(Kind::Domains, setting),
         "local_domains" => lists.local_domains = compiler.list_of(Kind::Domains, setting),
         "retry_own_domains" => {
@@ -343,6 +345,22 @@ pub(crate) fn compile(
         }
         "batv_exempt" => lists.batv_exempt = compiler.list_of(Kind::Domains, setting),
         "lists_staff" => lists.lists_staff = Some(compiler.list_of(Kind::Addresses, setting)),
+        "auth_plaintext_hosts" => lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting),
+        "smtp_reserve_hosts" => lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting),
+        "tls_server_certificate_hosts" => {
+            lists.server_certificate_hosts = compiler.list_of(Kind::Hosts, setting);
+        }
+        "tls_try_verify_hosts" => lists.certificate_hosts = compiler.list_of(Kind::Hosts, setting),
+        _ => compile_names(setting, options, compiler),
+    }
+}
+
+/// Sets an option that names login servers, signed fields, or user domains, pages or tables.
+fn compile_names(setting: &Setting<'_>, options: &mut Options, compiler: &mut Compiler<'_>) {
+    match setting.name {
+        "dkim_sign_headers" => {
+            options.dkim_sign_headers = signed_names(setting, &mut compiler.errors);
+        }
         "dovecot_auth" | "saslauthd" if options.has_login_server() => {
             let what =
                 "only one kind of server can check passwords; keep dovecot_auth or saslauthd";
@@ -375,12 +393,6 @@ pub(crate) fn compile(
             options.user_pages = words(setting, expected, &mut compiler.errors, user_page);
         }
         "people_tables" => options.people_tables.read_option(setting, compiler),
-        "auth_plaintext_hosts" => lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting),
-        "smtp_reserve_hosts" => lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting),
-        "tls_server_certificate_hosts" => {
-            lists.server_certificate_hosts = compiler.list_of(Kind::Hosts, setting);
-        }
-        "tls_try_verify_hosts" => lists.certificate_hosts = compiler.list_of(Kind::Hosts, setting),
         _ => compile_single_value(setting, options, &mut compiler.errors),
     }
 }
@@ -389,23 +401,28 @@ pub(crate) fn compile(
 fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &mut Errors) {
     let Some(entry) = setting.value("see docs/reference/policy.md", errors) else { return };
     match setting.name {
-        "smtp_accept_max" => set(&mut options.smtp_accept_max, connections(entry, errors)),
-        "smtp_accept_reserve" => set(&mut options.smtp_accept_reserve, connections(entry, errors)),
+        "smtp_accept_max" => {
+            set_if_valid(&mut options.smtp_accept_max, connection_limit(entry, errors))
+        }
+        "smtp_accept_reserve" => {
+            set_if_valid(&mut options.smtp_accept_reserve, connection_limit(entry, errors))
+        }
         "smtp_accept_max_per_host" => {
-            set(&mut options.smtp_accept_max_per_host, connections(entry, errors))
+            set_if_valid(&mut options.smtp_accept_max_per_host, connection_limit(entry, errors))
         }
-        "smtp_accept_max_per_relay_host" => {
-            set(&mut options.smtp_accept_max_per_relay_host, connections(entry, errors))
-        }
+        "smtp_accept_max_per_relay_host" => set_if_valid(
+            &mut options.smtp_accept_max_per_relay_host,
+            connection_limit(entry, errors),
+        ),
         "quarantine_digest" => options.quarantine_digest = flag(entry, errors),
         "received_hide_users" => options.received_hide_users = flag(entry, errors),
         "drop_headers" => options.drop_headers = field_names(setting, entry, errors),
         "submission_drop_headers" => {
             options.submission_drop_headers = field_names(setting, entry, errors)
         }
-        "message_size_limit" => set(&mut options.message_size_limit, size(entry, errors)),
+        "message_size_limit" => set_if_valid(&mut options.message_size_limit, size(entry, errors)),
         "bounce_return_size_limit" => {
-            set(&mut options.bounce_return_size_limit, size(entry, errors));
+            set_if_valid(&mut options.bounce_return_size_limit, size(entry, errors));
         }
         "queue_only_load" => options.queue_only_load = load(entry, errors),
         "deliver_queue_load_max" => options.deliver_queue_load_max = load(entry, errors),
@@ -417,21 +434,21 @@ fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &m
         "shed_load_over" => options.shed_load_over = load(entry, errors),
         "shed_commit_over" => options.shed_commit_over = duration(entry, errors),
         "shed_space_under" => options.shed_space_under = size(entry, errors),
-        "check_spool_space" => set(&mut options.check_spool_space, size(entry, errors)),
+        "check_spool_space" => set_if_valid(&mut options.check_spool_space, size(entry, errors)),
         "check_spool_inodes" => {
-            set(&mut options.check_spool_inodes, number(entry, u64::MAX, errors));
+            set_if_valid(&mut options.check_spool_inodes, number(entry, u64::MAX, errors));
         }
-        "delay_warning" => set(&mut options.delay_warning, duration(entry, errors)),
+        "delay_warning" => set_if_valid(&mut options.delay_warning, duration(entry, errors)),
         "ignore_bounce_errors_after" => {
-            set(&mut options.ignore_bounce_errors_after, duration(entry, errors));
+            set_if_valid(&mut options.ignore_bounce_errors_after, duration(entry, errors));
         }
-        "auto_thaw" => set(&mut options.auto_thaw, duration(entry, errors)),
-        "lists_hold_expiry" => set(&mut options.lists_hold_expiry, expiry(entry, errors)),
+        "auto_thaw" => set_if_valid(&mut options.auto_thaw, duration(entry, errors)),
+        "lists_hold_expiry" => set_if_valid(&mut options.lists_hold_expiry, expiry(entry, errors)),
         "application_password_expiry" => {
-            set(&mut options.application_password_expiry, expiry(entry, errors))
+            set_if_valid(&mut options.application_password_expiry, expiry(entry, errors))
         }
-        "api_token_expiry" => set(&mut options.api_token_expiry, expiry(entry, errors)),
-        "hold_expiry" => set(&mut options.hold_expiry, expiry(entry, errors)),
+        "api_token_expiry" => set_if_valid(&mut options.api_token_expiry, expiry(entry, errors)),
+        "hold_expiry" => set_if_valid(&mut options.hold_expiry, expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
         "soft_bounce" => options.soft_bounce = flag(entry, errors),
         "organisation" => options.organisation.read_name(entry, errors),
@@ -462,35 +479,10 @@ fn compile_text(
             let names = names.unwrap_or_default().split_whitespace();
             options.dkim_personalities = Some(names.map(str::to_owned).collect());
         }
-        "recipient_delimiter" => {
-            let characters = text(entry, "characters like \"+\"", errors).unwrap_or_default();
-            if characters.contains(|c: char| !c.is_ascii_graphic() || c == '@') {
-                errors
-                    .at(entry.span(), "expected characters of a local part, like \"+\" or \"+-\"");
-            }
-            characters.clone_into(&mut options.recipient_delimiter);
-            options.is_delimiter_everywhere =
-                setting.option("everywhere").is_some_and(|entry| flag(entry, errors));
-        }
-        "srs_domain" => {
-            let domain = text(entry, "a domain", errors);
-            options.srs_domain = domain.map(|domain| canonical(domain).into_owned());
-        }
-        "lists_domain" => {
-            let domain = text(entry, "a domain", errors);
-            options.lists_domain = domain.map(|domain| canonical(domain).into_owned());
-        }
-        "report_recipients" => {
-            let names =
-                text(entry, "local parts like \"postmaster dmarc*\"", errors).unwrap_or_default();
-            if names.contains('@') {
-                errors.at(
-                    setting.span,
-                    "expected local parts without a domain, like \"postmaster dmarc*\"",
-                );
-            }
-            options.report_recipients = names.split_whitespace().map(str::to_lowercase).collect();
-        }
+        "recipient_delimiter" => set_recipient_delimiter(setting, entry, options, errors),
+        "srs_domain" => options.srs_domain = canonical_domain(entry, errors),
+        "lists_domain" => options.lists_domain = canonical_domain(entry, errors),
+        "report_recipients" => options.report_recipients = local_parts(setting, entry, errors),
         "tls_report_sender" | "dmarc_report_sender" => {
             let address = text(entry, "an address", errors);
             if address.is_some_and(|address| !is_address(address)) {
@@ -502,15 +494,43 @@ fn compile_text(
             }
         }
         "qualify_domain" => {
-            let domain = text(entry, "a domain", errors);
-            set(&mut options.qualify_domain, domain.map(|domain| canonical(domain).into_owned()));
+            set_if_valid(&mut options.qualify_domain, canonical_domain(entry, errors))
         }
         _ => errors.unknown(setting.span, "option", setting.name, NAMES),
     }
 }
 
+fn set_recipient_delimiter(
+    setting: &Setting<'_>,
+    entry: &KdlEntry,
+    options: &mut Options,
+    errors: &mut Errors,
+) {
+    let characters = text(entry, "characters like \"+\"", errors).unwrap_or_default();
+    if characters.contains(|c: char| !c.is_ascii_graphic() || c == '@') {
+        errors.at(entry.span(), "expected characters of a local part, like \"+\" or \"+-\"");
+    }
+    characters.clone_into(&mut options.recipient_delimiter);
+    options.is_delimiter_everywhere =
+        setting.option("everywhere").is_some_and(|entry| flag(entry, errors));
+}
+
+fn canonical_domain(entry: &KdlEntry, errors: &mut Errors) -> Option<String> {
+    text(entry, "a domain", errors).map(|domain| canonical(domain).into_owned())
+}
+
+/// Parses the local parts of `report_recipients` into lower case.
+fn local_parts(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> Vec<String> {
+    let names = text(entry, "local parts like \"postmaster dmarc*\"", errors).unwrap_or_default();
+    if names.contains('@') {
+        errors
+            .at(setting.span, "expected local parts without a domain, like \"postmaster dmarc*\"");
+    }
+    names.split_whitespace().map(str::to_lowercase).collect()
+}
+
 /// Parses a number of connections.
-fn connections(entry: &KdlEntry, errors: &mut Errors) -> Option<usize> {
+fn connection_limit(entry: &KdlEntry, errors: &mut Errors) -> Option<usize> {
     usize::try_from(number(entry, CONNECTIONS_MAX, errors)?).ok()
 }
 
@@ -590,7 +610,7 @@ fn is_plain(part: &str) -> bool {
 }
 
 /// Stores a value if it was valid, and otherwise leaves the option as it is.
-fn set<T>(slot: &mut T, value: Option<T>) {
+fn set_if_valid<T>(slot: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *slot = value;
     }

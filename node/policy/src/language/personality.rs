@@ -21,7 +21,10 @@ const TABLE: &str = "addrparams";
 /// Name of the ACL for connections without a personality.
 pub(crate) const LOCAL: &str = "local";
 /// The parameters that an entry may have.
-const KNOWN: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice", "mua"];
+const PARAMETER_NAMES: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice", "mua"];
+
+/// The values of an entry's parameters, by name.
+type Parameters = BTreeMap<Box<str>, Box<str>>;
 
 /// An error in the parameters of an address or a personality.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +33,7 @@ pub(super) enum ParameterError {
     Address(String),
     #[error("expected name=value, found {0:?}")]
     Syntax(String),
-    #[error("unknown parameter {0:?}; known are: {known}", known = KNOWN.join(", "))]
+    #[error("unknown parameter {0:?}; known are: {known}", known = PARAMETER_NAMES.join(", "))]
     Unknown(String),
     #[error("{0:?} is given twice; remove one")]
     Repeated(String),
@@ -116,7 +119,7 @@ pub struct Personality {
 #[derive(Debug, Default)]
 pub(crate) struct Personalities {
     /// The parameters of every entry by name, for servers and clients alike.
-    entries: HashMap<IpAddr, BTreeMap<Box<str>, Box<str>>, RandomState>,
+    entries: HashMap<IpAddr, Parameters, RandomState>,
     /// The personalities of the entries that have `acl=`.
     servers: HashMap<IpAddr, Personality, RandomState>,
     /// The server addresses that statements of the policy name.
@@ -128,16 +131,16 @@ pub(crate) struct Personalities {
 impl Personalities {
     /// Parses the table. `size_limit` is the default maximum size of messages.
     pub(crate) fn compile(tables: &Tables, size_limit: u64) -> Result<Self, Vec<TableError>> {
-        let mut found = Self { local: local(size_limit), ..Self::default() };
+        let mut personalities = Self { local: local_personality(size_limit), ..Self::default() };
         let mut errors = Vec::new();
         for (key, value, line) in tables.entries(TABLE) {
-            if let Err(error) = found.add_entry(key, value, size_limit) {
+            if let Err(error) = personalities.add_entry(key, value, size_limit) {
                 let file = format!("tables/{TABLE}");
                 errors.push(TableError { file, line, what: error.to_string() });
             }
         }
         errors.sort_by_key(|error| error.line);
-        if errors.is_empty() { Ok(found) } else { Err(errors) }
+        if errors.is_empty() { Ok(personalities) } else { Err(errors) }
     }
 
     /// Returns the personality of a server address that has an entry.
@@ -182,19 +185,8 @@ impl Personalities {
     /// Parses one entry. `key` is its IP address, and `value` holds its `name=value` parameters.
     fn add_entry(&mut self, key: &str, value: &str, size_limit: u64) -> Result<(), ParameterError> {
         let address: IpAddr = key.parse().map_err(|_| ParameterError::Address(key.to_owned()))?;
-        let mut parameters = BTreeMap::new();
-        for word in value.split_whitespace() {
-            let (name, value) =
-                word.split_once('=').ok_or_else(|| ParameterError::Syntax(word.to_owned()))?;
-            if !KNOWN.contains(&name) {
-                return Err(ParameterError::Unknown(name.to_owned()));
-            }
-            if parameters.insert(name.into(), value.into()).is_some() {
-                return Err(ParameterError::Repeated(name.to_owned()));
-            }
-        }
-
-        if let Some(personality) = personality(&parameters, size_limit)? {
+        let parameters = parse_parameters(value)?;
+        if let Some(personality) = entry_personality(&parameters, size_limit)? {
             self.servers.insert(address.to_canonical(), personality);
         }
         self.entries.insert(address.to_canonical(), parameters);
@@ -220,9 +212,25 @@ impl Personality {
     }
 }
 
+/// Parses words of the form `name=value`.
+fn parse_parameters(value: &str) -> Result<Parameters, ParameterError> {
+    let mut parameters = BTreeMap::new();
+    for word in value.split_whitespace() {
+        let (name, value) =
+            word.split_once('=').ok_or_else(|| ParameterError::Syntax(word.to_owned()))?;
+        if !PARAMETER_NAMES.contains(&name) {
+            return Err(ParameterError::Unknown(name.to_owned()));
+        }
+        if parameters.insert(name.into(), value.into()).is_some() {
+            return Err(ParameterError::Repeated(name.to_owned()));
+        }
+    }
+    Ok(parameters)
+}
+
 /// Returns the personality that the parameters of an entry describe, or `None` for a client's entry.
-fn personality(
-    parameters: &BTreeMap<Box<str>, Box<str>>,
+fn entry_personality(
+    parameters: &Parameters,
     size_limit: u64,
 ) -> Result<Option<Personality>, ParameterError> {
     let Some(acl) = parameters.get("acl") else {
@@ -248,7 +256,7 @@ fn personality(
 }
 
 /// The personality of connections that get no other. It relays only for this host.
-fn local(size_limit: u64) -> Personality {
+fn local_personality(size_limit: u64) -> Personality {
     Personality {
         name: "localhost".to_owned(),
         acl: LOCAL.to_owned(),

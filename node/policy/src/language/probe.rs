@@ -36,6 +36,12 @@ const EXAMPLES_MAX: usize = 200;
 /// The number of entries of a table that stand for all those without captures.
 const ENTRIES_MAX: usize = 3;
 
+/// Maximum number of examples from one rule of a table, so that other rules get their turn.
+const RULE_EXAMPLES_MAX: usize = EXAMPLES_MAX / 10;
+
+/// Maximum number of examples of an `if` line that are combined with a key.
+const GUARD_EXAMPLES_MAX: usize = ENTRIES_MAX * 4;
+
 /// The kind of thing that a stranger may be able to choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chosen {
@@ -57,7 +63,7 @@ pub(crate) struct Choice {
 impl Choice {
     /// Returns `None` if the written end of the name keeps it in a domain that the policy spells out.
     pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
-        if kind != Chosen::Program && !is_free(name) {
+        if kind != Chosen::Program && !stranger_can_own(name) {
             return None;
         }
         let is_numbered = name.start.ends_with(|c: char| c.is_ascii_digit());
@@ -71,7 +77,7 @@ impl Choice {
 }
 
 /// Whether a stranger can make the name one of their own.
-fn is_free(name: &OpenName) -> bool {
+fn stranger_can_own(name: &OpenName) -> bool {
     name.is_whole || example_of(name).is_foreign_below(Suffixes::All)
 }
 
@@ -102,7 +108,7 @@ impl Probe {
 
     /// Returns a copy whose recipient has another local part.
     pub(crate) fn with_local_part(&self, local: &str) -> Self {
-        let recipient = joined(local.into(), halves(self.recipient.span()).1);
+        let recipient = join_address(local.into(), domain_of(self.recipient.span()));
         Self { sender: self.sender.clone(), recipient }
     }
 
@@ -112,29 +118,29 @@ impl Probe {
         let recipient = self.recipient.span();
         Some(match placeholder {
             Placeholder::Address => recipient,
-            Placeholder::LocalPart => halves(recipient).0,
-            Placeholder::Domain => halves(recipient).1,
+            Placeholder::LocalPart => local_part_of(recipient),
+            Placeholder::Domain => domain_of(recipient),
             Placeholder::Sender | Placeholder::Author => sender,
-            Placeholder::SenderLocalPart => halves(sender).0,
-            Placeholder::SenderDomain | Placeholder::AuthorDomain => halves(sender).1,
+            Placeholder::SenderLocalPart => local_part_of(sender),
+            Placeholder::SenderDomain | Placeholder::AuthorDomain => domain_of(sender),
             _ => return None,
         })
     }
 
     /// Returns a copy whose recipient has these texts around its local part.
     pub(crate) fn with_affixes(&self, prefix: &Example, suffix: &Example) -> Self {
-        let (local, domain) = halves(self.recipient.span());
+        let (local, domain) = split_address(self.recipient.span());
         let mut whole = as_address(prefix);
         whole.push_span(local);
         whole.push_span(as_address(suffix).span());
-        Self { sender: self.sender.clone(), recipient: joined(whole.span(), domain) }
+        Self { sender: self.sender.clone(), recipient: join_address(whole.span(), domain) }
     }
 
     /// Whether `name` is the recipient's chosen domain or a subdomain of it. That is no finding,
     /// because the ACL rules decide which recipient domains are accepted.
-    fn is_own_domain(&self, name: &str) -> bool {
+    fn is_in_chosen_domain(&self, name: &str) -> bool {
         let domain = AddrSpec::new(self.recipient.shown()).domain();
-        let is_chosen = halves(self.recipient.span()).1.written().is_none();
+        let is_chosen = domain_of(self.recipient.span()).written().is_none();
         is_chosen && name.strip_suffix(domain).is_some_and(|it| it.is_empty() || it.ends_with('.'))
     }
 
@@ -173,12 +179,12 @@ pub(crate) trait Probed {
 pub(crate) struct Prober<'a> {
     tables: &'a Tables,
     /// A cache of [`keys_of`], by the name of the table.
-    known: Vec<(String, Vec<Example>)>,
+    keys_by_table: Vec<(String, Vec<Example>)>,
 }
 
 impl<'a> Prober<'a> {
     pub(crate) const fn new(tables: &'a Tables) -> Self {
-        Self { tables, known: Vec::new() }
+        Self { tables, keys_by_table: Vec::new() }
     }
 
     /// Tries `first`, and its variations with the examples of the statement and of its tables.
@@ -195,23 +201,27 @@ impl<'a> Prober<'a> {
             let Some(probe) = waiting.pop_front() else { break };
             let trial = statement.try_probe(&probe);
             let found = trial.choices.into_iter();
-            choices.extend(found.filter(|(choice, probe)| !probe.is_own_domain(&choice.name)));
+            choices
+                .extend(found.filter(|(choice, probe)| !probe.is_in_chosen_domain(&choice.name)));
             for table in trial.tables {
                 if visited.insert(table.clone()) {
-                    waiting.extend(self.keys_of(table).iter().flat_map(|it| probe.variations(it)));
+                    waiting.extend(
+                        self.cached_keys_of(table).iter().flat_map(|it| probe.variations(it)),
+                    );
                 }
             }
         }
         choices
     }
 
-    fn keys_of(&mut self, table: String) -> &[Example] {
-        let at = self.known.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
-            let keys = keys_of(self.tables, &table);
-            self.known.push((table, keys));
-            self.known.len() - 1
-        });
-        &self.known[at].1
+    fn cached_keys_of(&mut self, table: String) -> &[Example] {
+        let at =
+            self.keys_by_table.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
+                let keys = keys_of(self.tables, &table);
+                self.keys_by_table.push((table, keys));
+                self.keys_by_table.len() - 1
+            });
+        &self.keys_by_table[at].1
     }
 }
 
@@ -248,9 +258,9 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
             continue;
         }
         let examples = matching_keys(rule);
-        let mut suspicious = examples.iter().filter(|key| may_name_a_place(rule, key)).peekable();
+        let mut suspicious = examples.iter().filter(|key| may_choose_name(rule, key)).peekable();
         if suspicious.peek().is_some() {
-            keys.extend(suspicious.take(EXAMPLES_MAX / 10).cloned());
+            keys.extend(suspicious.take(RULE_EXAMPLES_MAX).cloned());
         } else if harmless.len() < EXAMPLES_MAX {
             // The value may be only a part of a longer name.
             let mut open = examples.iter().filter(|key| key.text().contains(DOMAIN));
@@ -281,7 +291,7 @@ pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
         for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
             let mut longer = ends
                 .iter()
-                .take(ENTRIES_MAX * 4)
+                .take(GUARD_EXAMPLES_MAX)
                 .flat_map(|it| [it.followed_by(key), key.followed_by(it)]);
             let both =
                 longer.find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
@@ -293,19 +303,19 @@ pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
 }
 
 /// Whether the value of a rule has a word that may be a name which the key has chosen.
-fn may_name_a_place(rule: &PatternRule<'_>, key: &Example) -> bool {
+fn may_choose_name(rule: &PatternRule<'_>, key: &Example) -> bool {
     let Some(found) = rule.apply(key.text()) else { return false };
     let mut value = Filled::default();
     value.push_entry(&found, as_address(key).span());
     let words = value.span().split(&[' ', '\t', ',', '[', ']', ':', '<', '>']);
-    let mut names = words.flat_map(|word| [halves(word).1, after_route(word)]);
-    names.any(|name| OpenName::of(name).is_some_and(|name| is_free(&name)))
+    let mut names = words.flat_map(|word| [domain_of(word), after_route(word)]);
+    names.any(|name| OpenName::of(name).is_some_and(|name| stranger_can_own(&name)))
 }
 
 /// Returns the domain of a source route (`user%domain` or `domain!user@host`). A word with neither
 /// `%` nor `@` is returned whole, since it may be a host name. Otherwise the result is empty.
 fn after_route(word: Span<'_>) -> Span<'_> {
-    let (local, _) = halves(word);
+    let (local, _) = split_address(word);
     match local.rsplit_once('%') {
         Some((_, domain)) => domain,
         None if local.len() == word.len() => word,
@@ -326,14 +336,22 @@ fn as_address(example: &Example) -> Filled {
 }
 
 /// Returns the local part and the domain, which is empty if there is none.
-fn halves(address: Span<'_>) -> (Span<'_>, Span<'_>) {
+fn split_address(address: Span<'_>) -> (Span<'_>, Span<'_>) {
     match AddrSpec::new(address.shown()).parts() {
         Some((local, _)) => address.around(local.len(), '@'),
         None => (address, Span::default()),
     }
 }
 
-fn joined(local: Span<'_>, domain: Span<'_>) -> Filled {
+fn local_part_of(address: Span<'_>) -> Span<'_> {
+    split_address(address).0
+}
+
+fn domain_of(address: Span<'_>) -> Span<'_> {
+    split_address(address).1
+}
+
+fn join_address(local: Span<'_>, domain: Span<'_>) -> Filled {
     let mut address = Filled::from(local);
     address.push("@", None);
     address.push_span(domain);
@@ -342,25 +360,25 @@ fn joined(local: Span<'_>, domain: Span<'_>) -> Filled {
 
 /// Returns the valid addresses that have an example in the place of the whole or of a part.
 fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
-    let (local, domain) = halves(address);
+    let (local, domain) = split_address(address);
     let whole = as_address(example);
-    let (new_local, new_domain) = halves(whole.span());
+    let (new_local, new_domain) = split_address(whole.span());
 
     // First use the example as the local part.
-    let mut found = vec![joined(new_local, domain)];
+    let mut found = vec![join_address(new_local, domain)];
     // The written parts of the old local part may be what an earlier pattern has asked for.
     if local.written().is_none() && !local.has_only_values() {
         let mut inserted = Filled::from(Span::from(local.written_start()));
         inserted.push_span(new_local);
         inserted.push(local.written_end(), None);
-        found.push(joined(inserted.span(), domain));
+        found.push(join_address(inserted.span(), domain));
     }
 
     // Then use it as the domain if it has no `@`, and otherwise as the whole address.
     if new_local.len() == whole.span().len() {
-        found.push(joined(local, new_local));
+        found.push(join_address(local, new_local));
     } else {
-        found.push(joined(if new_local.is_empty() { local } else { new_local }, new_domain));
+        found.push(join_address(if new_local.is_empty() { local } else { new_local }, new_domain));
     }
     found.retain(|it| is_plain(it.shown()));
     found

@@ -8,7 +8,7 @@ use super::{
     compiler::Compiler,
     diagnostic::Errors,
     endpoints::{Endpoints, Service},
-    list::{Kind, List, Matcher, Subject, World},
+    list::{Item, Kind, List, Matcher, Subject, World},
     source::{Setting, text},
 };
 
@@ -41,7 +41,7 @@ impl Selector {
     ) {
         if setting.name == "hosts" {
             let hosts = compiler.list_of(Kind::Hosts, setting);
-            if let Some(item) = by_name(&hosts, named) {
+            if let Some(item) = item_needing_name(&hosts, named) {
                 let what = format!(
                     "{item:?} can never match here, because the client's name is not known yet"
                 );
@@ -202,7 +202,7 @@ pub(super) fn words<T>(
 
 /// Returns the text of an item that needs the client's host name, if the list or one of the lists
 /// that it names has such an item.
-fn by_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
+fn item_needing_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
     let mut waiting = vec![list];
     let mut seen = vec![false; named.len()];
     while let Some(list) = waiting.pop() {
@@ -212,14 +212,17 @@ fn by_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
                 if seen.get_mut(index).is_some_and(|seen| !std::mem::replace(seen, true)) {
                     waiting.extend(named.get(index));
                 }
-            } else if !matches!(
-                item.matcher,
-                Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }
-            ) && !item.text.chars().all(|c| matches!(c, '!' | '*'))
-            {
+            } else if needs_name(item) {
                 return Some(&item.text);
             }
         }
     }
     None
+}
+
+/// Whether an item tests the host name. `*` does not, because it matches every client.
+fn needs_name(item: &Item) -> bool {
+    let tests_address =
+        matches!(item.matcher, Matcher::Net(_) | Matcher::Own | Matcher::Table { .. });
+    !tests_address && !item.text.chars().all(|c| matches!(c, '!' | '*'))
 }

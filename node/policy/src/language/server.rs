@@ -32,7 +32,7 @@ const STATEMENTS_MAX: usize = 64;
 
 const SMTP_PORT: u16 = 25;
 
-/// A statement `personality`.
+/// A `personality` statement: the connections that it selects, and the personality that they get.
 #[derive(Debug)]
 pub(crate) struct Choice {
     pub(crate) selector: Selector,
@@ -76,8 +76,8 @@ impl Server {
             if node.name().value() == PERSONALITY {
                 server.add_choice(node, named, size_limit, compiler);
             } else {
-                let (selector, _) = settings(node, &[], named, compiler);
-                server.hidden.push((selector, extensions(node, &mut compiler.errors)));
+                let (selector, _) = parse_settings(node, &[], named, compiler);
+                server.hidden.push((selector, parse_extensions(node, &mut compiler.errors)));
             }
         }
         server
@@ -151,18 +151,18 @@ impl Server {
             let known = compiler.acl_names.keys().map(String::as_str);
             compiler.errors.unknown(node.span_of_name(), "acl", acl, known);
         }
-        let (selector, settings) = settings(node, &SETTINGS, named, compiler);
+        let (selector, settings) = parse_settings(node, &SETTINGS, named, compiler);
         let errors = &mut compiler.errors;
         if let Some(extra) = Setting::node(node).values.get(1) {
             errors
                 .at(extra.span(), "a personality has one ACL; write other settings as name=value");
         }
-        if find(&settings, "name").is_none() {
+        if find_setting(&settings, "name").is_none() {
             let help = "add the host name for the greeting, as in name=\"mail.example.org\"";
             errors.help(node.span_of_name(), "a personality needs a name", help);
         }
 
-        let personality = personality(acl, &selector, &settings, size_limit, errors);
+        let personality = parse_personality(acl, &selector, &settings, size_limit, errors);
         if personality.is_reinjection && (selector.hosts.is_none() || personality.is_local()) {
             let what = "reinjection needs `hosts`, and another ACL than \"local\"";
             let help =
@@ -186,41 +186,42 @@ impl Server {
 }
 
 /// Builds a personality from the settings of its statement, with defaults for the missing ones.
-fn personality(
+fn parse_personality(
     acl: &str,
     selector: &Selector,
     settings: &[Setting<'_>],
     default_size_limit: u64,
     errors: &mut Errors,
 ) -> Personality {
-    let role = find(settings, "role").and_then(|setting| role(setting, errors));
+    let role = find_setting(settings, "role").and_then(|setting| parse_role(setting, errors));
     let role = role.unwrap_or_else(|| Role::of_acl(acl));
     let is_for_own_hosts = role == Role::Smarthost && selector.hosts.is_some();
     Personality {
-        name: find(settings, "name")
-            .and_then(|setting| domain(setting, errors))
+        name: find_setting(settings, "name")
+            .and_then(|setting| parse_domain(setting, errors))
             .unwrap_or_default(),
         acl: acl.to_owned(),
         role,
-        domain: find(settings, "domain").and_then(|setting| domain(setting, errors)),
-        size_limit: find(settings, "size-limit")
+        domain: find_setting(settings, "domain").and_then(|setting| parse_domain(setting, errors)),
+        size_limit: find_setting(settings, "size-limit")
             .and_then(|setting| size(setting.value("a size", errors)?, errors))
             .unwrap_or(default_size_limit),
-        qualify: match find(settings, "qualify") {
-            Some(setting) => qualify(setting, errors),
+        qualify: match find_setting(settings, "qualify") {
+            Some(setting) => parse_qualify(setting, errors),
             None => Qualify { senders: is_for_own_hosts, recipients: is_for_own_hosts },
         },
         hidden: Extensions::default(),
-        is_reinjection: find(settings, "reinjection").is_some_and(|setting| setting.flag(errors)),
+        is_reinjection: find_setting(settings, "reinjection")
+            .is_some_and(|setting| setting.flag(errors)),
     }
 }
 
-fn find<'s, 'a>(settings: &'s [Setting<'a>], name: &str) -> Option<&'s Setting<'a>> {
+fn find_setting<'s, 'a>(settings: &'s [Setting<'a>], name: &str) -> Option<&'s Setting<'a>> {
     settings.iter().find(|setting| setting.name == name)
 }
 
 /// Returns the selector of a statement, and those of its other settings that are `known`.
-fn settings<'a>(
+fn parse_settings<'a>(
     node: &'a KdlNode,
     known: &[&str],
     named: &[List],
@@ -247,7 +248,7 @@ fn settings<'a>(
     (selector, others)
 }
 
-fn extensions(node: &KdlNode, errors: &mut Errors) -> Vec<Extension> {
+fn parse_extensions(node: &KdlNode, errors: &mut Errors) -> Vec<Extension> {
     let expected = format!("one of {}", Extension::WORDS.map(|(word, _)| word).join(", "));
     words(&Setting::node(node), &expected, errors, |word| {
         let found = Extension::WORDS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
@@ -255,7 +256,7 @@ fn extensions(node: &KdlNode, errors: &mut Errors) -> Vec<Extension> {
     })
 }
 
-fn domain(setting: &Setting<'_>, errors: &mut Errors) -> Option<String> {
+fn parse_domain(setting: &Setting<'_>, errors: &mut Errors) -> Option<String> {
     let text = setting.text("a domain name", errors)?;
     let name = canonical(text);
     if !is_domain(&name) {
@@ -264,12 +265,12 @@ fn domain(setting: &Setting<'_>, errors: &mut Errors) -> Option<String> {
     Some(name.into_owned())
 }
 
-fn role(setting: &Setting<'_>, errors: &mut Errors) -> Option<Role> {
+fn parse_role(setting: &Setting<'_>, errors: &mut Errors) -> Option<Role> {
     let role = Role::parse(setting.text("a role", errors)?);
     role.map_err(|error| errors.at(setting.span, error.to_string())).ok()
 }
 
-fn qualify(setting: &Setting<'_>, errors: &mut Errors) -> Qualify {
+fn parse_qualify(setting: &Setting<'_>, errors: &mut Errors) -> Qualify {
     let known = ["senders", "recipients", "none"];
     let given = words(setting, "senders, recipients or none", errors, |word| {
         known.into_iter().find(|name| *name == word)

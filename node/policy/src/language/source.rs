@@ -31,7 +31,7 @@ pub(crate) struct Setting<'a> {
 
 /// Properties that belong to the property before them instead of the node, as in
 /// `verify="recipient" callout="defer-ok"`. Each is listed with the properties that it can follow.
-const OPTIONS: [(&str, &[&str]); 14] = [
+const QUALIFIERS: [(&str, &[&str]); 14] = [
     ("about", &["control"]),
     ("callout", &["verify"]),
     ("sender-retain", &["control"]),
@@ -85,18 +85,18 @@ impl<'a> Setting<'a> {
                 errors.help(span, format!("{name:?} is given twice in one line"), help);
                 continue;
             }
-            let owner = OPTIONS.iter().find(|(option, _)| *option == name);
-            match (owner, found.last_mut()) {
-                (Some((_, owners)), Some(last)) if owners.contains(&last.name) => {
-                    last.options.push((name, entry));
-                }
-                _ => found.push(Self {
+            if let Some(previous) = found.last_mut()
+                && qualifies(name, previous.name)
+            {
+                previous.options.push((name, entry));
+            } else {
+                found.push(Self {
                     name,
                     span,
                     values: vec![entry],
                     options: Vec::new(),
                     children: None,
-                }),
+                });
             }
         }
 
@@ -108,8 +108,8 @@ impl<'a> Setting<'a> {
     /// Position and text of the statement.
     pub(crate) fn place(&self, errors: &Errors) -> Place {
         let entries = self.values.iter().chain(self.options.iter().map(|(_, entry)| entry));
-        let ends = entries.map(|entry| end(entry.span()));
-        errors.place(self.span, ends.max().unwrap_or_else(|| end(self.span)))
+        let ends = entries.map(|entry| end_offset(entry.span()));
+        errors.place(self.span, ends.max().unwrap_or_else(|| end_offset(self.span)))
     }
 
     /// Reports unknown options, and a block if there is one.
@@ -156,14 +156,19 @@ impl<'a> Setting<'a> {
     }
 }
 
-fn end(span: SourceSpan) -> usize {
+/// Whether the property `name` is an option of the property before it.
+fn qualifies(name: &str, previous: &str) -> bool {
+    QUALIFIERS.iter().any(|(option, owners)| *option == name && owners.contains(&previous))
+}
+
+fn end_offset(span: SourceSpan) -> usize {
     span.offset() + span.len()
 }
 
 /// Position and text of a node without its block.
 pub(crate) fn place(node: &KdlNode, errors: &Errors) -> Place {
-    let ends = node.entries().iter().map(|entry| end(entry.span()));
-    errors.place(node.name().span(), ends.max().unwrap_or_else(|| end(node.name().span())))
+    let ends = node.entries().iter().map(|entry| end_offset(entry.span()));
+    errors.place(node.name().span(), ends.max().unwrap_or_else(|| end_offset(node.name().span())))
 }
 
 pub(crate) fn text<'a>(

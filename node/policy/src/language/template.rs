@@ -23,6 +23,9 @@ use crate::{
 /// §4.5.3.1.5).
 const POLICY_TEXT_BYTES_MAX: usize = 2_048;
 
+/// Maximum length of the name of a variable, parameter or setting.
+const NAME_BYTES_MAX: usize = 64;
+
 /// A text with placeholders that stands for an `M`. A plain text is for people and for comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template<M = String> {
@@ -236,7 +239,8 @@ impl Piece {
             }
             Self::Search { search: tables, key } => {
                 let key = key.filled(facts)?;
-                out.push_span(entry(&search(facts, tables, key.shown())?, key.span()).span());
+                let hit = search(facts, tables, key.shown())?;
+                out.push_span(entry(&hit, key.span()).span());
             }
         }
         Some(())
@@ -264,15 +268,14 @@ impl<M: Meaning> Template<M> {
 impl Template<Wording> {
     /// Like [`Template::fill_reply`], for a text that may begin with codes.
     pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
-        Wording::of(self.filled_reply(facts).span()).0
+        Wording::of(self.fill_bounded(facts).span()).0
     }
 }
 
 impl Template {
     pub(crate) fn parse(text: &str, scope: Scope) -> Result<Self, BadTemplate> {
         let mut parser = Parser { rest: text, scope };
-        let template = parser.pieces(0, None)?;
-        Ok(template)
+        parser.parse_pieces(0, None)
     }
 
     /// Declares what the template stands for. From then on it yields an `M`, and never raw text.
@@ -306,13 +309,13 @@ impl Template {
     /// Fills in the placeholders of a text for people. Omits missing values, replaces control
     /// characters and limits the length.
     pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
-        self.filled_reply(facts).into_shown()
+        self.fill_bounded(facts).into_shown()
     }
 
     /// Like [`Self::fill_reply`], but keeps client input marked, so that it cannot act as syntax
     /// where the variable is used later.
     pub(crate) fn fill_variable(&self, facts: &dyn Facts) -> Filled {
-        self.filled_reply(facts)
+        self.fill_bounded(facts)
     }
 
     pub(crate) fn of_pieces(pieces: Vec<Piece>) -> Self {
@@ -340,7 +343,7 @@ impl<M> Template<M> {
 
     /// Fills in a reply or a variable: skips missing pieces, replaces control characters, and cuts
     /// the text off at [`POLICY_TEXT_BYTES_MAX`].
-    fn filled_reply(&self, facts: &dyn Facts) -> Filled {
+    fn fill_bounded(&self, facts: &dyn Facts) -> Filled {
         let mut out = Filled::default();
         let mut room = POLICY_TEXT_BYTES_MAX;
         for piece in &self.pieces {
@@ -564,9 +567,9 @@ struct Parser<'t> {
 
 impl<'t> Parser<'t> {
     /// Parses up to `end`, which is consumed, or up to the end of the text.
-    fn pieces(&mut self, depth: usize, end: Option<char>) -> Result<Template, BadTemplate> {
+    fn parse_pieces(&mut self, depth: usize, end: Option<char>) -> Result<Template, BadTemplate> {
         if depth > limits::POLICY_DEPTH_MAX {
-            return Err(bad("placeholders are nested too deeply"));
+            return Err(syntax_error("placeholders are nested too deeply"));
         }
 
         let mut pieces = Vec::new();
@@ -574,7 +577,9 @@ impl<'t> Parser<'t> {
         loop {
             let Some(c) = self.rest.chars().next() else {
                 if let Some(end) = end {
-                    return Err(bad(format!("a placeholder is not closed: expected {end:?}")));
+                    return Err(syntax_error(format!(
+                        "a placeholder is not closed: expected {end:?}"
+                    )));
                 }
                 break;
             };
@@ -594,9 +599,13 @@ impl<'t> Parser<'t> {
                     if !text.is_empty() {
                         pieces.push(Piece::Text(std::mem::take(&mut text).into_boxed_str()));
                     }
-                    pieces.push(self.placeholder(depth)?);
+                    pieces.push(self.parse_expression(depth)?);
                 }
-                '}' => return Err(bad("a \"}\" is unmatched; a literal brace is written \"}}\"")),
+                '}' => {
+                    return Err(syntax_error(
+                        "a \"}\" is unmatched; a literal brace is written \"}}\"",
+                    ));
+                }
                 c => text.push(c),
             }
         }
@@ -608,19 +617,19 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses an expression after its opening brace, up to and including the closing one.
-    fn placeholder(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
+    fn parse_expression(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
         if let Some(rest) = self.rest.strip_prefix("table:") {
             self.rest = rest;
-            let table = self.pieces(depth + 1, Some(':'))?;
-            let key = self.pieces(depth + 1, Some('}'))?;
+            let table = self.parse_pieces(depth + 1, Some(':'))?;
+            let key = self.parse_pieces(depth + 1, Some('}'))?;
             return Ok(Piece::Table { table, key });
         }
         if let Some(rest) = self.rest.strip_prefix("search:") {
-            return self.search(rest, depth);
+            return self.parse_search(rest, depth);
         }
 
         let Some((word, rest)) = self.rest.split_once('}') else {
-            return Err(bad("a placeholder is not closed: expected '}'"));
+            return Err(syntax_error("a placeholder is not closed: expected '}'"));
         };
         self.rest = rest;
         if self.scope == Scope::Rewrite
@@ -638,30 +647,32 @@ impl<'t> Parser<'t> {
             Some(("param", name)) if self.scope == Scope::Rule && is_name(name) => {
                 Ok(Piece::Parameter(name.into()))
             }
-            _ => self.plain(word).map(Piece::Placeholder),
+            _ => self.find_placeholder(word).map(Piece::Placeholder),
         }
     }
 
     /// Parses `ORDER:TABLES:KEY}`.
-    fn search(&mut self, text: &'t str, depth: usize) -> Result<Piece, BadTemplate> {
+    fn parse_search(&mut self, text: &'t str, depth: usize) -> Result<Piece, BadTemplate> {
         const EXPECTED: &str = "expected {search:ORDER:TABLES:KEY}, with placeholders only in KEY";
 
-        let (order, rest) = text.split_once(':').ok_or_else(|| bad(EXPECTED))?;
-        let (names, rest) = rest.split_once(':').ok_or_else(|| bad(EXPECTED))?;
+        let (order, rest) = text.split_once(':').ok_or_else(|| syntax_error(EXPECTED))?;
+        let (names, rest) = rest.split_once(':').ok_or_else(|| syntax_error(EXPECTED))?;
         let Some(order) = Order::named(order) else {
             let known = Order::NAMES.map(|(name, _)| name).join(", ");
-            return Err(bad(format!("unknown search order {order:?}; expected one of {known}")));
+            return Err(syntax_error(format!(
+                "unknown search order {order:?}; expected one of {known}"
+            )));
         };
         let search = Search::new(order, names);
         if search.tables.is_empty() || names.contains(['{', '}']) {
-            return Err(bad(EXPECTED));
+            return Err(syntax_error(EXPECTED));
         }
         self.rest = rest;
-        Ok(Piece::Search { search, key: self.pieces(depth + 1, Some('}'))? })
+        Ok(Piece::Search { search, key: self.parse_pieces(depth + 1, Some('}'))? })
     }
 
     /// Finds a placeholder without arguments, such as `domain`, among those that the scope allows.
-    fn plain(&self, word: &str) -> Result<Placeholder, BadTemplate> {
+    fn find_placeholder(&self, word: &str) -> Result<Placeholder, BadTemplate> {
         let known =
             PLACEHOLDERS.iter().filter(|(_, _, availability)| self.scope.allows(*availability));
         if let Some((_, placeholder, _)) = known.clone().find(|(name, ..)| *name == word) {
@@ -682,11 +693,11 @@ pub(crate) fn placeholders() -> impl Iterator<Item = &'static str> {
 /// Whether a text is a valid name of a variable or parameter.
 pub(crate) fn is_name(name: &str) -> bool {
     !name.is_empty()
-        && name.len() <= 64
+        && name.len() <= NAME_BYTES_MAX
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
 }
 
-fn bad(what: impl Into<String>) -> BadTemplate {
+fn syntax_error(what: impl Into<String>) -> BadTemplate {
     BadTemplate { what: what.into(), unknown: None }
 }
 

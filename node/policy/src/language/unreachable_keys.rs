@@ -175,16 +175,7 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
     }
     let needs_values = lookups.iter().any(|lookup| !lookup.is_list);
     if needs_values && reaching.iter().all(|lookup| lookup.is_list) && form != Form::Word {
-        let remedy = match key.strip_prefix("*.") {
-            Some(parent) => format!(
-                "write {parent:?}, with search=\"domain\" in the list and {{search:domain:{table}:KEY}} for the value"
-            ),
-            None => "look the value up in the same way as the list, with {search:ORDER:TABLE:KEY}"
-                .to_owned(),
-        };
-        return Some(format!(
-            "{key:?} matches in a list, but the lookup of its value does not find it; {remedy}"
-        ));
+        return Some(only_found_by_list(table, key));
     }
 
     // The key is unreachable only if its syntax suits none of the lookups.
@@ -193,6 +184,18 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
         fault = Some(syntax_fault(key, form, lookup)?);
     }
     fault
+}
+
+/// Words the warning about a key that a list finds, but the lookup of its value does not.
+fn only_found_by_list(table: &str, key: &str) -> String {
+    let remedy = match key.strip_prefix("*.") {
+        Some(parent) => format!(
+            "write {parent:?}, with search=\"domain\" in the list and {{search:domain:{table}:KEY}} for the value"
+        ),
+        None => "look the value up in the same way as the list, with {search:ORDER:TABLE:KEY}"
+            .to_owned(),
+    };
+    format!("{key:?} matches in a list, but the lookup of its value does not find it; {remedy}")
 }
 
 /// Describes why no text that a lookup asks about can equal a key.

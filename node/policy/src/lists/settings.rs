@@ -55,7 +55,7 @@ impl Subscription {
 }
 
 /// Maximum message size in KiB, if the managers set no other limit.
-const SIZE_KIB: u64 = 10 << 10;
+const DEFAULT_SIZE_KIB: u64 = 10 << 10;
 
 /// Largest limit that managers can set.
 const SIZE_KIB_MAX: u64 = 50 << 10;
@@ -146,7 +146,7 @@ impl Default for Settings {
             prefix: String::new(),
             footer: String::new(),
             replies_to_list: false,
-            size_kib: SIZE_KIB,
+            size_kib: DEFAULT_SIZE_KIB,
             automatic: AutomaticPosts::Reports,
             batches_notices: true,
         }
@@ -170,12 +170,11 @@ impl Settings {
     /// managers wanted, so the list is moderated and closed until it is corrected.
     #[must_use]
     pub fn of(tables: &Tables, list: &List<'_>) -> Self {
-        match Self::read(tables, &list.table(SETTINGS)) {
-            (settings, invalid) if invalid.is_empty() => settings,
-            (settings, _) => {
-                Self { posting: Posting::Moderated, subscription: Subscription::Closed, ..settings }
-            }
+        let (settings, invalid) = Self::read(tables, &list.table(SETTINGS));
+        if invalid.is_empty() {
+            return settings;
         }
+        Self { posting: Posting::Moderated, subscription: Subscription::Closed, ..settings }
     }
 
     /// Returns the entries that cannot be read in a table such as `lists/NAME/settings`.
@@ -225,21 +224,22 @@ impl Settings {
         self.assign(key, value)
     }
 
+    /// Parses and stores a value, without the stricter limits of [`Self::set`].
     fn assign(&mut self, key: &str, typed: &str) -> Result<(), SettingError> {
         let typed = typed.replace("\r\n", "\n").replace('\r', "\n");
         at_most(TEXT_BYTES_MAX, typed.len(), "bytes")?;
         let value = typed.trim();
         match key {
-            "posting" => self.posting = word(Posting::ALL, value)?,
-            "subscription" => self.subscription = word(Subscription::ALL, value)?,
+            "posting" => self.posting = parse_keyword(Posting::ALL, value)?,
+            "subscription" => self.subscription = parse_keyword(Subscription::ALL, value)?,
             "description" => self.description = single_line(value)?,
             "prefix" => self.prefix = single_line(value)?,
             "footer" if value.is_empty() => self.footer.clear(),
             "footer" => self.footer.clone_from(&typed),
             "replies" if value.is_empty() => self.replies_to_list = false,
-            "replies" => self.replies_to_list = word(Self::REPLIES, value)?,
-            "automatic" => self.automatic = word(Self::AUTOMATIC, value)?,
-            "notices" => self.batches_notices = word(Self::NOTICES, value)?,
+            "replies" => self.replies_to_list = parse_keyword(Self::REPLIES, value)?,
+            "automatic" => self.automatic = parse_keyword(Self::AUTOMATIC, value)?,
+            "notices" => self.batches_notices = parse_keyword(Self::NOTICES, value)?,
             "size" => {
                 let size = value.parse().ok().filter(|size| (1..=SIZE_KIB_MAX).contains(size));
                 self.size_kib = size.ok_or_else(|| SettingError::Size(value.to_owned()))?;
@@ -253,15 +253,15 @@ impl Settings {
     #[must_use]
     pub fn values(&self) -> [(&'static str, String); 9] {
         [
-            ("posting", text(Posting::ALL, self.posting).to_owned()),
-            ("subscription", text(Subscription::ALL, self.subscription).to_owned()),
+            ("posting", keyword_of(Posting::ALL, self.posting).to_owned()),
+            ("subscription", keyword_of(Subscription::ALL, self.subscription).to_owned()),
             ("description", escaped(&self.description)),
             ("prefix", escaped(&self.prefix)),
             ("footer", escaped(&self.footer)),
-            ("replies", text(Self::REPLIES, self.replies_to_list).to_owned()),
+            ("replies", keyword_of(Self::REPLIES, self.replies_to_list).to_owned()),
             ("size", self.size_kib.to_string()),
-            ("automatic", text(Self::AUTOMATIC, self.automatic).to_owned()),
-            ("notices", text(Self::NOTICES, self.batches_notices).to_owned()),
+            ("automatic", keyword_of(Self::AUTOMATIC, self.automatic).to_owned()),
+            ("notices", keyword_of(Self::NOTICES, self.batches_notices).to_owned()),
         ]
     }
 }
@@ -278,7 +278,7 @@ const fn at_most(max: usize, found: usize, unit: &'static str) -> Result<(), Set
 }
 
 /// Parses a keyword, ignoring case. Each row of `all` has a choice, its keyword and a description.
-fn word<T: Copy, const N: usize>(
+fn parse_keyword<T: Copy, const N: usize>(
     all: [(T, &'static str, &str); N],
     value: &str,
 ) -> Result<T, SettingError> {
@@ -289,8 +289,11 @@ fn word<T: Copy, const N: usize>(
     })
 }
 
-/// Returns the keyword of a choice. This is the inverse of [`word`].
-fn text<T: PartialEq, const N: usize>(all: [(T, &'static str, &str); N], value: T) -> &'static str {
+/// Returns the keyword of a choice. This is the inverse of [`parse_keyword`].
+fn keyword_of<T: PartialEq, const N: usize>(
+    all: [(T, &'static str, &str); N],
+    value: T,
+) -> &'static str {
     all.into_iter().find(|(meaning, ..)| *meaning == value).map_or("", |(_, word, _)| word)
 }
 

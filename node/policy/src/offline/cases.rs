@@ -94,16 +94,16 @@ impl Cases {
             match node.name().value() {
                 "dns" => {
                     for setting in Setting::inner(node, errors) {
-                        record(&setting, &mut found.zone, errors);
+                        add_records(&setting, &mut found.zone, errors);
                     }
                 }
                 "defaults" => {
                     defaults = plain.clone();
                     for setting in Setting::inner(node, errors) {
-                        fact(&setting, &mut defaults, &[], errors);
+                        apply_fact(&setting, &mut defaults, &[], errors);
                     }
                 }
-                "test" => found.cases.extend(case(node, defaults.clone(), errors)),
+                "test" => found.cases.extend(parse_case(node, defaults.clone(), errors)),
                 other => {
                     errors.unknown(
                         node.name().span(),
@@ -119,22 +119,22 @@ impl Cases {
 }
 
 /// Parses a `test` statement. `envelope` has the defaults that are in force.
-fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<Case> {
-    let own = Setting::node(node);
-    let name = own.text("the name of the test", errors)?.to_owned();
+fn parse_case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<Case> {
+    let statement = Setting::node(node);
+    let name = statement.text("the name of the test", errors)?.to_owned();
     let mut verdict = None;
     let mut targets = Vec::new();
     let errors_before = errors.len();
     for setting in Setting::inner(node, errors) {
         match setting.name {
-            "deliver" | "bounce" => targets.extend(final_address(&setting, errors)),
+            "deliver" | "bounce" => targets.extend(parse_target(&setting, errors)),
             result if !RESULTS.contains(&result) => {
-                fact(&setting, &mut envelope, &RESULTS, errors);
+                apply_fact(&setting, &mut envelope, &RESULTS, errors);
             }
             _ if verdict.is_some() => {
                 errors.help(setting.span, "the test has two results", "write a test for each");
             }
-            _ => verdict = Some(self::verdict(&setting, errors)),
+            _ => verdict = Some(parse_verdict(&setting, errors)),
         }
     }
     if verdict.is_none() && !targets.is_empty() {
@@ -152,16 +152,16 @@ fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<C
         }
         Some(verdict) => {
             let expectation = Expectation { verdict: verdict.clone(), targets };
-            return Some(Case { name, line: own.place(errors).line, envelope, expectation });
+            return Some(Case { name, line: statement.place(errors).line, envelope, expectation });
         }
     };
-    errors.at(own.span, mistake);
+    errors.at(statement.span, mistake);
     None
 }
 
 /// Applies a statement about the client or its message. `others` are further words that are valid
 /// in its place, and are only used to suggest a correction for an unknown word.
-fn fact(
+fn apply_fact(
     setting: &Setting<'_>,
     envelope: &mut Envelope,
     others: &[&str],
@@ -170,8 +170,10 @@ fn fact(
     setting.only(&[], errors);
     let client = &mut envelope.client;
     match setting.name {
-        "client" => client.address = address(setting.value("an IP address", errors)?, errors)?,
-        "server" => client.server = address(setting.value("an IP address", errors)?, errors),
+        "client" => {
+            client.address = parse_address(setting.value("an IP address", errors)?, errors)?
+        }
+        "server" => client.server = parse_address(setting.value("an IP address", errors)?, errors),
         "client-name" => client.name = owned_text(setting, "a host name", errors),
         "port" => {
             let port = number(setting.value("a port", errors)?, u16::MAX.into(), errors)?;
@@ -179,16 +181,16 @@ fn fact(
         }
         "service" => {
             client.service =
-                word(setting.value("a service", errors)?, "service", &Service::WORDS, errors)
+                parse_word(setting.value("a service", errors)?, "service", &Service::WORDS, errors)
         }
         "user" => client.user = owned_text(setting, "the name of a user", errors),
         "tls" => client.tls = setting.flag(errors),
         "certificate" => client.certificate = owned_text(setting, "a host name", errors),
         "helo" => envelope.helo = owned_text(setting, "a host name", errors),
-        "from" => envelope.sender = bare(setting.text("an address, or <>", errors)?),
+        "from" => envelope.sender = without_brackets(setting.text("an address, or <>", errors)?),
         "to" => {
             let all = setting.values.iter().filter_map(|entry| text(entry, "an address", errors));
-            envelope.recipients = all.map(bare).collect();
+            envelope.recipients = all.map(without_brackets).collect();
         }
         "size" => envelope.size = size(setting.value("a size", errors)?, errors),
         "header" => {
@@ -201,32 +203,36 @@ fn fact(
                 .lines()
                 .for_each(|line| envelope.content.bytes.extend([line, "\r\n"].concat().bytes()));
         }
-        // Only the assumed results of `spf`, `dkim` and `dmarc` remain.
-        name => {
-            let Some((_, check)) = CHECKS.iter().find(|(known, _)| *known == name) else {
-                errors.unknown(
-                    setting.span,
-                    "statement",
-                    name,
-                    FACTS.iter().chain(others).copied(),
-                );
-                return None;
-            };
-            let words: Vec<_> = check.words().iter().map(|word| (*word, *word)).collect();
-            let result = word(setting.value("a result", errors)?, "result", &words, errors)?;
-            // The first result for a check counts, so this overrides the defaults.
-            envelope.content.results.insert(0, (*check, result));
-        }
+        _ => assume_check_result(setting, envelope, others, errors)?,
     }
+    Some(())
+}
+
+/// Applies `spf`, `dkim` or `dmarc`, and reports any other statement as unknown.
+fn assume_check_result(
+    setting: &Setting<'_>,
+    envelope: &mut Envelope,
+    others: &[&str],
+    errors: &mut Errors,
+) -> Option<()> {
+    let name = setting.name;
+    let Some((_, check)) = CHECKS.iter().find(|(known, _)| *known == name) else {
+        errors.unknown(setting.span, "statement", name, FACTS.iter().chain(others).copied());
+        return None;
+    };
+    let words: Vec<_> = check.words().iter().map(|word| (*word, *word)).collect();
+    let result = parse_word(setting.value("a result", errors)?, "result", &words, errors)?;
+    // The first result for a check counts, so this overrides the defaults.
+    envelope.content.results.insert(0, (*check, result));
     Some(())
 }
 
 /// Parses `accept`, `hold`, `discard`, `reject` or `defer`. The last two may have reply codes, a
 /// text and a stage.
-fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
-    let class = match setting.name {
-        "reject" => Class::Never,
-        "defer" => Class::Later,
+fn parse_verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
+    match setting.name {
+        "reject" => parse_refusal(setting, Class::Never, errors),
+        "defer" => parse_refusal(setting, Class::Later, errors),
         name => {
             setting.only(&[], errors);
             if !setting.values.is_empty() {
@@ -235,14 +241,16 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
                     format!("{name} takes no value: write it in the block, as {{ {name} }}"),
                 );
             }
-            return match name {
+            match name {
                 "hold" => ExpectedVerdict::Hold,
                 "discard" => ExpectedVerdict::Discard,
                 _ => ExpectedVerdict::Accept,
-            };
+            }
         }
-    };
+    }
+}
 
+fn parse_refusal(setting: &Setting<'_>, class: Class, errors: &mut Errors) -> ExpectedVerdict {
     setting.only(&["text", "stage"], errors);
     let given = setting.values.iter().copied().map(value_as_text).collect::<Vec<_>>().join(" ");
     let codes = Codes::parse(&given).filter(|codes| codes.class() == Some(class));
@@ -255,7 +263,8 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
             ),
         );
     }
-    let stage = setting.option("stage").and_then(|entry| word(entry, "stage", &STAGES, errors));
+    let stage =
+        setting.option("stage").and_then(|entry| parse_word(entry, "stage", &STAGES, errors));
     ExpectedVerdict::Refuse {
         class,
         codes: codes.unwrap_or_default(),
@@ -265,31 +274,31 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
 }
 
 /// Parses `deliver` or `bounce`, which names an address that routing is expected to reach.
-fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTarget> {
+fn parse_target(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTarget> {
     let bounces = setting.name == "bounce";
     setting.only(if bounces { &[] } else { &["host", "router", "transport", "sender"] }, errors);
     Some(ExpectedTarget {
-        address: bare(setting.text("an address", errors)?),
+        address: without_brackets(setting.text("an address", errors)?),
         bounces,
         host: option(setting, "host", errors),
         router: option(setting, "router", errors),
         transport: option(setting, "transport", errors),
-        sender: option(setting, "sender", errors).as_deref().map(bare),
+        sender: option(setting, "sender", errors).as_deref().map(without_brackets),
     })
 }
 
 /// Adds a statement of the block `dns` to a zone.
-fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
+fn add_records(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
     setting.only(&[], errors);
-    // `first` is the name or address that owns the records, and `rest` has one value per record.
-    // `missing` and `broken` take only names, so there `rest` has all of them.
-    let (first, rest) = match (setting.name, setting.values.as_slice()) {
+    // `owner` is the name or address that owns the records, and `values` has one value per record.
+    // `missing` and `broken` take only names, so there `values` has all of them.
+    let (owner, values) = match (setting.name, setting.values.as_slice()) {
         (kind, _) if !RECORDS.contains(&kind) => {
             errors.unknown(setting.span, "kind of record", kind, RECORDS);
             return None;
         }
-        ("missing" | "broken", all @ [first, ..]) => (*first, all),
-        (_, [first, rest @ ..]) if !rest.is_empty() => (*first, rest),
+        ("missing" | "broken", all @ [owner, ..]) => (*owner, all),
+        (_, [owner, values @ ..]) if !values.is_empty() => (*owner, values),
         (kind, _) => {
             errors.at(setting.span, format!("expected a name and the values after {kind}"));
             return None;
@@ -297,16 +306,22 @@ fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option
     };
 
     // MX hosts are preferred in the order in which they are listed.
-    for (preference, entry) in (1..=u16::MAX).zip(rest.iter().copied()) {
+    for (preference, entry) in (1..=u16::MAX).zip(values.iter().copied()) {
         let records = std::mem::take(&mut zone.records);
         zone.records = match setting.name {
-            "mx" => records.with_mx(&name(first, errors)?, preference, &name(entry, errors)?),
-            "address" => records.with_address(&name(first, errors)?, address(entry, errors)?),
-            "name" => records.with_host(&name(entry, errors)?, address(first, errors)?),
-            "txt" => records.with_text(&name(first, errors)?, text(entry, "a text", errors)?),
-            "broken" => records.broken(&name(entry, errors)?),
+            "mx" => records.with_mx(
+                &parse_name(owner, errors)?,
+                preference,
+                &parse_name(entry, errors)?,
+            ),
+            "address" => {
+                records.with_address(&parse_name(owner, errors)?, parse_address(entry, errors)?)
+            }
+            "name" => records.with_host(&parse_name(entry, errors)?, parse_address(owner, errors)?),
+            "txt" => records.with_text(&parse_name(owner, errors)?, text(entry, "a text", errors)?),
+            "broken" => records.broken(&parse_name(entry, errors)?),
             _ => {
-                zone.missing.insert(name(entry, errors)?);
+                zone.missing.insert(parse_name(entry, errors)?);
                 records
             }
         };
@@ -315,7 +330,7 @@ fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option
 }
 
 /// Parses a name in the DNS into its canonical form.
-fn name(entry: &KdlEntry, errors: &mut Errors) -> Option<String> {
+fn parse_name(entry: &KdlEntry, errors: &mut Errors) -> Option<String> {
     let name = text(entry, "a name", errors)?;
     Some(canonical(name.trim_end_matches('.')).into_owned())
 }
@@ -333,7 +348,7 @@ fn option(setting: &Setting<'_>, name: &str, errors: &mut Errors) -> Option<Stri
     text(setting.option(name)?, "a text", errors).map(str::to_owned)
 }
 
-fn address(entry: &KdlEntry, errors: &mut Errors) -> Option<IpAddr> {
+fn parse_address(entry: &KdlEntry, errors: &mut Errors) -> Option<IpAddr> {
     let given = text(entry, "an IP address", errors)?;
     let address = given.parse::<IpAddr>().ok();
     if address.is_none() {
@@ -342,7 +357,7 @@ fn address(entry: &KdlEntry, errors: &mut Errors) -> Option<IpAddr> {
     address.map(|address| address.to_canonical())
 }
 
-fn word<T: Copy>(
+fn parse_word<T: Copy>(
     entry: &KdlEntry,
     kind: &str,
     known: &[(&str, T)],
@@ -357,7 +372,7 @@ fn word<T: Copy>(
 }
 
 /// Removes the angle brackets around an address, if it has any.
-fn bare(address: &str) -> String {
+fn without_brackets(address: &str) -> String {
     address
         .strip_prefix('<')
         .and_then(|inner| inner.strip_suffix('>'))

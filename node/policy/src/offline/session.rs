@@ -162,18 +162,7 @@ impl<'a> Session<'a> {
                 self.mail = Some(mail);
                 added
             }
-            Command::Data => {
-                if let Some(reply) = self.mail.as_ref().and_then(|mail| mail.lacks_recipients()) {
-                    return Err(Refusal::Protocol(reply));
-                }
-                let mut mail = self.take_transaction()?;
-                if let Err(reply) = mail.predata(self).await {
-                    self.dialogue.connection.forget_message();
-                    return Err(Refusal::Policy(reply));
-                }
-                self.mail = Some(mail);
-                Ok(MailTransaction::prompt())
-            }
+            Command::Data => self.begin_data().await,
             Command::Rset => {
                 self.mail = None;
                 Ok(self.dialogue.reset())
@@ -187,6 +176,20 @@ impl<'a> Session<'a> {
                 Err(Refusal::Policy(Reply::new(502, reply::BAD_COMMAND, text)))
             }
         }
+    }
+
+    /// Answers `DATA`. A refusal by the rules ends the transaction.
+    async fn begin_data(&mut self) -> Result<Reply, Refusal> {
+        if let Some(reply) = self.mail.as_ref().and_then(|mail| mail.lacks_recipients()) {
+            return Err(Refusal::Protocol(reply));
+        }
+        let mut mail = self.take_transaction()?;
+        if let Err(reply) = mail.predata(self).await {
+            self.dialogue.connection.forget_message();
+            return Err(Refusal::Policy(reply));
+        }
+        self.mail = Some(mail);
+        Ok(MailTransaction::prompt())
     }
 
     /// Takes the open transaction, or refuses a command that needs one.
@@ -222,7 +225,10 @@ impl<'a> Session<'a> {
         self.dialogue.count_message();
         self.dialogue.connection.forget_message();
         let parts = parts.map_err(ExceededLimit::reply)?;
-        mail.common_refusal(&parts).map_or(Ok((mail, parts)), Err)
+        match mail.common_refusal(&parts) {
+            Some(refusal) => Err(refusal),
+            None => Ok((mail, parts)),
+        }
     }
 
     /// Checks a message against the limits, edits its header, and runs the rules for its content.

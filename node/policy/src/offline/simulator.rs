@@ -163,7 +163,7 @@ impl Simulator {
     #[must_use]
     pub fn new(configuration: Arc<Configuration>, zone: Arc<Zone>) -> Self {
         let guesses = Arc::<Guesses>::default();
-        let callouts = Arc::new(Unasked(Arc::clone(&guesses)));
+        let callouts = Arc::new(GuessedCallouts(Arc::clone(&guesses)));
         let dns = Arc::new(OfflineDns { zone, guesses, faulty: Mutex::default() });
         let context = EvaluationContext {
             dns: Arc::clone(&dns) as _,
@@ -253,18 +253,18 @@ impl Simulator {
     /// Returns what a node would do with an envelope. Like a real client, this sends the message
     /// again to the recipients that need another transaction.
     pub async fn run(&self, envelope: &Envelope) -> SimulationResult {
-        let mut outcome = SimulationResult::default();
+        let mut simulation = SimulationResult::default();
         let mut results = BTreeMap::new();
         loop {
             let all = 0..envelope.recipients.len();
             let waiting: Vec<usize> = all.filter(|at| !results.contains_key(at)).collect();
             if waiting.is_empty() {
-                outcome.recipients = results.into_values().collect();
-                return outcome;
+                simulation.recipients = results.into_values().collect();
+                return simulation;
             }
             let addresses: Vec<&str> =
                 waiting.iter().map(|at| &*envelope.recipients[*at]).collect();
-            let found = self.run_transaction(envelope, &addresses, &mut outcome).await;
+            let found = self.run_transaction(envelope, &addresses, &mut simulation).await;
             for (number, recipient) in found.into_iter().enumerate() {
                 // The result of the first recipient is final, so the loop ends.
                 if number == 0 || !recipient.is_postponed() {
@@ -279,14 +279,15 @@ impl Simulator {
         &self,
         envelope: &Envelope,
         addresses: &[&str],
-        outcome: &mut SimulationResult,
+        simulation: &mut SimulationResult,
     ) -> Vec<Recipient> {
         let mut session = self.session_for(envelope).await;
-        outcome.acl.clone_from(&session.dialogue().personality.acl);
-        outcome.inspects_content = self.configuration.inspects_content(&outcome.acl).is_some();
+        simulation.acl.clone_from(&session.dialogue().personality.acl);
+        simulation.inspects_content =
+            self.configuration.inspects_content(&simulation.acl).is_some();
         let mut recipients: Vec<_> = addresses.iter().map(|to| Recipient::new(to)).collect();
         let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
-        let decided = match send(&mut session, envelope, &mut recipients).await {
+        let decided = match send_envelope(&mut session, envelope, &mut recipients).await {
             Ok(()) => {
                 session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
             }
@@ -313,7 +314,9 @@ impl Simulator {
                 }
             }
             match fate {
-                Ok(fate) => self.deliver(&session, &mut mail, fate, members, outcome).await,
+                Ok(acceptance) => {
+                    self.apply_and_route(&session, &mut mail, acceptance, members, simulation).await
+                }
                 Err(reply) => members.iter_mut().for_each(|to| to.refuse(Stage::Data, &reply)),
             }
         }
@@ -324,7 +327,8 @@ impl Simulator {
     pub async fn refusal(&self, envelope: &Envelope) -> Option<(Stage, Reply)> {
         let mut recipients: Vec<_> =
             envelope.recipients.iter().map(|to| Recipient::new(to)).collect();
-        let sent = send(&mut self.session_for(envelope).await, envelope, &mut recipients).await;
+        let sent =
+            send_envelope(&mut self.session_for(envelope).await, envelope, &mut recipients).await;
         for recipient in recipients.into_iter().filter(|to| !to.is_postponed()) {
             if let Fate::Refused(stage, reply) = recipient.fate {
                 return Some((stage, reply));
@@ -336,9 +340,11 @@ impl Simulator {
     /// Prepares the DNS for an envelope, and begins a session for its client.
     async fn session_for(&self, envelope: &Envelope) -> Session<'_> {
         // An address that was logged without a domain has the one that completes it.
-        let own = &self.configuration.options().qualify_domain;
-        let faulty =
-            envelope.faulty_name.as_ref().map(|name| if name.is_empty() { own } else { name });
+        let qualify_domain = &self.configuration.options().qualify_domain;
+        let faulty = envelope
+            .faulty_name
+            .as_ref()
+            .map(|name| if name.is_empty() { qualify_domain } else { name });
         *self.dns.faulty.locked() = faulty.cloned();
         let mut client = envelope.client.clone();
         if client.user.is_none() && self.guesses().guesses_opposite(Unknown::User, 0) {
@@ -350,23 +356,23 @@ impl Simulator {
     /// Returns the first router that decides about an accepted recipient.
     pub async fn router_of(
         &self,
-        outcome: &SimulationResult,
+        simulation: &SimulationResult,
         address: &str,
     ) -> Option<TriedRouter> {
         let routes = self.configuration.routes();
-        let context = outcome.context();
+        let context = simulation.context();
         let (_, steps) = route::explain(routes, self.dns(), &context, address, false).await;
         steps.into_iter().next()?.routers.into_iter().find(|router| router.decides)
     }
 
     /// Applies the changes of the envelope that rules want, and routes the recipients.
-    async fn deliver(
+    async fn apply_and_route(
         &self,
         session: &Session<'_>,
         mail: &mut MailTransaction,
         accepted: Accepted,
         mut members: Vec<&mut Recipient>,
-        outcome: &mut SimulationResult,
+        simulation: &mut SimulationResult,
     ) {
         for (member, rewritten) in members.iter_mut().zip(&mail.recipients) {
             member.address.clone_from(&rewritten.address);
@@ -375,9 +381,9 @@ impl Simulator {
         for edit in accepted.edits {
             mail.apply(edit, &mut disposition, &self.configuration.options().qualify_domain);
         }
-        outcome.sender.clone_from(&mail.facts.sender);
-        outcome.kind = Some(mail.kind);
-        outcome.label = disposition.label;
+        simulation.sender.clone_from(&mail.facts.sender);
+        simulation.kind = Some(mail.kind);
+        simulation.label = disposition.label;
         if accepted.discard || disposition.discard || mail.is_discarded() {
             members.iter_mut().for_each(|to| to.rule.clone_from(&session.discarding_rule));
             return;
@@ -388,19 +394,19 @@ impl Simulator {
                 member.address.clone_from(&mail.recipients[0].address);
             }
             member.held = disposition.quarantine.as_ref().map(|held| held.reason.clone());
-            member.fate = self.route(outcome, &member.address).await;
+            member.fate = self.route(simulation, &member.address).await;
         }
         for to in &mail.recipients {
             if !members.iter().any(|member| member.address == to.address) {
-                let fate = self.route(outcome, &to.address).await;
-                outcome.added.push(Recipient { fate, ..Recipient::new(&to.address) });
+                let fate = self.route(simulation, &to.address).await;
+                simulation.added.push(Recipient { fate, ..Recipient::new(&to.address) });
             }
         }
     }
 
-    async fn route(&self, outcome: &SimulationResult, address: &str) -> Fate {
+    async fn route(&self, simulation: &SimulationResult, address: &str) -> Fate {
         let routes = self.configuration.routes();
-        Fate::Accepted(route::route(routes, self.dns(), &outcome.context(), address).await)
+        Fate::Accepted(route::route(routes, self.dns(), &simulation.context(), address).await)
     }
 }
 
@@ -456,23 +462,16 @@ impl Recipient {
 }
 
 /// Plays the client up to `DATA`, and records the answer to each `RCPT`.
-async fn send(
+async fn send_envelope(
     session: &mut Session<'_>,
     envelope: &Envelope,
     recipients: &mut [Recipient],
 ) -> Result<(), (Stage, Reply)> {
-    checked(Stage::Connect, session.connect().await)?;
+    expect_success(Stage::Connect, session.connect().await)?;
     let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
-    checked(Stage::Helo, session.command(&format!("EHLO {helo}")).await.0)?;
-    let mut line = format!("MAIL FROM:<{}>", envelope.sender);
-    if let Some(size) = envelope.size.filter(|_| !session.dialogue().hides(Extension::Size)) {
-        line.push_str(&format!(" SIZE={size}"));
-    }
-    let is_ascii = line.is_ascii() && recipients.iter().all(|to| to.address.is_ascii());
-    if !is_ascii && !session.dialogue().hides(Extension::SmtpUtf8) {
-        line.push_str(" SMTPUTF8");
-    }
-    checked(Stage::Mail, session.command(&line).await.0)?;
+    expect_success(Stage::Helo, session.command(&format!("EHLO {helo}")).await.0)?;
+    let line = mail_command(session, envelope, recipients);
+    expect_success(Stage::Mail, session.command(&line).await.0)?;
     for recipient in recipients {
         let (reply, last) = session.command(&format!("RCPT TO:<{}>", recipient.address)).await;
         recipient.rule = session.rule.take().or_else(|| session.discarding_rule.clone());
@@ -484,19 +483,36 @@ async fn send(
             return Err((Stage::Rcpt, last));
         }
     }
-    checked(Stage::Predata, session.command("DATA").await.0)
+    expect_success(Stage::Predata, session.command("DATA").await.0)
+}
+
+/// Returns the `MAIL` command, with the parameters that are needed and that the session offers.
+fn mail_command(
+    session: &mut Session<'_>,
+    envelope: &Envelope,
+    recipients: &[Recipient],
+) -> String {
+    let mut line = format!("MAIL FROM:<{}>", envelope.sender);
+    if let Some(size) = envelope.size.filter(|_| !session.dialogue().hides(Extension::Size)) {
+        line.push_str(&format!(" SIZE={size}"));
+    }
+    let is_ascii = line.is_ascii() && recipients.iter().all(|to| to.address.is_ascii());
+    if !is_ascii && !session.dialogue().hides(Extension::SmtpUtf8) {
+        line.push_str(" SMTPUTF8");
+    }
+    line
 }
 
 /// Turns an error reply into the refusal of a stage.
-fn checked(stage: Stage, reply: Reply) -> Result<(), (Stage, Reply)> {
+fn expect_success(stage: Stage, reply: Reply) -> Result<(), (Stage, Reply)> {
     if reply.is_error() { Err((stage, reply)) } else { Ok(()) }
 }
 
 /// Guesses the answers of other hosts and of policy services. By default, they have no objection.
-struct Unasked(Arc<Guesses>);
+struct GuessedCallouts(Arc<Guesses>);
 
 #[async_trait]
-impl Callouts for Unasked {
+impl Callouts for GuessedCallouts {
     async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
         let subject = BuildHasherDefault::<DefaultHasher>::default().hash_one(question.address);
         let text = "the host was not asked offline";

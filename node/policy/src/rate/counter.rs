@@ -45,21 +45,23 @@ pub(super) struct Quota {
     /// Tokens when nothing is used.
     tokens: f64,
     /// Tokens of all nodes.
-    all: f64,
+    cluster_tokens: f64,
     /// There are fewer tokens than nodes.
     scarce: bool,
 }
 
 impl Quota {
-    /// Returns the quota of the node with the index `place` among `nodes`. `seed` is the same on all
+    /// Returns the quota of the node at `node_index` among `nodes`. `seed` is the same on all
     /// nodes, and decides who gets the tokens that cannot be divided.
-    pub(super) fn new(rate: Rate, nodes: u64, place: u64, seed: u64) -> Self {
+    ///
+    /// For example, three nodes with a limit of 100 events share 125 tokens as 42, 42 and 41.
+    pub(super) fn new(rate: Rate, nodes: u64, node_index: u64, seed: u64) -> Self {
         let times = u64::from(rate.times.get());
         let nodes = nodes.max(1);
         let all = if nodes == 1 { times } else { times + times / EVENTS_PER_SPARE_TOKEN };
-        let rank = place.wrapping_add(seed) % nodes;
+        let rank = node_index.wrapping_add(seed) % nodes;
         let tokens = all / nodes + u64::from(rank < all % nodes);
-        Self { tokens: tokens as f64, all: all as f64, scarce: all < nodes }
+        Self { tokens: tokens as f64, cluster_tokens: all as f64, scarce: all < nodes }
     }
 
     /// This node never has a token of its own, because there are fewer tokens than nodes.
@@ -73,7 +75,7 @@ impl Quota {
 pub(super) struct Counter {
     rate: Rate,
     /// When `used` and `tokens` were computed.
-    at: Instant,
+    updated_at: Instant,
     /// Events of this node that still count.
     used: f64,
     /// The same events, fading exponentially. Unlike `used`, this can be summed over the nodes: both
@@ -86,13 +88,13 @@ pub(super) struct Counter {
     extra_room: f64,
     loans: Vec<Loan>,
     /// Last event here, or preparation for one.
-    active: Option<Instant>,
+    last_active: Option<Instant>,
     /// When other nodes may be asked again.
-    ask_at: Instant,
+    next_request_at: Instant,
     /// Boxed, because few counters have one.
     search: Option<Box<Search>>,
     /// An event waits for the next token.
-    is_awaited: bool,
+    has_waiting_event: bool,
     /// Other nodes have said how much is left, or have asked themselves.
     has_heard_from_peers: bool,
     /// It has changed since it was last saved.
@@ -123,16 +125,16 @@ impl Counter {
     pub(super) fn new(rate: Rate, quota: Quota, now: Instant) -> Self {
         Self {
             rate,
-            at: now,
+            updated_at: now,
             used: 0.0,
             recent: 0.0,
             tokens: quota.tokens,
             extra_room: 0.0,
             loans: Vec::new(),
-            active: None,
-            ask_at: now,
+            last_active: None,
+            next_request_at: now,
             search: None,
-            is_awaited: false,
+            has_waiting_event: false,
             has_heard_from_peers: false,
             is_unsaved: false,
         }
@@ -151,14 +153,14 @@ impl Counter {
         if age >= rate.time || !is_intact {
             return None;
         }
-        let at = now.checked_sub(age).unwrap_or(now);
-        let blank = Self::new(rate, quota, at);
+        let updated_at = now.checked_sub(age).unwrap_or(now);
+        let blank = Self::new(rate, quota, updated_at);
         Some(Self {
             used,
             recent,
             tokens,
             extra_room,
-            active: Some(at),
+            last_active: Some(updated_at),
             has_heard_from_peers: true,
             ..blank
         })
@@ -179,7 +181,7 @@ impl Counter {
         let borrowed: f64 = self.loans.iter().map(|loan| f64::from(loan.left)).sum();
         let tokens = self.tokens + borrowed;
         Some(Balance {
-            age: now.saturating_duration_since(self.at),
+            age: now.saturating_duration_since(self.updated_at),
             used: self.used,
             recent: self.recent,
             tokens,
@@ -190,7 +192,7 @@ impl Counter {
     /// Counts an event if it is within the rate. Unless that is decided, try again a little later.
     pub(super) fn charge(&mut self, quota: Quota, peers: &Peers, now: Instant) -> Progress {
         self.advance(quota, now);
-        let progress = if self.used + 1.0 > self.times() + EPSILON {
+        let progress = if self.used + 1.0 > self.event_limit() + EPSILON {
             Progress::Ended(RateOutcome::Over)
         } else if self.take_token(now) {
             Progress::Ended(RateOutcome::Within)
@@ -200,7 +202,7 @@ impl Counter {
         if progress == Progress::Ended(RateOutcome::Within) {
             self.count();
         }
-        self.is_awaited = !matches!(progress, Progress::Ended(_));
+        self.has_waiting_event = !matches!(progress, Progress::Ended(_));
         progress
     }
 
@@ -249,8 +251,9 @@ impl Counter {
             return Progress::Ended(RateOutcome::Over);
         }
         let lifetime = self.loan_time().min(ASK_PAUSE);
-        // This much is left of a full burst when the rate allows the next event.
-        let threshold = self.times() * (-1.0 / self.times()).exp();
+        // This much is left of a full burst when the rate allows the next event. With a limit of
+        // 10 events, `recent` has faded from 10 to 10 × e^(-1/10), or about 9.05, by then.
+        let threshold = self.event_limit() * (-1.0 / self.event_limit()).exp();
         self.search.take_if(|search| search.has_expired(now));
         let search = self.search.get_or_insert_with(|| Box::new(Search::new(lifetime, now)));
         let progress = search.step(peers, threshold - self.recent, now);
@@ -271,17 +274,17 @@ impl Counter {
     /// After returning true, it assumes that the request is made, and pauses.
     pub(super) fn should_ask(&mut self, quota: Quota, now: Instant) -> bool {
         self.advance(quota, now);
-        self.active = Some(now);
+        self.last_active = Some(now);
         // Loans that end soon do not count, so that they are replaced in time.
         let soon = now + self.loan_time() / 4;
         let lent = self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.left);
         let available = self.tokens + f64::from(lent.sum::<u32>());
-        let useful = (self.times() - self.used).min(BURST).floor();
+        let useful = (self.event_limit() - self.used).min(BURST).floor();
         let runs_low = useful >= 1.0 && available < useful;
         // Where tokens are scarce, nodes without any must hear that others use theirs.
-        let asks = (quota.scarce || runs_low) && self.ask_at <= now;
+        let asks = (quota.scarce || runs_low) && self.next_request_at <= now;
         if asks {
-            self.ask_at = now + ASK_PAUSE;
+            self.next_request_at = now + ASK_PAUSE;
         }
         asks
     }
@@ -290,7 +293,7 @@ impl Counter {
     /// are any to give back.
     pub(super) fn recall(&mut self, now: Instant) -> bool {
         // Otherwise two nodes could take the last token from each other again and again.
-        if self.is_awaited {
+        if self.has_waiting_event {
             return false;
         }
         let running = self.loans.iter_mut().filter(|loan| loan.left > 0 && now < loan.until);
@@ -310,14 +313,14 @@ impl Counter {
         self.is_unsaved |= back > 0;
         if quota.is_empty() {
             // Remember this for the time of the rate.
-            self.active = Some(now);
+            self.last_active = Some(now);
         }
         if !wants {
             return Answer { lent: 0, recent: self.recent };
         }
         // Lend only half of the tokens, because the next client may come to this node.
         let spare = self.whole_tokens();
-        let lent = if self.is_awaited { spare / 2 } else { spare.div_ceil(2) };
+        let lent = if self.has_waiting_event { spare / 2 } else { spare.div_ceil(2) };
         self.tokens -= f64::from(lent);
         self.is_unsaved |= lent > 0;
         Answer { lent, recent: self.recent }
@@ -344,7 +347,7 @@ impl Counter {
             return None;
         }
         // The lender may have more, so it can be asked again at once.
-        self.ask_at = now;
+        self.next_request_at = now;
         self.is_unsaved = true;
         // Events on credit are paid first.
         let debt = (-self.tokens).max(0.0).min(f64::from(lent));
@@ -361,13 +364,13 @@ impl Counter {
         ended.filter(|loan| loan.left > 0).map(|loan| (loan.from, loan.left)).collect()
     }
 
-    /// Whether a new counter would behave the same.
+    /// Brings the counter up to `now`, and returns whether a new one would behave the same.
     pub(super) fn is_blank(&mut self, quota: Quota, now: Instant) -> bool {
         self.advance(quota, now);
         let full = self.used == 0.0 && self.tokens >= quota.tokens;
         // A node without tokens must remember that others have used theirs.
-        let matters = quota.is_empty() && self.was_active(self.rate.time, now);
-        self.loans.is_empty() && !matters && (full || quota.is_empty())
+        let must_remember = quota.is_empty() && self.was_active(self.rate.time, now);
+        self.loans.is_empty() && !must_remember && (full || quota.is_empty())
     }
 
     /// Whether the counter is blank, and no session has prepared it for an event lately.
@@ -377,12 +380,12 @@ impl Counter {
 
     /// Brings the counter up to `now`: events fade, and tokens are refilled.
     fn advance(&mut self, quota: Quota, now: Instant) {
-        let passed = now.saturating_duration_since(self.at);
-        self.at = self.at.max(now);
+        let passed = now.saturating_duration_since(self.updated_at);
+        self.updated_at = self.updated_at.max(now);
         let events = self.events_in(passed);
         self.used = (self.used - events).max(0.0);
-        self.recent *= (-events / self.times()).exp();
-        let refilled_here = events * quota.tokens / quota.all;
+        self.recent *= (-events / self.event_limit()).exp();
+        let refilled_here = events * quota.tokens / quota.cluster_tokens;
         self.extra_room = (self.extra_room - (events - refilled_here)).max(0.0);
         self.refill(quota, refilled_here);
         // Events on credit are forgotten like all others.
@@ -400,12 +403,12 @@ impl Counter {
     }
 
     fn was_active(&self, within: Duration, now: Instant) -> bool {
-        self.active.is_some_and(|active| now.saturating_duration_since(active) < within)
+        self.last_active.is_some_and(|active| now.saturating_duration_since(active) < within)
     }
 
     /// Returns how many events the rate allows in this time.
     fn events_in(&self, time: Duration) -> f64 {
-        time.as_secs_f64() / self.rate.time.as_secs_f64() * self.times()
+        time.as_secs_f64() / self.rate.time.as_secs_f64() * self.event_limit()
     }
 
     fn loan_time(&self) -> Duration {
@@ -413,7 +416,7 @@ impl Counter {
     }
 
     /// Returns the number of events that the rate allows within its time.
-    fn times(&self) -> f64 {
+    fn event_limit(&self) -> f64 {
         f64::from(self.rate.times.get())
     }
 }

@@ -69,27 +69,27 @@ pub(super) struct Table {
     /// All nodes that share the limits, in order. It is empty if this one counts alone.
     nodes: Vec<NodeId>,
     /// Index of this node.
-    place: usize,
+    own_index: usize,
     peers: Peers,
     /// Counters that need tokens of others.
-    asking: VecDeque<CounterId>,
+    needing_tokens: VecDeque<CounterId>,
     /// When borrowed tokens go back.
-    loans: VecDeque<(Instant, CounterId)>,
+    loan_ends: VecDeque<(Instant, CounterId)>,
     /// When [`Self::sweep`] last ran.
-    swept: Option<Instant>,
+    swept_at: Option<Instant>,
 }
 
 impl Table {
     /// Sets the nodes that share all limits. `own` is this one.
     pub(super) fn share_among(&mut self, nodes: &[NodeId], own: NodeId) {
-        let place = nodes.iter().position(|node| *node == own);
+        let node_index = nodes.iter().position(|node| *node == own);
         // A node that does not belong to the others yet counts alone.
-        let nodes = if place.is_some() { nodes } else { &[] };
+        let nodes = if node_index.is_some() { nodes } else { &[] };
         if self.nodes != nodes {
             nodes.clone_into(&mut self.nodes);
             self.peers = Peers::new(nodes.iter().copied().filter(|node| *node != own));
         }
-        self.place = place.unwrap_or(0);
+        self.own_index = node_index.unwrap_or(0);
     }
 
     /// Counts an event if it is within the rate. Returns `None` if other nodes must answer first, in
@@ -100,15 +100,15 @@ impl Table {
         id: CounterId,
         now: Instant,
     ) -> Option<RateOutcome> {
-        let quota = self.quota(rate, id, self.place);
-        let Some((counter, peers)) = self.counter(rate, id, now) else {
+        let quota = self.quota(rate, id, self.own_index);
+        let Some((counter, peers)) = self.get_or_create(rate, id, now) else {
             metrics::counter!("ppsw_rates_not_counted_total").increment(1);
             return Some(RateOutcome::Within);
         };
         let progress = counter.charge(quota, peers, now);
         let runs_low = !peers.is_empty() && counter.should_ask(quota, now);
         if runs_low || progress == Progress::Ask {
-            self.asking.push_back(id);
+            self.needing_tokens.push_back(id);
         }
         match progress {
             Progress::Ended(outcome) => Some(outcome),
@@ -123,7 +123,7 @@ impl Table {
 
     /// Takes back an event that was counted.
     pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
-        let quota = self.quota(rate, id, self.place);
+        let quota = self.quota(rate, id, self.own_index);
         if let Some(counter) = self.counters.get_mut(&id) {
             counter.refund(quota, now);
         }
@@ -131,58 +131,70 @@ impl Table {
 
     /// Borrows tokens ahead of an event, so that it need not wait for them.
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
-        let quota = self.quota(rate, id, self.place);
+        let quota = self.quota(rate, id, self.own_index);
         if !self.peers.is_empty()
             && self
-                .counter(rate, id, now)
+                .get_or_create(rate, id, now)
                 .is_some_and(|(counter, _)| counter.should_ask(quota, now))
         {
-            self.asking.push_back(id);
+            self.needing_tokens.push_back(id);
         }
     }
 
     /// Whether [`Self::requests`] would ask for something, or give something back.
     pub(super) fn has_requests(&self, now: Instant) -> bool {
-        !self.asking.is_empty() || self.loans.front().is_some_and(|(until, _)| *until <= now)
+        !self.needing_tokens.is_empty()
+            || self.loan_ends.front().is_some_and(|(until, _)| *until <= now)
     }
 
     /// Takes the pending requests for tokens, and the returns of loans that have ended.
     pub(super) fn requests(&mut self, now: Instant) -> Requests {
         let mut requests = Requests::new();
-        let asking = self.asking.len().min(REQUEST_MAX);
-        for id in self.asking.drain(..asking) {
+        self.add_token_requests(&mut requests, now);
+        self.add_loan_returns(&mut requests, now);
+        requests.keys().for_each(|node| self.peers.asked(*node, now));
+        requests
+    }
+
+    /// Asks every peer about the counters that need tokens.
+    fn add_token_requests(&mut self, requests: &mut Requests, now: Instant) {
+        let count = self.needing_tokens.len().min(REQUEST_MAX);
+        for id in self.needing_tokens.drain(..count) {
             let Some(counter) = self.counters.get(&id) else { continue };
             for node in self.peers.nodes() {
                 // A node that hangs could lend tokens long after the request has been given up, and
                 // they would be lost. It is only asked whether it is back.
                 let wants = self.peers.is_responsive(node, now);
                 let share = Share { rate: counter.rate(), id, back: 0, wants };
-                add_share(&mut requests, node, share, now);
+                add_share(requests, node, share, now);
             }
         }
+    }
 
+    /// Gives the unused tokens of the loans that have ended back to their lenders.
+    fn add_loan_returns(&mut self, requests: &mut Requests, now: Instant) {
         for _ in 0..REQUEST_MAX {
-            let Some((_, id)) = self.loans.pop_front_if(|(until, _)| *until <= now) else { break };
+            let Some((_, id)) = self.loan_ends.pop_front_if(|(until, _)| *until <= now) else {
+                break;
+            };
             let Some(counter) = self.counters.get_mut(&id) else { continue };
             for (node, back) in counter.give_back(now) {
                 let share = Share { rate: counter.rate(), id, back, wants: false };
-                add_share(&mut requests, node, share, now);
+                add_share(requests, node, share, now);
             }
         }
-        requests.keys().for_each(|node| self.peers.asked(*node, now));
-        requests
     }
 
     /// Answers another node about one counter. If it wants tokens, this node also ends its own
     /// loans, so that their owners can lend them again.
     pub(super) fn lend(&mut self, share: &Share, now: Instant) -> Answer {
-        let quota = self.quota(share.rate, share.id, self.place);
-        let Some((counter, _)) = self.counter(share.rate, share.id, now) else {
+        let quota = self.quota(share.rate, share.id, self.own_index);
+        let Some((counter, _)) = self.get_or_create(share.rate, share.id, now) else {
             return Answer::default();
         };
         let answer = counter.lend(quota, share.back, share.wants, now);
         if share.wants && counter.recall(now) {
-            self.loans.push_front((now, share.id));
+            self.loan_ends.push_front((now, share.id));
         }
         answer
     }
@@ -195,17 +207,17 @@ impl Table {
         answers: &[Answer],
         now: Instant,
     ) {
-        let Some(place) = self.nodes.iter().position(|node| *node == from) else { return };
+        let Some(node_index) = self.nodes.iter().position(|node| *node == from) else { return };
         // A node that is still starting has no answers.
         if answers.len() != request.shares.len() {
             return;
         }
         self.peers.answered(from);
         for (share, answer) in request.shares.iter().zip(answers).filter(|(share, _)| share.wants) {
-            let quota = self.quota(share.rate, share.id, place);
+            let quota = self.quota(share.rate, share.id, node_index);
             let Some(counter) = self.counters.get_mut(&share.id) else { continue };
             if let Some(until) = counter.borrow(from, quota, *answer, request.made, now) {
-                self.loans.push_back((until, share.id));
+                self.loan_ends.push_back((until, share.id));
             }
         }
     }
@@ -216,7 +228,7 @@ impl Table {
             self.counters.iter_mut().filter(|(_, counter)| counter.rate().time >= SAVED_TIME_MIN);
         let saved = lasting.filter_map(|(id, counter)| {
             let rate = counter.rate();
-            let quota = quota_of(rate, *id, &self.nodes, self.place);
+            let quota = quota_of(rate, *id, &self.nodes, self.own_index);
             Some(Saved { rate, id: *id, balance: counter.save(quota, only_changed, now)? })
         });
         saved.collect()
@@ -225,7 +237,7 @@ impl Table {
     /// Replaces a counter by its saved state. One that has expired is dropped.
     pub(super) fn restore(&mut self, Saved { rate, id, balance }: Saved, now: Instant) {
         self.counters.remove(&id);
-        let quota = self.quota(rate, id, self.place);
+        let quota = self.quota(rate, id, self.own_index);
         if self.counters.len() < COUNTERS_MAX
             && let Some(counter) = Counter::restored(rate, quota, balance, now)
         {
@@ -233,14 +245,14 @@ impl Table {
         }
     }
 
-    /// Returns what the node at `place` owns.
-    fn quota(&self, rate: Rate, id: CounterId, place: usize) -> Quota {
-        quota_of(rate, id, &self.nodes, place)
+    /// Returns what the node at `node_index` owns.
+    fn quota(&self, rate: Rate, id: CounterId, node_index: usize) -> Quota {
+        quota_of(rate, id, &self.nodes, node_index)
     }
 
     /// Returns a counter, which is created if there is none, and the nodes that it can ask. Returns
     /// `None` if there are too many counters.
-    fn counter(
+    fn get_or_create(
         &mut self,
         rate: Rate,
         id: CounterId,
@@ -253,21 +265,21 @@ impl Table {
             }
         }
         sweep_before_growth(&mut self.counters, |id, counter| {
-            !counter.is_obsolete(quota_of(counter.rate(), *id, &self.nodes, self.place), now)
+            !counter.is_obsolete(quota_of(counter.rate(), *id, &self.nodes, self.own_index), now)
         });
-        let quota = self.quota(rate, id, self.place);
+        let quota = self.quota(rate, id, self.own_index);
         let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, quota, now));
         Some((counter, &self.peers))
     }
 
     /// Removes the counters that behave like new ones, at most once in [`SWEEP_PAUSE`].
     fn sweep(&mut self, now: Instant) {
-        if self.swept.is_some_and(|swept| now < swept + SWEEP_PAUSE) {
+        if self.swept_at.is_some_and(|swept_at| now < swept_at + SWEEP_PAUSE) {
             return;
         }
-        self.swept = Some(now);
+        self.swept_at = Some(now);
         self.counters.retain(|id, counter| {
-            !counter.is_blank(quota_of(counter.rate(), *id, &self.nodes, self.place), now)
+            !counter.is_blank(quota_of(counter.rate(), *id, &self.nodes, self.own_index), now)
         });
     }
 }
@@ -277,11 +289,11 @@ fn add_share(requests: &mut Requests, node: NodeId, share: Share, now: Instant) 
     request.shares.push(share);
 }
 
-/// Returns what the node at `place` owns. The id decides which nodes get the odd tokens.
-fn quota_of(rate: Rate, id: CounterId, nodes: &[NodeId], place: usize) -> Quota {
+/// Returns what the node at `node_index` owns. The id decides which nodes get the odd tokens.
+fn quota_of(rate: Rate, id: CounterId, nodes: &[NodeId], node_index: usize) -> Quota {
     let [a, b, c, d, ..] = id;
     let seed = u32::from_be_bytes([a, b, c, d]);
-    Quota::new(rate, nodes.len() as u64, place as u64, seed.into())
+    Quota::new(rate, nodes.len() as u64, node_index as u64, seed.into())
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(super) struct Flags {
     /// `.` also matches a line break.
     dot_all: bool,
     /// White space in the expression is ignored.
-    spaced: bool,
+    ignores_whitespace: bool,
     /// The expression matches only at the start of the text.
     anchored: bool,
     ungreedy: bool,
@@ -47,7 +47,7 @@ impl Flags {
             ignores_case: true,
             multi_line: false,
             dot_all: true,
-            spaced: false,
+            ignores_whitespace: false,
             anchored: false,
             ungreedy: false,
         }
@@ -60,7 +60,7 @@ impl Flags {
             ('m', Syntax::Pcre) => self.multi_line ^= true,
             // In POSIX, exactly one of these two is set, and the flag reverses both.
             ('m', _) => std::mem::swap(&mut self.multi_line, &mut self.dot_all),
-            ('x', Syntax::Pcre) => self.spaced ^= true,
+            ('x', Syntax::Pcre) => self.ignores_whitespace ^= true,
             ('x', Syntax::Extended) => self.syntax = Syntax::Basic,
             ('x', Syntax::Basic) => self.syntax = Syntax::Extended,
             ('s', Syntax::Pcre) => self.dot_all ^= true,
@@ -117,13 +117,15 @@ impl Expression {
         let mut guards = Vec::new();
         // An empty group stands in for each group of a guard, so that later ones keep their numbers.
         let mut groups = String::new();
-        while let Some((inner, wanted, rest)) = look_ahead(&text).filter(|_| !flags.multi_line) {
-            let guard = build(&format!("^(?:{inner})"), flags)?;
-            if wanted && guard.captures_len() > 1 {
+        while let Some(LookAhead { assertion, must_match, rest }) =
+            look_ahead(&text).filter(|_| !flags.multi_line)
+        {
+            let guard = build(&format!("^(?:{assertion})"), flags)?;
+            if must_match && guard.captures_len() > 1 {
                 return Err(BadExpression::LookAround);
             }
             groups.push_str(&"()".repeat(guard.captures_len() - 1));
-            guards.push((guard, wanted));
+            guards.push((guard, must_match));
             text = format!("^{rest}");
         }
         if ["(?=", "(?!", "(?<=", "(?<!"].iter().any(|start| text.contains(start)) {
@@ -137,7 +139,7 @@ impl Expression {
     #[must_use]
     pub fn is_match(&self, text: &str) -> bool {
         let text = text.as_bytes();
-        self.guards.iter().all(|(guard, wanted)| guard.is_match(text) == *wanted)
+        self.guards.iter().all(|(guard, must_match)| guard.is_match(text) == *must_match)
             && self.regex.is_match(text)
     }
 
@@ -166,7 +168,7 @@ fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
         .case_insensitive(flags.ignores_case)
         .multi_line(flags.multi_line)
         .dot_matches_new_line(flags.dot_all)
-        .ignore_whitespace(flags.spaced)
+        .ignore_whitespace(flags.ignores_whitespace)
         .swap_greed(flags.ungreedy)
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(COMPILED_BYTES_MAX)
@@ -181,11 +183,18 @@ fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
     })
 }
 
-/// Splits a translation that begins with `^(?!` or `^(?=` into the assertion, whether it must match,
-/// and the rest. In a translation, every parenthesis and bar is an operator.
-fn look_ahead(text: &str) -> Option<(&str, bool, &str)> {
-    let wanted = text.starts_with("^(?=");
-    let after = text.strip_prefix(if wanted { "^(?=" } else { "^(?!" })?;
+/// The parts of `^(?=ASSERTION)REST` or `^(?!ASSERTION)REST`.
+struct LookAhead<'t> {
+    assertion: &'t str,
+    /// True for `?=`, and false for `?!`.
+    must_match: bool,
+    rest: &'t str,
+}
+
+/// Splits off a leading assertion. In a translation, every parenthesis and bar is an operator.
+fn look_ahead(text: &str) -> Option<LookAhead<'_>> {
+    let must_match = text.starts_with("^(?=");
+    let after = text.strip_prefix(if must_match { "^(?=" } else { "^(?!" })?;
     let mut depth = 1_usize;
     let mut end = None;
     for (at, c) in after.char_indices() {
@@ -200,10 +209,10 @@ fn look_ahead(text: &str) -> Option<(&str, bool, &str)> {
             end = Some(at);
         }
     }
-    let (inner, rest) = after.split_at(end?);
+    let (assertion, rest) = after.split_at(end?);
     let rest = &rest[1..];
     let is_repeated = rest.starts_with(['*', '+', '?', '{']);
-    if is_repeated { None } else { Some((inner, wanted, rest)) }
+    if is_repeated { None } else { Some(LookAhead { assertion, must_match, rest }) }
 }
 
 /// Counts the digits at the start of a text, up to the two that an escape sequence can still take.

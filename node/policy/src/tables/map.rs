@@ -21,6 +21,7 @@ use crate::limits;
 const FREE: u32 = u32::MAX;
 
 /// The bits of a slot that hold the number of its entry. The others hold its [`tag`].
+/// For example, the slot `0xab00_0005` refers to entry 5, whose hash has the tag `0xab`.
 const NUMBER_MASK: u32 = (1 << 24) - 1;
 
 /// The kind of keys in a map.
@@ -81,7 +82,7 @@ pub(super) struct Map {
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     /// The offset of the key. The value follows it directly.
-    at: u32,
+    offset: u32,
     value_length: u32,
     line: u32,
     key_length: u16,
@@ -132,9 +133,12 @@ impl Map {
             return None;
         }
         let found = probe(&self.slots, self.hasher.hash_one(key), |number| {
-            self.read(number).is_some_and(|entry| entry.key == key)
+            self.entry_at(number).is_some_and(|entry| entry.key == key)
         });
-        found.ok().and_then(|number| self.read(number))
+        match found {
+            Slot::Occupied { number } => self.entry_at(number),
+            Slot::Free { .. } => None,
+        }
     }
 
     /// Finds a value by its key, which must be in canonical form.
@@ -146,7 +150,7 @@ impl Map {
     pub(super) fn net(&self, address: IpAddr) -> Option<EntryRef<'_>> {
         let nets = self.nets.as_ref()?;
         let (_, number) = nets.get_lpm(&IpNet::from(address.to_canonical()))?;
-        self.read(*number)
+        self.entry_at(*number)
     }
 
     /// Whether every key is a network.
@@ -165,7 +169,7 @@ impl Map {
     /// All entries, in the order of the file.
     pub(super) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // Cannot overflow: the number of entries is less than `FREE`.
-        (0..self.entries.len() as u32).filter_map(|number| self.read(number))
+        (0..self.entries.len() as u32).filter_map(|number| self.entry_at(number))
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -179,8 +183,8 @@ impl Map {
         self.text.len() + size_of_val(&*self.entries) + size_of_val(&*self.slots) + nets
     }
 
-    fn read(&self, number: u32) -> Option<EntryRef<'_>> {
-        read(&self.text, self.entries.get(number as usize)?)
+    fn entry_at(&self, number: u32) -> Option<EntryRef<'_>> {
+        read_entry(&self.text, self.entries.get(number as usize)?)
     }
 }
 
@@ -196,28 +200,28 @@ pub(super) struct Builder {
 impl Builder {
     /// Adds an entry. Returns an error if the key exists already, in any form.
     pub(super) fn insert(&mut self, key: &str, value: &str, line: u32) -> Result<(), DuplicateKey> {
-        let at = self.text.len();
+        let offset = self.text.len();
         let form = self.keys.form(key);
         let rewritten = form.len() != key.len()
             || matches!(&form, Cow::Owned(form) if !form.eq_ignore_ascii_case(key));
         self.text.push_str(&form);
-        let key = &self.text[at..];
+        let key = &self.text[offset..];
         let hash = self.hasher.hash_one(key);
         match probe(&self.slots, hash, |number| self.has_key(number, key)) {
-            Ok(number) => {
+            Slot::Occupied { number } => {
                 let first = self.entries.get(number as usize);
                 let differs = rewritten || first.is_some_and(|entry| entry.rewritten);
                 let first = first.map_or(0, |entry| entry.line);
-                self.text.truncate(at);
+                self.text.truncate(offset);
                 Err(DuplicateKey { first, differs, number })
             }
-            Err(slot) => {
+            Slot::Free { index } => {
                 self.text.push_str(value);
                 // The casts lose nothing: see the assertions about limits below.
-                self.slots[slot] = tag(hash) | self.entries.len() as u32;
+                self.slots[index] = tag(hash) | self.entries.len() as u32;
                 self.entries.push(Entry {
-                    at: at as u32,
-                    key_length: (self.text.len() - at - value.len()) as u16,
+                    offset: offset as u32,
+                    key_length: (self.text.len() - offset - value.len()) as u16,
                     value_length: value.len() as u32,
                     line,
                     rewritten,
@@ -229,18 +233,19 @@ impl Builder {
 
     /// Whether the entry with this number has this key.
     fn has_key(&self, number: u32, key: &str) -> bool {
-        let entry = self.entries.get(number as usize).and_then(|entry| read(&self.text, entry));
+        let entry =
+            self.entries.get(number as usize).and_then(|entry| read_entry(&self.text, entry));
         entry.is_some_and(|entry| entry.key == key)
     }
 
     /// Replaces the entry that `insert` has reported.
     pub(super) fn replace(&mut self, duplicate: DuplicateKey, value: &str, line: u32) {
         let Some(entry) = self.entries.get_mut(duplicate.number as usize) else { return };
-        let key = entry.at as usize..entry.at as usize + usize::from(entry.key_length);
-        let at = self.text.len() as u32;
+        let key = entry.offset as usize..entry.offset as usize + usize::from(entry.key_length);
+        let offset = self.text.len() as u32;
         self.text.extend_from_within(key);
         self.text.push_str(value);
-        *entry = Entry { at, value_length: value.len() as u32, line, ..*entry };
+        *entry = Entry { offset, value_length: value.len() as u32, line, ..*entry };
     }
 
     /// Completes the map. `net` parses a key as a network.
@@ -269,8 +274,9 @@ impl Builder {
     }
 }
 
-fn read<'a>(text: &'a str, entry: &Entry) -> Option<EntryRef<'a>> {
-    let (key, rest) = text.get(entry.at as usize..)?.split_at_checked(entry.key_length.into())?;
+fn read_entry<'a>(text: &'a str, entry: &Entry) -> Option<EntryRef<'a>> {
+    let (key, rest) =
+        text.get(entry.offset as usize..)?.split_at_checked(entry.key_length.into())?;
     let value = rest.get(..entry.value_length as usize)?;
     Some(EntryRef { key, value, line: entry.line })
 }
@@ -281,19 +287,26 @@ const fn tag(hash: u64) -> u32 {
     (hash >> u32::BITS) as u32 & !NUMBER_MASK
 }
 
-/// Returns the number of the matching entry, or the free slot where it belongs. The loop ends,
-/// because at least half of the slots are free.
-fn probe(slots: &[u32], hash: u64, same: impl Fn(u32) -> bool) -> Result<u32, usize> {
+/// The slot at which the search for a key ends.
+enum Slot {
+    /// The entry with this number has the key.
+    Occupied { number: u32 },
+    /// The key is missing, and belongs in the slot with this index.
+    Free { index: usize },
+}
+
+/// Finds the slot of a key. The loop ends, because at least half of the slots are free.
+fn probe(slots: &[u32], hash: u64, has_key: impl Fn(u32) -> bool) -> Slot {
     let mask = slots.len() - 1;
     let mut slot = hash as usize & mask;
     loop {
         let stored = slots[slot];
         if stored == FREE {
-            return Err(slot);
+            return Slot::Free { index: slot };
         }
         let number = stored & NUMBER_MASK;
-        if stored == tag(hash) | number && same(number) {
-            return Ok(number);
+        if stored == tag(hash) | number && has_key(number) {
+            return Slot::Occupied { number };
         }
         slot = (slot + 1) & mask;
     }

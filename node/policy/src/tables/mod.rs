@@ -161,14 +161,11 @@ impl Tables {
 
         let key = map.form(key);
         let exact = map.entry(&key).map(|entry| TableMatch::new("exact", entry));
-        let parents = std::iter::successors(key.split_once('.'), |(_, rest)| rest.split_once('.'));
-        let mut wild = parents.map(|(_, parent)| format!("*.{parent}")).chain(["*".to_owned()]);
-        let wild = wild.find_map(|pattern| map.entry(&pattern));
-        let wild = wild.map(|entry| TableMatch::new("wildcard", entry));
+        let wildcard = parent_wildcard(map, &key).map(|entry| TableMatch::new("wildcard", entry));
         let address: Option<IpAddr> = key.parse().ok();
         let net =
             address.and_then(|address| map.net(address)).map(|net| TableMatch::new("network", net));
-        Some(exact.into_iter().chain(wild).chain(net).collect())
+        Some(exact.into_iter().chain(wildcard).chain(net).collect())
     }
 
     /// Name and number of entries of each table.
@@ -331,6 +328,13 @@ impl Tables {
         }
         self.tables.get(&folded(&canonical_path(name)))
     }
+}
+
+/// Finds the most specific wildcard above a key. For `a.b.c`, it tries `*.b.c`, `*.c` and `*`.
+fn parent_wildcard<'m>(map: &'m Map, key: &str) -> Option<map::EntryRef<'m>> {
+    let parents = std::iter::successors(key.split_once('.'), |(_, rest)| rest.split_once('.'));
+    let mut patterns = parents.map(|(_, parent)| format!("*.{parent}")).chain(["*".to_owned()]);
+    patterns.find_map(|pattern| map.entry(&pattern))
 }
 
 /// An error in a table file.

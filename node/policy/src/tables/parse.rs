@@ -42,32 +42,13 @@ pub(super) fn tables(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<Parsed>, V
 
 /// Parses one file. Returns the name of the table and its content.
 pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<TableError>> {
-    let mut file = File { path, is_ambiguous: false, errors: Vec::new(), doubts: Vec::new() };
-    let table = file.name_and_kind().and_then(|(name, kind)| {
-        let text = match files::text(content) {
-            Ok(text) => text,
-            Err(error) => {
-                file.error(error.line, error.what);
-                return None;
-            }
-        };
-        file.is_ambiguous =
-            text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
-        let entries = match kind {
-            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(file.parse_map(&text, kind)),
-            Some(Kind::List) => Entries::List(file.parse_list(&text)),
-            // Nothing is looked up in a history, so its lines are not kept in memory.
-            Some(Kind::History) => Entries::List(file.parse_list("")),
-            None => Entries::Patterns(file.parse_patterns(&text)),
-        };
-        Some((name.into(), entries))
-    });
-    // If there is no table, `errors` contains the reason.
-    match table {
-        Some((name, entries)) if file.errors.is_empty() => {
-            Ok((name, Table { entries, doubts: file.doubts.into() }))
+    let mut parser =
+        FileParser { path, is_ambiguous: false, errors: Vec::new(), doubts: Vec::new() };
+    match parser.parse(content) {
+        Some((name, entries)) if parser.errors.is_empty() => {
+            Ok((name, Table { entries, doubts: parser.doubts.into() }))
         }
-        _ => Err(file.errors),
+        _ => Err(parser.errors),
     }
 }
 
@@ -78,14 +59,14 @@ fn is_valid_name(name: &str) -> bool {
 }
 
 /// The original lines of a file.
-struct Raw<'t> {
+struct OriginalLines<'t> {
     text: &'t str,
     kind: Kind,
     /// Filled on first use, because most tables never need it.
     lines: OnceCell<Vec<&'t str>>,
 }
 
-impl Raw<'_> {
+impl OriginalLines<'_> {
     /// Whether earlier versions of the program read this line in the same way.
     fn is_plain(&self, line: usize) -> bool {
         let lines = self.lines.get_or_init(|| self.text.lines().collect());
@@ -95,7 +76,7 @@ impl Raw<'_> {
 }
 
 /// A file that is being parsed, with the faults found so far.
-struct File<'a> {
+struct FileParser<'a> {
     path: &'a str,
     /// Earlier versions may have read some lines differently, and such a table may be stored. So
     /// errors in these lines must not prevent it from loading.
@@ -105,7 +86,29 @@ struct File<'a> {
     doubts: Vec<(usize, String)>,
 }
 
-impl<'a> File<'a> {
+impl<'a> FileParser<'a> {
+    /// Returns the table's name and entries. If there are none, `errors` contains the reason.
+    fn parse(&mut self, content: &[u8]) -> Option<(Box<str>, Entries)> {
+        let (name, kind) = self.name_and_kind()?;
+        let text = match files::text(content) {
+            Ok(text) => text,
+            Err(error) => {
+                self.error(error.line, error.what);
+                return None;
+            }
+        };
+        self.is_ambiguous =
+            text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
+        let entries = match kind {
+            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(self.parse_map(&text, kind)),
+            Some(Kind::List) => Entries::List(self.parse_list(&text)),
+            // Nothing is looked up in a history, so its lines are not kept in memory.
+            Some(Kind::History) => Entries::List(self.parse_list("")),
+            None => Entries::Patterns(self.parse_patterns(&text)),
+        };
+        Some((name.into(), entries))
+    }
+
     fn error(&mut self, line: usize, what: impl Into<String>) {
         if self.errors.len() < limits::CONFIGURATION_ERRORS_MAX {
             self.errors.push(TableError { file: self.path.to_owned(), line, what: what.into() });
@@ -157,7 +160,7 @@ impl<'a> File<'a> {
         let bytes = lines.iter().map(|(_, content)| content.len()).sum();
         let keys = if self.path.starts_with("tables/") { Keys::Domains } else { Keys::LocalParts };
         let mut map = Map::builder(keys, lines.len(), bytes);
-        let raw = Raw { text, kind, lines: OnceCell::new() };
+        let original = OriginalLines { text, kind, lines: OnceCell::new() };
         for (line, content) in lines {
             let (key, value) = line::split(&content);
             if key.is_empty() || key.len() > limits::TABLE_KEY_BYTES_MAX {
@@ -177,11 +180,11 @@ impl<'a> File<'a> {
                 // A stored table may contain both lines. Keep the one that earlier versions have
                 // used.
                 let is_first_ambiguous =
-                    self.is_ambiguous || !raw.is_plain(duplicate.first as usize);
-                if is_first_ambiguous && raw.is_plain(line) {
+                    self.is_ambiguous || !original.is_plain(duplicate.first as usize);
+                if is_first_ambiguous && original.is_plain(line) {
                     map.replace(duplicate, value, number);
                 }
-                if is_first_ambiguous || duplicate.differs || !raw.is_plain(line) {
+                if is_first_ambiguous || duplicate.differs || !original.is_plain(line) {
                     self.doubt(line, what);
                 } else {
                     self.error(line, what);
@@ -189,7 +192,7 @@ impl<'a> File<'a> {
             }
         }
         let map = map.finish(net);
-        self.check_nets(&map, &raw);
+        self.check_nets(&map, &original);
         map
     }
 
@@ -210,7 +213,7 @@ impl<'a> File<'a> {
     }
 
     /// Reports networks with bits after their prefix.
-    fn check_nets(&mut self, map: &Map, raw: &Raw<'_>) {
+    fn check_nets(&mut self, map: &Map, original: &OriginalLines<'_>) {
         if !map.is_nets() {
             return;
         }
@@ -218,7 +221,7 @@ impl<'a> File<'a> {
             if let Some(net) = net(entry.key).filter(|net| net.trunc() != *net) {
                 let what = format!("{} has host bits set; write {}", entry.key, net.trunc());
                 let line = entry.line as usize;
-                if raw.is_plain(line) {
+                if original.is_plain(line) {
                     self.skip_line(line, what);
                 } else {
                     self.doubt(line, what);

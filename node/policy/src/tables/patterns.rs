@@ -82,6 +82,13 @@ enum Piece {
     Group(usize),
 }
 
+/// An `if` whose `endif` has not been read yet.
+struct OpenBlock {
+    line: u32,
+    /// Its position among the rules.
+    index: usize,
+}
+
 /// A rule of a pattern table that has a value.
 pub(crate) struct PatternRule<'a> {
     /// The patterns as they are written.
@@ -133,7 +140,7 @@ impl Patterns {
     pub(super) fn parse(path: &str, text: &str) -> Result<Self, Vec<(u32, BadRule)>> {
         let syntax = if path.ends_with(".regexp") { Syntax::Extended } else { Syntax::Pcre };
         let mut patterns = Self::default();
-        let mut open = Vec::new();
+        let mut open_blocks = Vec::new();
         let mut errors = Vec::new();
         for (line, text) in logical_lines(text) {
             if patterns.rules.len() >= RULES_MAX || patterns.expressions >= EXPRESSIONS_MAX {
@@ -144,20 +151,20 @@ impl Patterns {
             {
                 return Err(errors);
             }
-            let added = patterns.add(line, text.trim_end(), syntax, &mut open);
+            let added = patterns.add(line, text.trim_end(), syntax, &mut open_blocks);
             errors.extend(added.err().map(|error| (line, error)));
         }
-        errors.extend(open.into_iter().map(|(line, _)| (line, BadRule::NoEndif)));
+        errors.extend(open_blocks.into_iter().map(|block| (block.line, BadRule::NoEndif)));
         if errors.is_empty() { Ok(patterns) } else { Err(errors) }
     }
 
-    /// Adds a line. `open` has the line and the index of each `if` that has not ended.
+    /// Adds a line, which is a rule, an `if` or an `endif`.
     fn add(
         &mut self,
         line: u32,
         text: &str,
         syntax: Syntax,
-        open: &mut Vec<(u32, usize)>,
+        open_blocks: &mut Vec<OpenBlock>,
     ) -> Result<(), BadRule> {
         if text.len() > limits::TABLE_LINE_BYTES_MAX {
             return Err(BadRule::TooLong);
@@ -168,7 +175,7 @@ impl Patterns {
         }
 
         if let Some(rest) = after_keyword(text, "endif") {
-            let (_, index) = open.pop().ok_or(BadRule::NoIf)?;
+            let OpenBlock { index, .. } = open_blocks.pop().ok_or(BadRule::NoIf)?;
             let end = self.rules.len();
             if let Some(rule) = self.rules.get_mut(index) {
                 rule.then = Then::Block { end };
@@ -177,7 +184,20 @@ impl Patterns {
         }
 
         let condition = after_keyword(text, "if");
-        open.extend(condition.map(|_| (line, self.rules.len())));
+        if condition.is_some() {
+            open_blocks.push(OpenBlock { line, index: self.rules.len() });
+        }
+        self.add_rule(line, text, condition, syntax)
+    }
+
+    /// Parses and stores a rule. For an `if`, `condition` is the text after that keyword.
+    fn add_rule(
+        &mut self,
+        line: u32,
+        text: &str,
+        condition: Option<&str>,
+        syntax: Syntax,
+    ) -> Result<(), BadRule> {
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
         // The number of captures that the value may use. After a network, `$` has no meaning.
         let groups = match &first.pattern {

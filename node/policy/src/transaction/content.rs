@@ -111,7 +111,7 @@ impl MailTransaction {
         self.facts.id = Some(id);
         self.facts.user_domain = self.submission.as_ref().and_then(|given| given.domain.clone());
         let fix_up = self.submission.as_ref().map(|submission| FixUp {
-            authenticated: self.author(dialogue, &policy),
+            authenticated: self.authenticated_address(dialogue, &policy),
             envelope_sender: self.facts.sender.clone(),
             sender_retain: submission.sender_retain,
             id,
@@ -155,7 +155,7 @@ impl MailTransaction {
     }
 
     /// Returns the authenticated user as an address.
-    fn author(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<String> {
+    fn authenticated_address(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<String> {
         let name = dialogue.connection.authenticated.as_deref()?;
         let domain = self.facts.user_domain.as_deref().or(dialogue.personality.domain.as_deref());
         let address = user::mailbox(name, domain.unwrap_or(&policy.options().qualify_domain));
@@ -225,7 +225,14 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             header.facts = scan_header(&header.fields);
         }
 
-        let Some(fix) = self.fix_up else { return header };
+        if let Some(fix) = &self.fix_up {
+            self.apply_fix_ups(fix, &mut header);
+        }
+        header
+    }
+
+    /// Adds the fields that a submitted message lacks, and folds its long lines.
+    fn apply_fix_ups(&self, fix: &FixUp, header: &mut EditedHeader) {
         let own_addresses = match (&self.policy, &fix.authenticated) {
             (Some((policy, _)), Some(user)) => other_addresses_of(user, &header.facts, policy),
             _ => Vec::new(),
@@ -251,7 +258,6 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             folded.extend_from_slice(rest);
             header.fields = folded;
         }
-        header
     }
 }
 
@@ -274,11 +280,12 @@ fn other_addresses_of(user: &str, facts: &HeaderFacts, policy: &Configuration) -
 /// Applies `drop_headers` and `submission_drop_headers`. A field that a DKIM signature covers
 /// stays, unless it would disclose the blind copies of our own client.
 fn drop_fields(header: &mut Vec<u8>, options: &Options, is_submitted: bool) {
-    let more: &[String] = if is_submitted { &options.submission_drop_headers } else { &[] };
-    if options.drop_headers.is_empty() && more.is_empty() {
+    let submission_names: &[String] =
+        if is_submitted { &options.submission_drop_headers } else { &[] };
+    if options.drop_headers.is_empty() && submission_names.is_empty() {
         return;
     }
-    let names = options.drop_headers.iter().chain(more);
+    let names = options.drop_headers.iter().chain(submission_names);
     if fields(header).all(|field| listed_name(&field, names.clone()).is_none()) {
         return;
     }

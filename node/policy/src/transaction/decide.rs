@@ -53,7 +53,7 @@ impl Part {
 }
 
 /// A group that refuses a message for good.
-struct Unwanted {
+struct RefusedGroup {
     group: usize,
     score: Option<i32>,
     suspects_virus: bool,
@@ -94,20 +94,11 @@ impl MailTransaction {
         checks: Option<Arc<dyn Checks>>,
         filters: Option<&dyn RecipientFilters>,
     ) -> Vec<Part> {
-        let from = AddressPlace::Header(AddressField::From);
-        self.facts.rewritten_authors =
-            header.rewritten.iter().filter(|change| change.place == from).cloned().collect();
-        self.facts.authors = std::mem::take(&mut header.facts.authors);
-        self.facts.agents = std::mem::take(&mut header.facts.agents);
-        self.facts.size = Some(size);
-        self.facts.content_checks = checks;
+        self.set_content_facts(header, size, checks);
 
         let by_choices = self.groups.differ_by_choices();
         if by_choices {
-            let authors = self.facts.authors.addresses().iter().take(AUTHORS_MAX);
-            let senders: Vec<&str> =
-                authors.chain([&self.facts.sender]).map(String::as_str).collect();
-            self.groups.join(&senders);
+            self.join_groups_by_senders();
             self.facts.earlier_acl_runs = Some(Arc::default());
         }
 
@@ -142,7 +133,7 @@ impl MailTransaction {
 
             let refusal = decision.refusal(550, 451);
             if may_hold && refusal.as_ref().is_some_and(|reply| reply.code() >= 500) {
-                unwanted.push(Unwanted {
+                unwanted.push(RefusedGroup {
                     group,
                     score: decision.score,
                     suspects_virus: decision.suspects_virus,
@@ -160,18 +151,45 @@ impl MailTransaction {
             group += 1;
         }
 
-        let held: Vec<_> = unwanted
-            .iter()
-            .filter_map(|it| Some((it.group, self.quarantined(it, &parts)?)))
-            .collect();
-        for (group, accepted) in held {
-            parts[group].fate = Ok(accepted);
-        }
+        self.hold_instead_of_refusing(&unwanted, &mut parts);
         // A virus concerns all recipients, even those whose rules have not scanned the message.
         if self.bad_mail == Some(ClientEvent::Infected) {
             parts.iter_mut().for_each(|part| part.bad_mail = self.bad_mail);
         }
-        joined(parts)
+        merge_equal_parts(parts)
+    }
+
+    /// Gives the rules the facts that are known once the whole message has arrived.
+    fn set_content_facts(
+        &mut self,
+        header: &mut EditedHeader,
+        size: u64,
+        checks: Option<Arc<dyn Checks>>,
+    ) {
+        let from = AddressPlace::Header(AddressField::From);
+        self.facts.rewritten_authors =
+            header.rewritten.iter().filter(|change| change.place == from).cloned().collect();
+        self.facts.authors = std::mem::take(&mut header.facts.authors);
+        self.facts.agents = std::mem::take(&mut header.facts.agents);
+        self.facts.size = Some(size);
+        self.facts.content_checks = checks;
+    }
+
+    /// Joins the groups whose choices are the same for this message's authors and sender.
+    fn join_groups_by_senders(&mut self) {
+        let authors = self.facts.authors.addresses().iter().take(AUTHORS_MAX);
+        let senders: Vec<&str> = authors.chain([&self.facts.sender]).map(String::as_str).collect();
+        self.groups.join(&senders);
+    }
+
+    /// Replaces refusals by held copies where possible. All copies are made first, so that none
+    /// of them serves as the model for another.
+    fn hold_instead_of_refusing(&self, unwanted: &[RefusedGroup], parts: &mut [Part]) {
+        let held: Vec<_> =
+            unwanted.iter().filter_map(|it| Some((it.group, self.held_copy(it, parts)?))).collect();
+        for (group, accepted) in held {
+            parts[group].fate = Ok(accepted);
+        }
     }
 
     /// Turns a refusal into a hold, if others accept the message only because their choices differ.
@@ -179,7 +197,7 @@ impl MailTransaction {
     ///
     /// The rules after the refusal have not run for this group, and may include a virus scanner.
     /// So the held copy gets the changes and holds of a group for which they have run.
-    fn quarantined(&self, unwanted: &Unwanted, parts: &[Part]) -> Option<Accepted> {
+    fn held_copy(&self, unwanted: &RefusedGroup, parts: &[Part]) -> Option<Accepted> {
         let refusal = parts[unwanted.group].fate.as_ref().err()?;
         let model = (0..parts.len())
             .filter(|other| self.groups.differ_only_by_choices(unwanted.group, *other))
@@ -233,7 +251,7 @@ impl MailTransaction {
 }
 
 /// Joins the parts that have the same result.
-fn joined(parts: Vec<Part>) -> Vec<Part> {
+fn merge_equal_parts(parts: Vec<Part>) -> Vec<Part> {
     if parts.len() == 1 {
         return parts;
     }

@@ -69,16 +69,17 @@ impl Dialogue {
     /// Looks up server and client in the current configuration.
     pub fn look_up_ends(driver: &mut impl Driver) {
         let policy = driver.policy();
-        let this = driver.dialogue();
-        this.personality = policy.personality_of(this.connection.ends());
-        this.is_relay_host = policy.is_reserve_host(this.connection.client.ip().to_canonical());
+        let dialogue = driver.dialogue();
+        dialogue.personality = policy.personality_of(dialogue.connection.ends());
+        dialogue.is_relay_host =
+            policy.is_reserve_host(dialogue.connection.client.ip().to_canonical());
     }
 
     /// Decides about the connection. Returns the text that the rules add to the banner.
     pub async fn connect(driver: &mut impl Driver) -> Result<Option<String>, Reply> {
         let decision = driver.check(Stage::Connect, &Transaction::default()).await;
         let refusal = decision.refusal(554, 421).map(Reply::closing);
-        report(driver, Stage::Connect, refusal)?;
+        report_refusal(driver, Stage::Connect, refusal)?;
         Ok(decision.banner)
     }
 
@@ -88,23 +89,23 @@ impl Dialogue {
         verb: &str,
         line: &'a [u8],
     ) -> Result<Command<'a>, Refusal> {
-        let this = driver.dialogue();
-        this.idle_commands += 1;
-        if this.idle_commands > SESSION_IDLE_COMMANDS_MAX {
+        let dialogue = driver.dialogue();
+        dialogue.idle_commands += 1;
+        if dialogue.idle_commands > SESSION_IDLE_COMMANDS_MAX {
             return Err(Refusal::Policy(closing("Too many commands without a message")));
         }
         // A content filter passes XFORWARD on. Its values are ignored, because the node knows them.
-        if this.personality.is_reinjection && is_xforward(line) {
+        if dialogue.personality.is_reinjection && is_xforward(line) {
             return Ok(Command::Xforward);
         }
 
         // Decide whether an address may lack its angle brackets, and whether one without a domain
         // gets `qualify_domain`.
-        let bare_addresses = this.personality.takes_bare_addresses(this.is_relay_host);
-        let is_ours = this.is_relay_host || this.connection.authenticated.is_some();
+        let bare_addresses = dialogue.personality.takes_bare_addresses(dialogue.is_relay_host);
+        let is_ours = dialogue.is_relay_host || dialogue.connection.authenticated.is_some();
         let qualifies = match verb {
-            "MAIL" => is_ours || this.personality.qualify.senders,
-            "RCPT" => is_ours || this.personality.qualify.recipients,
+            "MAIL" => is_ours || dialogue.personality.qualify.senders,
+            "RCPT" => is_ours || dialogue.personality.qualify.recipients,
             _ => false,
         };
         let policy = if qualifies { Some(driver.policy()) } else { None };
@@ -132,7 +133,7 @@ impl Dialogue {
         let former_name = connection.helo.replace(name);
         let was_esmtp = std::mem::replace(&mut connection.is_esmtp, is_esmtp);
         let decision = driver.check(Stage::Helo, &Transaction::default()).await;
-        report(driver, Stage::Helo, decision.refusal(550, 450)).inspect_err(|_| {
+        report_refusal(driver, Stage::Helo, decision.refusal(550, 450)).inspect_err(|_| {
             let connection = &mut driver.dialogue().connection;
             connection.helo = former_name;
             connection.is_esmtp = was_esmtp;
@@ -160,7 +161,7 @@ impl Dialogue {
     /// Decides about STARTTLS. [`Self::forget_plaintext`] must follow the handshake.
     pub async fn start_tls(driver: &mut impl Driver) -> Result<Reply, Reply> {
         let decision = driver.check(Stage::Starttls, &Transaction::default()).await;
-        report(driver, Stage::Starttls, decision.refusal(554, 454))?;
+        report_refusal(driver, Stage::Starttls, decision.refusal(554, 454))?;
         Ok(Reply::new(220, reply::OK, "Ready to start TLS"))
     }
 
@@ -177,7 +178,7 @@ impl Dialogue {
     /// Decides whether the client may authenticate.
     pub async fn auth(driver: &mut impl Driver) -> Result<(), Reply> {
         let decision = driver.check(Stage::Auth, &Transaction::default()).await;
-        report(driver, Stage::Auth, decision.refusal(535, 454))
+        report_refusal(driver, Stage::Auth, decision.refusal(535, 454))
     }
 
     /// Answers RSET.
@@ -252,7 +253,7 @@ fn is_xforward(line: &[u8]) -> bool {
 }
 
 /// Reports a refusal to the driver, if there is one, and returns it as the error.
-fn report(driver: &impl Driver, stage: Stage, refusal: Option<Reply>) -> Result<(), Reply> {
+fn report_refusal(driver: &impl Driver, stage: Stage, refusal: Option<Reply>) -> Result<(), Reply> {
     let Some(reply) = refusal else { return Ok(()) };
     driver.rejected(stage, None, None, &reply);
     Err(reply)

@@ -46,7 +46,7 @@ impl MailTransaction {
             driver.rejected(Stage::Mail, Some(sender), None, &reply);
             return Err(Refusal::Policy(reply));
         }
-        if !are_offered(driver, &parameters) {
+        if !offers_parameters(driver, &parameters) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("MAIL").reply()));
         }
 
@@ -116,7 +116,7 @@ impl MailTransaction {
         let dialogue = driver.dialogue();
         dialogue.note_progress();
         let dsn = parameters.notify.is_some() || parameters.original.is_some();
-        if dsn && (!dialogue.connection.is_esmtp || dialogue.hides(Extension::Dsn)) {
+        if dsn && !offers(dialogue, Extension::Dsn) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
         }
 
@@ -136,7 +136,7 @@ impl MailTransaction {
         self.facts.recipient = Some(address.clone());
         self.facts.recipient_was_bare = parameters.was_bare || is_literal;
         let decision = driver.check(Stage::Rcpt, &self.facts).await;
-        let checked = self.facts.recipient.take();
+        let checked_address = self.facts.recipient.take();
         let refusal = decision.refusal(550, 451);
         if refusal.is_none() && decision.submission.is_some() {
             self.submission = decision.submission;
@@ -148,7 +148,7 @@ impl MailTransaction {
             self.discarded.push(Recipient { address, owner, ..Recipient::default() });
         } else {
             if refusal.is_none() {
-                self.check_fit(driver, &address, &decision.recipient_settings)?;
+                self.check_shares_transaction(driver, &address, &decision.recipient_settings)?;
             }
             let mut recipient = Recipient {
                 address,
@@ -161,7 +161,12 @@ impl MailTransaction {
             if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
                 self.refused = true;
                 driver.dialogue().refused_recipients += 1;
-                driver.rejected(Stage::Rcpt, Some(&self.facts.sender), checked.as_deref(), &reply);
+                driver.rejected(
+                    Stage::Rcpt,
+                    Some(&self.facts.sender),
+                    checked_address.as_deref(),
+                    &reply,
+                );
                 return Err(Refusal::Policy(reply));
             }
             recipient.owner = driver.policy().owner(&recipient.address);
@@ -170,12 +175,12 @@ impl MailTransaction {
         }
 
         self.facts.recipients_accepted += 1;
-        self.facts.last_recipient = checked;
+        self.facts.last_recipient = checked_address;
         Ok(Reply::new(250, reply::RECIPIENT_OK, "Recipient OK"))
     }
 
     /// Checks that a recipient can share the transaction with the earlier ones.
-    fn check_fit(
+    fn check_shares_transaction(
         &self,
         driver: &mut impl Driver,
         address: &str,
@@ -237,7 +242,7 @@ fn is_own_postmaster(driver: &mut impl Driver, recipient: &str) -> bool {
 }
 
 /// Whether all parameters belong to extensions that were offered.
-fn are_offered(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
+fn offers_parameters(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
     if parameters.requires_tls && !driver.supports_requiretls() {
         return false;
     }

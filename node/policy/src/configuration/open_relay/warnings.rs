@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 
 use super::{
-    ROUTING_STRANGER, describe,
+    ROUTING_STRANGER, unconfirmed_relay,
     wide_networks::{Relaying, too_many},
 };
 use crate::{
@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
              name; the path is {path}; name only the site's own domain, as in *.NAME.{suffix}",
             personality = self.personality,
             suffix = shared.name,
-            path = describe(self.personality, &connection, path).path.join(", then "),
+            path = unconfirmed_relay(self.personality, &connection, path).path.join(", then "),
         );
         Some(TableError { file: POLICY.to_owned(), line, what })
     }
