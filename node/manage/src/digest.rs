@@ -72,22 +72,37 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
     }
     let Some(due) = last_due(&configuration, site.cluster.now_ms()) else { return Ok(()) };
 
-    let saved =
-        read_progress_table(site).await?.get(KEY).and_then(|it| Progress::read(line::split(it).1));
-    let Progress { period, next } = match saved {
-        Some(saved) if saved.next.is_some() => saved,
-        Some(saved) if saved.period.end >= due => return Ok(()),
-        Some(saved) => Progress { period: saved.period.end..due, next: None },
-        None => Progress { period: due.saturating_sub(DAY_MS)..due, next: None },
-    };
+    let table = read_progress_table(site).await?;
+    let saved = table.get(KEY).and_then(|it| Progress::read(line::split(it).1));
+    let Some(Progress { period, next }) = round_to_run(saved, due) else { return Ok(()) };
 
     let mut readers = find_readers(site, &configuration).await?;
     if readers.is_empty() && next.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
     readers.retain(|key, _| Some(key) >= next.as_ref());
+    send_round(site, &configuration, period, readers).await
+}
 
-    // Nothing is sent unless the progress can be saved, or each call would send it again.
+/// Returns the unfinished round, or else a new one up to the time `due`, unless that is done.
+fn round_to_run(saved: Option<Progress>, due: u64) -> Option<Progress> {
+    match saved {
+        Some(saved) if saved.next.is_some() => Some(saved),
+        Some(saved) if saved.period.end >= due => None,
+        Some(saved) => Some(Progress { period: saved.period.end..due, next: None }),
+        None => Some(Progress { period: due.saturating_sub(DAY_MS)..due, next: None }),
+    }
+}
+
+/// Sends each reader their digest for a period, and saves the progress on the way.
+async fn send_round(
+    site: &Site,
+    configuration: &Configuration,
+    period: Range<u64>,
+    readers: BTreeMap<String, Reader>,
+) -> Result<(), PageError> {
+    // Starting with a full batch forces a save before the first digest. If saving does not work,
+    // nothing must be sent, or each call would send it again.
     let mut unsaved = BATCH;
     for (key, Reader { account, addresses }) in readers {
         let progress = Progress { period: period.clone(), next: Some(key) };
@@ -95,7 +110,7 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
             progress.save(site).await?;
             unsaved = 0;
         }
-        let quarantine = Quarantine { site, configuration: &configuration, account: &account };
+        let quarantine = Quarantine { site, configuration, account: &account };
         match send_digest(&quarantine, addresses, &period).await {
             Ok(is_sent) => unsaved += usize::from(is_sent),
             Err(error) => {

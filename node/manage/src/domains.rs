@@ -178,6 +178,24 @@ fn apply(form: &Form, object: &ManagedObject, document: &mut Document) -> Result
     Ok(())
 }
 
+/// Returns the lines that contain a text, or whose alias the text names as a whole address.
+fn search_lines<'a>(document: &'a Document, domain: &str, search: &str) -> Vec<&'a str> {
+    let wanted = bare(search).to_lowercase();
+    // The lines do not have the domain of the alias, but people search for the whole address.
+    let wanted_alias = match AddrSpec::new(&wanted).parts() {
+        Some((alias, typed)) if domain.starts_with(&*canonical(typed)) => Some(alias),
+        _ => None,
+    };
+    let mut lines = Vec::new();
+    for (key, line) in document.entries() {
+        let is_named = wanted_alias.is_some_and(|alias| key.ends_with(alias));
+        if is_named || line.to_lowercase().contains(&wanted) {
+            lines.push(line);
+        }
+    }
+    lines
+}
+
 /// Renders the form, and one page of the addresses that match the search.
 fn show(
     site: &Site,
@@ -189,20 +207,10 @@ fn show(
     form: AliasForm<'_>,
 ) -> Response {
     let search = query.get("q");
-    let wanted = bare(search).to_lowercase();
-    // The lines do not have the domain of the alias, but people search for the whole address.
-    let whole = AddrSpec::new(&wanted)
-        .parts()
-        .filter(|(_, domain)| object.name.starts_with(&*canonical(domain)));
-    let mut found = document.entries();
-    found.retain(|(key, line)| {
-        whole.is_some_and(|(alias, _)| key.ends_with(alias))
-            || line.to_lowercase().contains(&wanted)
-    });
+    let found = search_lines(document, &object.name, search);
 
     let paging = Paging::for_table(query.get("page"), found.len());
-    let entries: Vec<Entry> =
-        paging.slice(&found).iter().map(|(_, line)| Entry::read(line)).collect();
+    let entries: Vec<Entry> = paging.slice(&found).iter().map(|line| Entry::read(line)).collect();
     let fetched_from = site.cluster.fetched_from(&object.name);
     let domain = Domain {
         object,

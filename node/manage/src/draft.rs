@@ -183,23 +183,24 @@ fn summary(changes: &[EntryChange]) -> String {
         changes.iter().filter(|changed| !has_others || changed.table != BOUNCES).collect();
     match changes.as_slice() {
         [] => "nothing changed".to_owned(),
-        // The key of a token is its hash.
-        [EntryChange { table, before, after, .. }] if table == "tokens" => {
-            let token =
-                Token::from_line(after.as_deref().or(before.as_deref()).unwrap_or_default());
-            let verb = match (before, after) {
-                (None, _) => "created",
-                (_, None) => "revoked",
-                _ => "changed",
-            };
-            format!("{verb} the API token {}", shorten(&token.title))
-        }
+        [one] if one.table == "tokens" => token_summary(one),
         [one] => format!("{} {}", verb(one), shorten(&one.key)),
         [first, rest @ ..] if rest.iter().all(|other| verb(other) == verb(first)) => {
             format!("{} {} and {} more", verb(first), shorten(&first.key), rest.len())
         }
         _ => format!("changed {} entries", changes.len()),
     }
+}
+
+/// Describes the change of an API token by its title, because its key is only a hash.
+fn token_summary(EntryChange { before, after, .. }: &EntryChange) -> String {
+    let token = Token::from_line(after.as_deref().or(before.as_deref()).unwrap_or_default());
+    let verb = match (before, after) {
+        (None, _) => "created",
+        (_, None) => "revoked",
+        _ => "changed",
+    };
+    format!("{verb} the API token {}", shorten(&token.title))
 }
 
 /// Returns the words that come before the key of a changed entry.

@@ -135,22 +135,8 @@ impl Entry {
         });
 
         let note = note.trim();
-        if let Some(character) = control(note) {
-            problems.push(Problem::new("note", format!("the note must not contain {character:?}")));
-        }
-        if note.chars().count() > NOTE_CHARS_MAX {
-            let text = format!("expected at most {NOTE_CHARS_MAX} characters");
-            problems.push(Problem::new("note", text));
-        }
-
-        let until = match until.trim() {
-            "" => None,
-            text => text.parse().map(Some).unwrap_or_else(|_| {
-                let text = format!("expected a date like 2027-01-31, not {}", aliases::shown(text));
-                problems.push(Problem::new("until", text));
-                None
-            }),
-        };
+        check_note(note, &mut problems);
+        let until = read_last_day(until.trim(), &mut problems);
         if until.is_none() && note.starts_with(UNTIL) {
             let text = format!(
                 "the note must not begin with {UNTIL}, which stands for the expiry date; use its field"
@@ -172,6 +158,29 @@ impl Entry {
     pub(crate) fn to_line(&self) -> String {
         ppsw_import::alias_line(&self.alias, &self.targets, &self.note, self.until)
     }
+}
+
+fn check_note(note: &str, problems: &mut Vec<Problem>) {
+    if let Some(character) = control(note) {
+        problems.push(Problem::new("note", format!("the note must not contain {character:?}")));
+    }
+    if note.chars().count() > NOTE_CHARS_MAX {
+        let text = format!("expected at most {NOTE_CHARS_MAX} characters");
+        problems.push(Problem::new("note", text));
+    }
+}
+
+/// Reads the field `until`, which may be empty.
+fn read_last_day(typed: &str, problems: &mut Vec<Problem>) -> Option<Date> {
+    if typed.is_empty() {
+        return None;
+    }
+    let date = typed.parse().ok();
+    if date.is_none() {
+        let text = format!("expected a date like 2027-01-31, not {}", aliases::shown(typed));
+        problems.push(Problem::new("until", text));
+    }
+    date
 }
 
 /// Reads the addresses in a field, each of them once. They may have names, as mail programs copy them.

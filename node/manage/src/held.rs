@@ -198,24 +198,9 @@ pub(crate) async fn decide(
     let banned =
         if choice == BAN { ban_authors(&site, user, &object, &list, &mut ids).await? } else { 0 };
 
-    let mut count = 0;
-    let mut gone = 0;
-    let mut failure = None;
-    for batch in Vec::from_iter(&ids).chunks(CONCURRENT_MAX) {
-        let asked = batch.iter().map(|id| {
-            site.cluster.decide(&list, id, decision, &user.name, form.get("reason").trim())
-        });
-        for result in join_all(asked).await {
-            match result {
-                Ok(true) => count += 1,
-                Ok(false) => gone += 1,
-                Err(why) => failure = Some(why),
-            }
-        }
-        if failure.is_some() {
-            break;
-        }
-    }
+    let reason = form.get("reason").trim();
+    let Tally { count, gone, failure } =
+        decide_all(&site, user, &list, &ids, decision, reason).await;
     if let Some(why) = failure {
         let problem =
             format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message"));
@@ -228,6 +213,56 @@ pub(crate) async fn decide(
         object.page()
     );
     Ok(Redirect::to(to.trim_end_matches('&')).into_response())
+}
+
+/// The result of a decision about several messages.
+#[derive(Default)]
+struct Tally {
+    /// The number of messages to which it was applied.
+    count: usize,
+    /// The number of messages that were no longer held.
+    gone: usize,
+    /// The text of the last error.
+    failure: Option<String>,
+}
+
+/// Applies a decision in batches, and stops after the first batch with a failure.
+async fn decide_all(
+    site: &Site,
+    user: &User,
+    list: &List<'_>,
+    ids: &BTreeSet<String>,
+    decision: Decision,
+    reason: &str,
+) -> Tally {
+    let mut tally = Tally::default();
+    for batch in Vec::from_iter(ids).chunks(CONCURRENT_MAX) {
+        let requests =
+            batch.iter().map(|id| site.cluster.decide(list, id, decision, &user.name, reason));
+        for result in join_all(requests).await {
+            match result {
+                Ok(true) => tally.count += 1,
+                Ok(false) => tally.gone += 1,
+                Err(why) => tally.failure = Some(why),
+            }
+        }
+        if tally.failure.is_some() {
+            break;
+        }
+    }
+    tally
+}
+
+/// Returns the address to ban for a post, if it has one that may be banned.
+fn address_to_ban(post: &Post<'_>, list: &List<'_>) -> Option<String> {
+    // Of several authors, all but one may be forged to get them banned.
+    let sender = match post.authors.as_slice() {
+        [author] => author,
+        _ => &post.held.sender,
+    };
+    // Neither a whole domain nor the list itself may be banned in this way.
+    ppsw_lists::ban(sender)
+        .filter(|address| address.contains('@') && !AddrSpec::new(address).is_same(&list.address()))
 }
 
 /// Bans the authors of messages, and adds their other held messages to `ids`. Returns the number of
@@ -244,18 +279,7 @@ async fn ban_authors(
         waiting.into_iter().partition(|held| ids.contains(&held.id));
     let mut senders = BTreeSet::new();
     for post in fetch_posts(site, list, &chosen).await {
-        // Of several authors, all but one may be forged to get them banned.
-        let sender = match post.authors.as_slice() {
-            [author] => author,
-            _ => &post.held.sender,
-        };
-        // Neither a whole domain nor the list itself may be banned in this way.
-        if let Some(address) = ppsw_lists::ban(sender)
-            && address.contains('@')
-            && !AddrSpec::new(&address).is_same(&list.address())
-        {
-            senders.insert(address);
-        }
+        senders.extend(address_to_ban(&post, list));
     }
 
     let mut draft = Draft::open(site, object, &[BANS]).await?;

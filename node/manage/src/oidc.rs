@@ -68,8 +68,12 @@ pub struct Provider {
     pub client_secret: Zeroizing<String>,
     pub claim: UserClaim,
     pub web: Arc<dyn Web>,
-    /// The cached metadata, and the time at which it expires.
-    metadata: RwLock<Option<(ProviderMetadata, u64)>>,
+    metadata: RwLock<Option<CachedMetadata>>,
+}
+
+struct CachedMetadata {
+    metadata: ProviderMetadata,
+    expires_ms: u64,
 }
 
 /// The metadata of a provider (OpenID Connect Discovery 1.0).
@@ -102,6 +106,7 @@ impl ProviderMetadata {
         let listed = self.token_endpoint_auth_methods_supported.as_deref().unwrap_or_default();
         let has_post = listed.iter().any(|method| method == "client_secret_post");
         let has_basic = listed.iter().any(|method| method == "client_secret_basic");
+        // A provider that lists both or neither gives no hint.
         if has_post == has_basic {
             &[ClientAuth::Post, ClientAuth::Basic]
         } else if has_post {
@@ -340,10 +345,10 @@ impl Provider {
 
     /// Returns the provider's metadata from the cache, or fetches it.
     async fn discover(&self, now_ms: u64) -> Result<ProviderMetadata, SignInError> {
-        if let Some((known, until)) = &*self.metadata.read_locked()
-            && now_ms < *until
+        if let Some(cached) = &*self.metadata.read_locked()
+            && now_ms < cached.expires_ms
         {
-            return Ok(known.clone());
+            return Ok(cached.metadata.clone());
         }
 
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
@@ -355,8 +360,9 @@ impl Provider {
             let found = &new.issuer;
             return Err(format!("{url}: expected the issuer {expected}, found {found}").into());
         }
-        let mut known = self.metadata.write_locked();
-        *known = Some((new.clone(), now_ms + METADATA_CACHE_MS));
+        let mut cache = self.metadata.write_locked();
+        *cache =
+            Some(CachedMetadata { metadata: new.clone(), expires_ms: now_ms + METADATA_CACHE_MS });
         Ok(new)
     }
 }

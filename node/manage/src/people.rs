@@ -147,6 +147,7 @@ pub(crate) async fn change(
 fn member_warnings(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) -> Vec<String> {
     let additions = changes.iter().filter(|it| it.table == MEMBERS && it.before.is_none());
     let added: Vec<&str> = additions.map(|it| it.key.as_str()).collect();
+    // Each new member is compared with every ban, so 1,000 bans allow for 2,000 members.
     let checked = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
 
     let mut texts = Vec::new();
@@ -188,9 +189,14 @@ fn apply(
     table: &str,
     document: &mut Document,
 ) -> Result<Report, Vec<Problem>> {
-    form.all("remove").for_each(|key| document.set(key, None));
+    for key in form.all("remove") {
+        document.set(key, None);
+    }
+
     let mut report = Report::default();
-    if !form.has("remove") || form.has_files() || !upload::typed(form).trim().is_empty() {
+    let has_only_ticks =
+        form.has("remove") && !form.has_files() && upload::typed(form).trim().is_empty();
+    if !has_only_ticks {
         let upload = Upload::from_form(form, Content::for_table(&object.name, table), document)?;
         report = upload.report.clone();
         match form.get("mode") {

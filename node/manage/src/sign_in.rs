@@ -150,13 +150,9 @@ pub(crate) async fn from_provider(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
-    let state = query.get("state");
-    let begun = oidc_cookies::values(&headers, state).into_iter().find_map(|cookie| {
-        let payload = site.keys.verify(AUTH_REQUEST, cookie)?;
-        let auth_request = AuthRequest::from_text(&payload).filter(|it| it.state == state)?;
-        Some((auth_request, payload))
-    });
-    let Some((auth_request, payload)) = begun else {
+    let Some(PendingSignIn { auth_request, to }) =
+        PendingSignIn::find(&site, &headers, query.get("state"))
+    else {
         return Err(PageError::Form("Signing in took too long. Try again.".to_owned()));
     };
     if query.get("code").is_empty() {
@@ -169,9 +165,26 @@ pub(crate) async fn from_provider(
     let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
     let user = AddrSpec::new(&user.map_err(report_failure)?).key();
     let user = site.cluster.configuration().signed_on_as(&user);
-    // In the cookie, the path follows the three words of the authorization request.
-    let to = payload.splitn(4, ' ').last().unwrap_or_default();
-    start_session(&site, &user, to)
+    start_session(&site, &user, &to)
+}
+
+/// A sign-in that [`to_provider`] has begun.
+struct PendingSignIn {
+    auth_request: AuthRequest,
+    to: String,
+}
+
+impl PendingSignIn {
+    /// Reads the first cookie that has a valid signature and this `state`.
+    fn find(site: &Site, headers: &HeaderMap, state: &str) -> Option<Self> {
+        oidc_cookies::values(headers, state).into_iter().find_map(|cookie| {
+            let payload = site.keys.verify(AUTH_REQUEST, cookie)?;
+            let auth_request = AuthRequest::from_text(&payload).filter(|it| it.state == state)?;
+            // The path follows the three words of the authorization request.
+            let to = payload.splitn(4, ' ').last().unwrap_or_default().to_owned();
+            Some(Self { auth_request, to })
+        })
+    }
 }
 
 /// Logs why a sign-in has failed, and returns what the user is told.

@@ -134,17 +134,7 @@ impl Upload {
         let mut entries = Document::parse(content.kind(), &table.text());
         let has_entries = !entries.entries().is_empty();
         if matches!(content, Content::Aliases(_)) {
-            // A mistake in a row must not delete its alias. The dummy target turns the name into a
-            // line, from which its key can be read.
-            let refused =
-                table.refused.iter().filter_map(|name| key(Kind::Aliases, &format!("{name}: x")));
-            for alias in refused.collect::<BTreeSet<_>>() {
-                if let Some(line) = present.get(&alias) {
-                    entries.set(&alias, Some(line));
-                    let text = format!("{alias} stays as it is, because a row for it is skipped");
-                    table.report.add(None, RowStatus::Used, text);
-                }
-            }
+            keep_refused_aliases(&mut table, present, &mut entries);
         }
         Ok(Self { entries, report: table.report, has_entries })
     }
@@ -182,11 +172,12 @@ impl Upload {
             all.entries = Document::parse(content.kind(), &both.text());
             form.set(CONVERTED, converted);
         }
-        if all.has_entries {
-            return Ok(all);
-        }
+        if all.has_entries { Ok(all) } else { Err(all.explain_emptiness()) }
+    }
 
-        let remarks = all.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
+    /// Returns the reasons why no entry can be used.
+    fn explain_emptiness(&self) -> Vec<Problem> {
+        let remarks = self.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
         let mut problems: Vec<_> = remarks.map(|text| Problem::new("text", text)).collect();
         if problems.is_empty() {
             problems.push(Problem::new(
@@ -194,7 +185,7 @@ impl Upload {
                 "found no addresses: type some, or choose a file that has them",
             ));
         }
-        Err(problems)
+        problems
     }
 
     /// Replaces a table by the entries, and returns the report. Suspended members whom the upload names stay suspended, because a
@@ -232,6 +223,20 @@ impl Upload {
             if !is_known || !is_bare_address {
                 document.set(key, Some(line));
             }
+        }
+    }
+}
+
+/// Copies the present line of each alias with a refused row into `entries`, because a mistake in
+/// a row must not delete its alias.
+fn keep_refused_aliases(table: &mut Table, present: &Document, entries: &mut Document) {
+    // The dummy target turns the name into a line, from which its key can be read.
+    let refused = table.refused.iter().filter_map(|name| key(Kind::Aliases, &format!("{name}: x")));
+    for alias in refused.collect::<BTreeSet<_>>() {
+        if let Some(line) = present.get(&alias) {
+            entries.set(&alias, Some(line));
+            let text = format!("{alias} stays as it is, because a row for it is skipped");
+            table.report.add(None, RowStatus::Used, text);
         }
     }
 }

@@ -96,12 +96,8 @@ impl Warnings {
             };
             if let Some(old) = before.as_deref().map(Entry::read)
                 && !key.eq_ignore_ascii_case(proposal.opened)
-                && !addresses_of(&old.targets).eq(addresses_of(&new.targets))
             {
-                replaced.push(format!(
-                    "{key} already exists and forwards to {}. Saving replaces it.",
-                    old.targets
-                ));
+                replaced.extend(replacement_warning(key, &old, &new));
             }
             if let Some(until) = new.until.filter(|until| *until < today) {
                 past.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
@@ -112,11 +108,7 @@ impl Warnings {
 
         let graph = AliasGraph::new(aliases, domain);
         let broken = graph.dangling(&removed, domain);
-        changed.retain(|alias| !graph.delivered.contains(alias));
-        let loops = changed
-            .iter()
-            .map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody."))
-            .collect();
+        let loops = graph.loops(&changed);
         for texts in [required, replaced, broken, loops, past] {
             self.add_limited(texts);
         }
@@ -176,6 +168,14 @@ impl Warnings {
     }
 }
 
+/// Returns a warning if an alias that exists already would get other targets.
+fn replacement_warning(alias: &str, old: &Entry, new: &Entry) -> Option<String> {
+    if addresses_of(&old.targets).eq(addresses_of(&new.targets)) {
+        return None;
+    }
+    Some(format!("{alias} already exists and forwards to {}. Saving replaces it.", old.targets))
+}
+
 /// How the aliases of a domain lead to each other.
 struct AliasGraph<'a> {
     /// The aliases that forward to each local part of the domain.
@@ -213,6 +213,14 @@ impl<'a> AliasGraph<'a> {
             }
         }
         Self { sources, delivered }
+    }
+
+    /// Returns a warning for each of these aliases whose mail never leaves the table.
+    fn loops(&self, aliases: &[&str]) -> Vec<String> {
+        let looping = aliases.iter().filter(|alias| !self.delivered.contains(**alias));
+        looping
+            .map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody."))
+            .collect()
     }
 
     /// Returns a warning for each alias that forwards to a removed one.

@@ -76,7 +76,7 @@ pub(crate) async fn ask(
         return queue::show(&console, Selection(&query), Some(warning)).await;
     }
     let mut plan = PlannedAction::read(&console, &query, console.site.cluster.now_ms())?;
-    let found = plan.remember().await?;
+    let found = plan.count_and_remember().await?;
     let has_grown = false;
     Ok(plan.confirmation(&found, &[], has_grown))
 }
@@ -96,8 +96,9 @@ pub(crate) async fn carry_out(
     plan.filter.remembered = confirmed.list;
 
     let reason = form.get("reason").trim();
-    let locked = plan.selection.lockable_user().filter(|_| form.has("lock"));
-    let problems = Vec::from_iter(check_reason(reason, plan.action.is_final() || locked.is_some()));
+    let user_to_lock = plan.selection.lockable_user().filter(|_| form.has("lock"));
+    let needs_reason = plan.action.is_final() || user_to_lock.is_some();
+    let problems = Vec::from_iter(check_reason(reason, needs_reason));
     if plan.action.needs_exact_count() || !problems.is_empty() {
         // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there now.
         let found = plan.count(None).await?;
@@ -107,7 +108,7 @@ pub(crate) async fn carry_out(
         }
     }
 
-    if let Some(user) = locked.map(str::to_owned) {
+    if let Some(user) = user_to_lock.map(str::to_owned) {
         let reason = reason.to_owned();
         let what = format!("lock the user {user} ({reason})");
         console.run(what, |operator| async move { operator.lock(&user, &reason).await }).await?;
@@ -150,6 +151,7 @@ impl<'a> PlannedAction<'a> {
         }
 
         // Ages are measured from the time of the count, so that the same messages match later.
+        // For example, "younger than 5 minutes", confirmed after 2 minutes, becomes "younger than 7".
         let passed_ms = console.site.cluster.now_ms().saturating_sub(counted_ms);
         filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(passed_ms));
         if filter.ids.is_empty() {
@@ -160,7 +162,7 @@ impl<'a> PlannedAction<'a> {
     }
 
     /// Counts the matching messages, and limits the action to their matching recipients.
-    async fn remember(&mut self) -> Result<QueueGroups, HookError> {
+    async fn count_and_remember(&mut self) -> Result<QueueGroups, HookError> {
         let number = Some(random::number());
         let found = self.count(number).await?;
         self.filter.remembered = number;
@@ -212,7 +214,7 @@ impl<'a> PlannedAction<'a> {
         timeout(WAIT, task).await.ok()?.ok()
     }
 
-    /// Returns to the list from which the action was started.
+    /// Returns to the list from which the action was started. `result` is `None` while it runs.
     async fn report(&self, result: Option<Operated>) -> Result<Response, PageError> {
         let done = result.as_ref().map_or_else(|| "running".to_owned(), |it| it.done.to_string());
         let query = self.selection.query(&[("verb", self.action.word), ("done", &done)]);

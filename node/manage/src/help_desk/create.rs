@@ -90,21 +90,12 @@ pub(crate) async fn create(
         Kind::List => "list",
         Kind::Domain => "domain",
     };
-    let first_lines = match object.kind {
-        Kind::List => {
-            [("members", "# One address on each line."), ("settings", "posting: members")]
-        }
-        Kind::Domain => [("aliases", "# alias: address, address"), (ORIGIN, "created: helpdesk")],
-    };
     let record = Record {
         what: format!("created the {what}"),
         ..draft::record(&site, &member.title(), Vec::new())
     };
-    let record = record.to_line();
-    let lines =
-        first_lines.into_iter().chain([("managers", &*manager), (history::TABLE, &*record)]);
     let new = NewLines {
-        tables: lines.map(|(table, line)| new_table(object.path(table), line)).collect(),
+        tables: initial_tables(&object, &manager, &record),
         seen,
         by: member.title(),
         reason: format!("created a {what}"),
@@ -118,6 +109,19 @@ pub(crate) async fn create(
         object.page()
     );
     Ok(show(&member, &Form::default(), &[], Some(done)))
+}
+
+/// Returns the edits that create all tables of a list or domain. `record` begins its history.
+fn initial_tables(object: &ManagedObject, manager: &str, record: &Record) -> Vec<TableEdit> {
+    let first_lines = match object.kind {
+        Kind::List => {
+            [("members", "# One address on each line."), ("settings", "posting: members")]
+        }
+        Kind::Domain => [("aliases", "# alias: address, address"), (ORIGIN, "created: helpdesk")],
+    };
+    let record = record.to_line();
+    let lines = first_lines.into_iter().chain([("managers", manager), (history::TABLE, &*record)]);
+    lines.map(|(table, line)| new_table(object.path(table), line)).collect()
 }
 
 /// Returns the edit that creates a table with its first line.

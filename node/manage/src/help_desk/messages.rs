@@ -44,6 +44,9 @@ const FIELD_BYTES_MAX: usize = 1_000;
 
 const MINUTE_MS: u64 = 60_000;
 
+/// The value of `since_ms` or `until_ms` that leaves that end of the period open.
+const NO_LIMIT: u64 = 0;
+
 /// The most queries for one search. A name needs one for each address that it stands for.
 const QUERIES_MAX: usize = 16;
 
@@ -75,7 +78,7 @@ pub(crate) async fn search(
     let SearchResults { mail, older_ms, is_complete } =
         find(&site, query, &senders, &recipients).await?;
     let configuration = site.cluster.configuration();
-    let rows = mail.into_iter().filter_map(|mail| row(&configuration, mail, &recipients));
+    let rows = mail.into_iter().filter_map(|mail| result_row(&configuration, mail, &recipients));
     let rows: Vec<Row> = rows.collect();
     let older = older_ms.map(|ms| format!("?before={ms}&{}", pages::query(&fields)));
     let results = Results { rows: &rows, older, is_complete };
@@ -104,7 +107,7 @@ async fn read_patterns(
     Vec::new()
 }
 
-/// Reads the message id and the period of the search. An `until_ms` of 0 means no limit.
+/// Reads the message id and the period of the search.
 fn read_id_and_period(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
     let message_id = text_field(form, "message_id", problems);
     let mut message_id = message_id.map(|text| without_field_name(text).to_owned());
@@ -112,23 +115,28 @@ fn read_id_and_period(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> 
     let until = time_field(form, "until", problems);
 
     // The form has whole minutes, and the last one is included.
-    let end_ms = until.map_or(0, |until| until + MINUTE_MS - 1);
+    let end_ms = until.map_or(NO_LIMIT, |until| until + MINUTE_MS - 1);
     // The link to older results sets `before`.
     let until_ms = form.get("before").parse().unwrap_or(end_ms);
-    let week_ago = now_ms.saturating_sub(WEEK_MS);
-    let default_since_ms = if until_ms == 0 || until_ms > week_ago {
-        week_ago
-    } else {
-        until_ms.saturating_sub(WEEK_MS)
-    };
-    if since.is_some_and(|since| until_ms != 0 && until_ms < since) {
+    if since.is_some_and(|since| until_ms != NO_LIMIT && until_ms < since) {
         problems.push(Problem::new("until", "expected a time after the beginning of the period"));
     }
 
     // A queue id identifies its message, so it is searched for without a default period.
     let ids = Vec::from_iter(message_id.take_if(|text| is_queue_id(text)));
-    let since_ms = since.unwrap_or(if ids.is_empty() { default_since_ms } else { 0 });
+    let default_ms = if ids.is_empty() { default_since_ms(until_ms, now_ms) } else { NO_LIMIT };
+    let since_ms = since.unwrap_or(default_ms);
     MailLogQuery { message_id, ids, since_ms, until_ms, ..<_>::default() }
+}
+
+/// Returns the default beginning of a period: a week ago, or a week before an even earlier end.
+fn default_since_ms(until_ms: u64, now_ms: u64) -> u64 {
+    let week_ago = now_ms.saturating_sub(WEEK_MS);
+    if until_ms == NO_LIMIT || until_ms > week_ago {
+        week_ago
+    } else {
+        until_ms.saturating_sub(WEEK_MS)
+    }
 }
 
 /// Removes a leading `Message-ID:`, because people copy the whole line from a header.
@@ -226,14 +234,14 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
 }
 
 /// Builds a row of the results, in which the recipients that were searched for come first.
-fn row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<Row> {
+fn result_row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<Row> {
     let history = match mail {
         Mail::Refused(event) => return Some(Row::from_refusal(&event)),
         Mail::Accepted(events) => MessageHistory::new(events)?,
     };
     let recipients = history.recipients.iter();
     let mut outcomes: Vec<RecipientOutcome> =
-        recipients.map(|it| outcome(configuration, &history, it, wanted)).collect();
+        recipients.map(|it| recipient_outcome(configuration, &history, it, wanted)).collect();
     outcomes.sort_by_key(|outcome| !matches_any(wanted, &outcome.address));
     Some(Row {
         time_ms: time_ms(&history.received),
@@ -245,7 +253,7 @@ fn row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<
 }
 
 /// Describes a recipient, or the wanted address behind it if the recipient is an alias or a list.
-fn outcome(
+fn recipient_outcome(
     configuration: &Configuration,
     history: &MessageHistory,
     recipient: &Recipient,

@@ -53,14 +53,7 @@ pub(crate) async fn change(
 
     match form.get("action") {
         "stop" => return set_forwarding(&me, None).await,
-        "cancel" => {
-            me.change("withdrew the request for a forwarding", |record| {
-                record.unconfirmed_forwarding = None;
-                Ok(())
-            })
-            .await?;
-            return Ok(SavedChange::Forwarding.redirect());
-        }
+        "cancel" => return withdraw_request(&me).await,
         _ => {}
     }
 
@@ -68,14 +61,24 @@ pub(crate) async fn change(
         Ok(address) => Forwarding { address, keeps_copy: form.has("keep") },
         Err(problem) => return Ok(settings::show(&me, &form, &[problem], None).await),
     };
-    let is_known = me
+    let is_same_address = me
         .record()
         .forwarding
         .is_some_and(|old| AddrSpec::new(&old.address).is_same(&forwarding.address));
-    if is_known || me.configuration.leads_only_to_users(&forwarding.address).await {
+    if is_same_address || me.configuration.leads_only_to_users(&forwarding.address).await {
         return set_forwarding(&me, Some(forwarding)).await;
     }
     request_confirmation(&me, forwarding).await
+}
+
+/// Forgets the forwarding that waits for its confirmation.
+async fn withdraw_request(me: &Me<'_>) -> Result<Response, PageError> {
+    me.change("withdrew the request for a forwarding", |record| {
+        record.unconfirmed_forwarding = None;
+        Ok(())
+    })
+    .await?;
+    Ok(SavedChange::Forwarding.redirect())
 }
 
 /// Reads the address to forward to, applies the site's rewriting rules, and checks the result.

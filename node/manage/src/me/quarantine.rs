@@ -146,11 +146,7 @@ pub(crate) async fn decide(
     State(site): State<Site>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    // The form of version 0.3.0 names no action.
-    let action =
-        if form.has("action") { Action::named(form.get("action")) } else { Some(Action::Release) };
-    let action =
-        action.ok_or_else(|| PageError::Form("Choose what to do with the message.".to_owned()))?;
+    let action = read_action(&form)?;
     let pages: &[UserPage] = if action.concerns_sender() { &[UserPage::Spam] } else { &PAGES };
     let me = Me::admit(&site, &user, pages).await?;
     me.count("quarantine", &REQUESTS).await?;
@@ -167,6 +163,15 @@ pub(crate) async fn decide(
     Ok((StatusCode::BAD_REQUEST, show(&me, &form, Some(&problem)).await).into_response())
 }
 
+fn read_action(form: &Form) -> Result<Action, PageError> {
+    // The form of version 0.3.0 names no action.
+    if !form.has("action") {
+        return Ok(Action::Release);
+    }
+    Action::named(form.get("action"))
+        .ok_or_else(|| PageError::Form("Choose what to do with the message.".to_owned()))
+}
+
 /// Applies an action to the messages of a form, and returns how many of them were still held.
 async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageError> {
     if form.all("id").count() > PAGE_SIZE {
@@ -177,7 +182,7 @@ async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageEr
         // A message is listed once for each of the user's addresses that it was sent to.
         let own = me.quarantine().find(id).await?;
         if let Some(message) = own.first().filter(|_| action.concerns_sender()) {
-            list_sender(me, action, message).await?;
+            accept_or_refuse_sender(me, action, message).await?;
         }
         let mut is_done = false;
         for message in &own {
@@ -190,7 +195,7 @@ async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageEr
 
 /// Applies an action to one recipient of a message. Returns false if it is no longer held.
 async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool, PageError> {
-    let wanted = operation(me, action, message, &me.user.name);
+    let wanted = queue_action(me, action, message, &me.user.name);
     let error = match me.site.cluster.operate(&message.id, Some(&message.recipient), &wanted).await
     {
         Ok(is_done) => return Ok(is_done),
@@ -209,7 +214,7 @@ async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool
 
 /// Translates an action into a queue operation. A message is released to the user's main address
 /// if the address for which it was held is gone by now, or is somebody else's.
-fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> QueueAction {
+fn queue_action(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> QueueAction {
     let (verb, reason) = match action {
         Action::Release | Action::Accept => {
             let verb = match me.configuration.owner_of(&message.recipient) {
@@ -224,7 +229,11 @@ fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Queue
 }
 
 /// Puts the sender on the list of accepted or of refused senders, and takes them off the other.
-async fn list_sender(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<(), PageError> {
+async fn accept_or_refuse_sender(
+    me: &Me<'_>,
+    action: Action,
+    message: &HeldSpam,
+) -> Result<(), PageError> {
     let Ok(address) = one_address(author(message)) else {
         let text = "The sender has no valid address. You can still release or delete the message.";
         return Err(PageError::Form(text.to_owned()));

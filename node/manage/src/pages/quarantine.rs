@@ -173,6 +173,14 @@ pub(crate) fn list(frame: &Frame<'_>, view: &QuarantinePage<'_>) -> Response {
             @if view.listing.has_more { p.soft { "There is too much to list or search. Older mail appears when you delete some." } }
             @if view.unsearched > 0 { p.soft { "The subjects of " (counted(view.unsearched, "message")) " could not be searched in time." } }
         }
+        (digest_section(frame, view, place))
+    };
+    frame.page("Quarantine", body)
+}
+
+/// Renders the button that turns the daily digest on or off.
+fn digest_section(frame: &Frame<'_>, view: &QuarantinePage<'_>, place: Place<'_>) -> Markup {
+    html! {
         section #digest {
             h2 { "Daily digest" }
             form method="post" action="/manage/me/digest" {
@@ -188,8 +196,7 @@ pub(crate) fn list(frame: &Frame<'_>, view: &QuarantinePage<'_>) -> Response {
                 }
             }
         }
-    };
-    frame.page("Quarantine", body)
+    }
 }
 
 /// Lists the first messages, as many as there are subjects.
@@ -265,7 +272,7 @@ pub(crate) fn preview(
 
 fn attachment_names(Attachments { names, is_complete }: &Attachments) -> Markup {
     html! {
-        @for name in names.iter().take(ATTACHMENTS_MAX) { div { bdi { (visible(name)) } } }
+        @for name in names.iter().take(ATTACHMENTS_MAX) { div { bdi { (safe_file_name(name)) } } }
         @if !is_complete || names.len() > ATTACHMENTS_MAX { div.soft { "This list may be incomplete." } }
     }
 }
@@ -276,7 +283,7 @@ fn is_hidden(c: char) -> bool {
 }
 
 /// Replaces the characters with which a sender could disguise the type of a file.
-fn visible(name: &str) -> String {
+fn safe_file_name(name: &str) -> String {
     // A long name loses its beginning, because the extension matters most.
     let skipped = name.chars().count().saturating_sub(NAME_CHARS_MAX);
     name.chars().skip(skipped).map(|c| if is_hidden(c) { '\u{fffd}' } else { c }).collect()

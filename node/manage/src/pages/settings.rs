@@ -53,12 +53,12 @@ impl SettingsPage<'_> {
     }
 
     /// Returns the value to show in a field of the spam form.
-    fn value(&self, name: &str, saved: String) -> String {
+    fn shown_value(&self, name: &str, saved: String) -> String {
         if self.repeats_spam_form() { self.typed.get(name).to_owned() } else { saved }
     }
 
     /// Renders the drop-down list for a spam threshold. Its empty value means the site's default.
-    fn threshold(
+    fn threshold_field(
         &self,
         name: &str,
         label: &str,
@@ -80,12 +80,13 @@ impl SettingsPage<'_> {
         let options: Vec<_> =
             options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
 
-        let chosen = self.value(name, saved.map(|score| score.to_string()).unwrap_or_default());
+        let chosen =
+            self.shown_value(name, saved.map(|score| score.to_string()).unwrap_or_default());
         Field { name, label, hint, problems: self.problems }.choice(&options, &chosen)
     }
 
-    fn senders(&self, name: &str, label: &str, hint: &str, saved: &[String]) -> Markup {
-        let value = self.value(name, saved.join("\n"));
+    fn senders_field(&self, name: &str, label: &str, hint: &str, saved: &[String]) -> Markup {
+        let value = self.shown_value(name, saved.join("\n"));
         Field { name, label, hint, problems: self.problems }.addresses(4, &value)
     }
 }
@@ -96,11 +97,11 @@ pub(crate) fn settings(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Response {
         p { @if frame.addresses.len() > 1 { "Your addresses are " } @else { "Your address is " } bdi { (frame.addresses.join(", ")) } "." }
         @if !view.aliases.is_empty() { p { "You also get the mail for " bdi { (view.aliases.join(", ")) } "." } }
         @if frame.configuration.offers(UserPage::Forwarding) {
-            (forwarding(frame, view))
+            (forwarding_section(frame, view))
         } @else {
             (describe(&view.delivery))
         }
-        @if frame.configuration.offers(UserPage::Spam) { (spam(frame, view)) }
+        @if frame.configuration.offers(UserPage::Spam) { (spam_section(frame, view)) }
     };
     frame.page("Settings", body)
 }
@@ -139,7 +140,7 @@ fn default_limit(limit: SiteLimit) -> String {
 }
 
 /// Renders where the user's mail goes now, and the form that changes it.
-fn forwarding(
+fn forwarding_section(
     frame: &Frame<'_>,
     SettingsPage { record, typed, problems, delivery, .. }: &SettingsPage<'_>,
 ) -> Markup {
@@ -220,7 +221,7 @@ pub(crate) fn seen_forwarding(record: &Record) -> String {
 }
 
 /// Renders the form with the spam thresholds and the lists of senders.
-fn spam(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
+fn spam_section(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
     let SettingsPage { record, typed, limits, .. } = *view;
     let is_typed = view.repeats_spam_form();
     let choices = &record.spam;
@@ -235,13 +236,13 @@ fn spam(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
             }
             form method="post" action="/manage/me/spam" {
                 (frame.visitor.key_field())
-                input type="hidden" name="seen" value=(view.value("seen", seen_choices(view)));
-                (view.threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
-                @if view.may_hold { (view.threshold("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
-                (view.threshold("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
+                input type="hidden" name="seen" value=(view.shown_value("seen", seen_choices(view)));
+                (view.threshold_field("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
+                @if view.may_hold { (view.threshold_field("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
+                (view.threshold_field("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
                 div.columns {
-                    (view.senders("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
-                    (view.senders("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
+                    (view.senders_field("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
+                    (view.senders_field("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
                 }
                 @if let Some(tags) = view.tags {
                     (checkbox("tag", "yes", if is_typed { typed.has("tag") } else { tags }, "Refuse bounces of mail that I have not sent"))

@@ -48,9 +48,9 @@ pub(crate) fn users(
     let body = html! {
         (success_if(form.has("done"), "Done. The change applies on all servers."))
         @if let Some(user_details) = user_details {
-            (user_details.access(visitor, form, problems))
-            (user_details.settings(visitor))
-            (user_details.history(visitor))
+            (user_details.lock_section(visitor, form, problems))
+            (user_details.settings_section(visitor))
+            (user_details.history_section(visitor))
         }
         section {
             h2 { "Look up a user" }
@@ -65,7 +65,7 @@ pub(crate) fn users(
 
 impl UserDetails<'_> {
     /// Wraps some content in a form that posts an action about this user.
-    fn form(&self, visitor: &Visitor, content: &Markup) -> Markup {
+    fn action_form(&self, visitor: &Visitor, content: &Markup) -> Markup {
         html! {
             form method="post" action="/manage/helpdesk/users" {
                 (visitor.key_field())
@@ -75,12 +75,15 @@ impl UserDetails<'_> {
         }
     }
 
-    fn button(&self, visitor: &Visitor, action: &str, label: &str) -> Markup {
-        self.form(visitor, &html! { p { button.quiet name="action" value=(action) { (label) } } })
+    fn action_button(&self, visitor: &Visitor, action: &str, label: &str) -> Markup {
+        self.action_form(
+            visitor,
+            &html! { p { button.quiet name="action" value=(action) { (label) } } },
+        )
     }
 
     /// Renders the user's addresses and locks, and the form to lock or unlock them.
-    fn access(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
+    fn lock_section(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
         let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
         html! {
             section {
@@ -99,12 +102,12 @@ impl UserDetails<'_> {
                     }
                 }
                 @if self.locks.is_empty() {
-                    (self.form(visitor, &html! {
+                    (self.action_form(visitor, &html! {
                         (Field { name: "reason", label: "Reason for a lock", hint, problems }.input("text", form.get("reason")))
                         button name="action" value="lock" { "Lock" }
                     }))
                 } @else if self.can_unlock {
-                    (self.form(visitor, &html! { button name="action" value="unlock" { "Unlock" } }))
+                    (self.action_form(visitor, &html! { button name="action" value="unlock" { "Unlock" } }))
                 } @else {
                     p { (LOCKED_BY_ADMINISTRATOR) }
                 }
@@ -113,7 +116,7 @@ impl UserDetails<'_> {
     }
 
     /// Renders the forwarding, spam choices and secrets, each with a button that removes them.
-    fn settings(&self, visitor: &Visitor) -> Markup {
+    fn settings_section(&self, visitor: &Visitor) -> Markup {
         let record = self.named.record();
         let tokens = self.named.tokens();
         let spam = spam_choices(&record);
@@ -131,10 +134,10 @@ impl UserDetails<'_> {
                 @if let Some(pending) = &record.unconfirmed_forwarding {
                     p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." }
                 }
-                @if has_forwarding { (self.button(visitor, "reset-forwarding", "Remove the forwarding")) }
+                @if has_forwarding { (self.action_button(visitor, "reset-forwarding", "Remove the forwarding")) }
                 h3 { "Spam" }
                 @for sentence in &spam { p { (sentence) } }
-                @if spam.is_empty() { p { "The user has made no choices." } } @else { (self.button(visitor, "reset-spam", "Remove the spam choices")) }
+                @if spam.is_empty() { p { "The user has made no choices." } } @else { (self.action_button(visitor, "reset-spam", "Remove the spam choices")) }
                 h3 { "Application passwords and API tokens" }
                 @for password in &record.application_passwords {
                     p {
@@ -147,17 +150,17 @@ impl UserDetails<'_> {
                 @for (object, token) in &tokens {
                     p { strong { bdi { (token.title) } } " is a token for " (object.to_string()) "." }
                 }
-                @if has_secrets { (self.button(visitor, "reset-secrets", "Revoke the passwords and tokens")) } @else { p { "There are none." } }
+                @if has_secrets { (self.action_button(visitor, "reset-secrets", "Revoke the passwords and tokens")) } @else { p { "There are none." } }
                 @if has_forwarding || has_secrets || !spam.is_empty() {
                     p.soft { "Remove these settings if somebody else has used the account. A new password does not end them." }
-                    (self.button(visitor, "reset", "Remove all of these"))
+                    (self.action_button(visitor, "reset", "Remove all of these"))
                 }
             }
         }
     }
 
     /// Renders the user's recent changes to domains and lists, each with a button to undo it.
-    fn history(&self, visitor: &Visitor) -> Markup {
+    fn history_section(&self, visitor: &Visitor) -> Markup {
         let search = query(&[("user", self.named.name.as_str()), ("changes", "yes")]);
         html! {
             section {
@@ -168,7 +171,7 @@ impl UserDetails<'_> {
                     Some(Ok(changes)) => {
                         @if changes.is_empty() { p { "There are none." } }
                         @for change in changes.iter().take(CHANGES_SHOWN) {
-                            (self.change(visitor, change))
+                            (self.undoable_change(visitor, change))
                         }
                         @if changes.len() > CHANGES_SHOWN {
                             p { "These are the newest " (CHANGES_SHOWN) " of " (changes.len()) " changes." }
@@ -179,11 +182,11 @@ impl UserDetails<'_> {
         }
     }
 
-    fn change(&self, visitor: &Visitor, Change { object, record, .. }: &Change) -> Markup {
+    fn undoable_change(&self, visitor: &Visitor, Change { object, record, .. }: &Change) -> Markup {
         html! {
             h3 { "In " (object.to_string()) ": " bdi { (record.what) } }
             details { summary { (time(record.at_ms)) } (differences(&record.entries)) }
-            (self.form(visitor, &html! {
+            (self.action_form(visitor, &html! {
                 input type="hidden" name="page" value=(object.page());
                 input type="hidden" name="number" value=(record.number);
                 button.quiet name="action" value="undo" aria-label={ "Undo: " (record.what) } { "Undo" }

@@ -102,7 +102,7 @@ fn by_own_name(site: &Site, typed: &str) -> Result<NamedUser, PageError> {
 
 /// Whether the account is only a record that an older version stored under a bare name. Other
 /// people may have the same name.
-fn is_unclaimed(named: &NamedUser) -> bool {
+fn is_legacy_record(named: &NamedUser) -> bool {
     named.account.as_ref().is_some_and(|account| !account.address().contains('@'))
 }
 
@@ -153,29 +153,20 @@ impl Job<'_> {
 
         // Other objections come first, because `--force` does not overrule them.
         self.check(&renaming(&from, &to, PriorUse::default()))?;
-        let undone = named.configuration.rename_to_undo(&from, &to);
-        let prior_use = match undone.clone() {
+        let rename_to_undo = named.configuration.rename_to_undo(&from, &to);
+        let is_undo = rename_to_undo.is_some();
+        let prior_use = match rename_to_undo {
             Some(prior_use) => prior_use,
             None => self.prior_use(&to, *force).await?,
         };
-
-        // The forwarding is reported so that a mistyped new name gets noticed. If that name belongs
-        // to a colleague who has been inactive, nothing else would reveal the mistake.
-        let record = from.record(named.configuration.tables());
-        if let Some(forwarding) = record.and_then(|it| it.forwarding) {
-            self.changed.push(format!(
-                "Mail for {} is forwarded to {}.",
-                to.address(),
-                forwarding.address
-            ));
-        }
+        self.report_forwarding(&named.configuration, &from, &to);
 
         // The person moves last, because the old name no longer finds their entries after that.
-        if !is_unclaimed(&named) {
+        if !is_legacy_record(&named) {
             self.copy_lock(&named, &to).await?;
             self.edit_tables(&named, Some(&to), &prior_use.tables).await?;
         }
-        if undone.is_none() && !is_unclaimed(&named) {
+        if !is_undo && !is_legacy_record(&named) {
             self.list_remaining_work(&named);
             self.remaining.push(format!(
                 "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
@@ -185,16 +176,28 @@ impl Job<'_> {
         let operation = renaming(&from, &to, prior_use);
         self.store("renamed a user", operation).await?;
         self.log(&named.name, &format!("renamed to {}", to.name()));
-        self.changed.push(match undone {
-            Some(_) => {
-                format!("The rename is undone: {new} and {old} each have their own mail again.")
-            }
-            None => format!(
+        self.changed.push(if is_undo {
+            format!("The rename is undone: {new} and {old} each have their own mail again.")
+        } else {
+            format!(
                 "The choices, application passwords and mail of {old} belong to {}.",
                 to.address()
-            ),
+            )
         });
         Ok(())
+    }
+
+    /// Reports the forwarding so that a mistyped new name gets noticed. If that name belongs to a
+    /// colleague who has been inactive, nothing else would reveal the mistake.
+    fn report_forwarding(&mut self, configuration: &Configuration, from: &Account, to: &Account) {
+        let record = from.record(configuration.tables());
+        if let Some(forwarding) = record.and_then(|it| it.forwarding) {
+            self.changed.push(format!(
+                "Mail for {} is forwarded to {}.",
+                to.address(),
+                forwarding.address
+            ));
+        }
     }
 
     /// Refuses a new name that seems to be a colleague's, unless the administrator insists.
@@ -241,7 +244,7 @@ impl Job<'_> {
             ));
         }
 
-        if is_unclaimed(&named) {
+        if is_legacy_record(&named) {
             self.remaining.push(format!(
                 "Only a record of an older version is erased. Check `ppswctl user show {name}`."
             ));

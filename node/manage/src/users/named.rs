@@ -51,7 +51,7 @@ pub(super) fn is_erased(account: &Account) -> bool {
 }
 
 /// Whether two accounts are one person. Erased accounts have no id, so their addresses decide.
-fn is_same(one: &Account, other: &Account) -> bool {
+fn is_same_person(one: &Account, other: &Account) -> bool {
     one.id() == other.id() && (!is_erased(one) || one.address() == other.address())
 }
 
@@ -61,7 +61,7 @@ fn own_account_at(
     address: &str,
     person: &Account,
 ) -> Option<Account> {
-    configuration.account(address).filter(|it| is_same(it, person))
+    configuration.account(address).filter(|it| is_same_person(it, person))
 }
 
 /// Returns the present or former account with a name, which may have a suffix.
@@ -77,7 +77,7 @@ fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
     let (base, _) = local.split_once(|c| delimiters.contains(c))?;
     let account = configuration.account_on_file(&format!("{base}@{domain}"))?;
     match owner {
-        Some(owner) if !is_same(&owner, &account) => None,
+        Some(owner) if !is_same_person(&owner, &account) => None,
         _ => Some(account),
     }
 }
@@ -87,6 +87,28 @@ fn under_current_name(configuration: &Configuration, account: Account) -> Accoun
     let mut addresses = vec![account.address().to_owned()];
     addresses.extend(configuration.former_addresses(&account));
     addresses.iter().find_map(|it| own_account_at(configuration, it, &account)).unwrap_or(account)
+}
+
+/// Returns the logins, aliases, and present and former addresses of an account.
+fn all_names(configuration: &Configuration, account: &Account) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    names.extend(configuration.login_names(account));
+    names.extend(configuration.aliases_of(account));
+    names.extend(configuration.former_addresses(account));
+    // The address of a predecessor may lead to this person, and is still not their name.
+    names.retain(|name| {
+        configuration.account_on_file(name).is_some_and(|it| is_same_person(&it, account))
+    });
+    names.insert(account.address().to_owned());
+    names
+}
+
+/// Returns the addresses that a guest's name stands for, except for those of other people.
+fn guest_addresses(site: &Site, configuration: &Configuration, name: &str) -> BTreeSet<String> {
+    let mut names =
+        BTreeSet::from_iter(crate::rights::addresses(name, &site.cluster.user_domains()));
+    names.retain(|name| configuration.account_on_file(name).is_none());
+    names
 }
 
 impl NamedUser {
@@ -101,20 +123,10 @@ impl NamedUser {
             account_of(&configuration, &typed).map(|it| under_current_name(&configuration, it));
         let name = account.as_ref().map_or(typed.as_str(), Account::name).to_owned();
 
-        let mut names = BTreeSet::new();
-        if let Some(account) = &account {
-            names.extend(configuration.login_names(account));
-            names.extend(configuration.aliases_of(account));
-            names.extend(configuration.former_addresses(account));
-            // The address of a predecessor may lead to this person, and is still not their name.
-            names.retain(|name| {
-                configuration.account_on_file(name).is_some_and(|it| is_same(&it, account))
-            });
-            names.insert(account.address().to_owned());
-        } else {
-            names.extend(crate::rights::addresses(&name, &site.cluster.user_domains()));
-            names.retain(|name| configuration.account_on_file(name).is_none());
-        }
+        let mut names = match &account {
+            Some(account) => all_names(&configuration, account),
+            None => guest_addresses(site, &configuration, &name),
+        };
         names.insert(name.clone());
         Some(Self { configuration, account, typed, name, names })
     }
@@ -157,7 +169,7 @@ impl NamedUser {
             return true;
         }
         let Some(own) = &self.account else { return false };
-        account_of(&self.configuration, &name).is_some_and(|it| is_same(&it, own))
+        account_of(&self.configuration, &name).is_some_and(|it| is_same_person(&it, own))
     }
 
     /// Returns the person's settings, or the defaults if they have none.

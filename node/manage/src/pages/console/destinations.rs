@@ -56,8 +56,8 @@ pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
         @if let Some((found, items)) = &view.queue {
             (gaps(found))
             section {
-                @if name.is_empty() { (all_waiting(frame, found)) }
-                @else { (waiting(frame, name, found, items)) }
+                @if name.is_empty() { (waiting_by_destination(frame, found)) }
+                @else { (waiting_by_reason(frame, name, found, items)) }
             }
         }
         @if !view.slowed.is_empty() {
@@ -70,21 +70,21 @@ pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
         section { h2 { "What the nodes have learned" } (findings_table(frame, name, &view.known)) }
         section {
             h2 { "Suspensions" }
-            (suspensions(frame, name, &view.suspensions))
+            (suspensions_table(frame, name, &view.suspensions))
             (suspension_form(frame, name, view))
         }
     };
     frame.page("Destinations", body)
 }
 
-fn link(name: &str) -> String {
+fn destination_link(name: &str) -> String {
     format!("{DESTINATIONS}?{}", query(&[("q", name)]))
 }
 
-fn all_waiting(frame: &Frame, found: &QueueGroups) -> Markup {
+fn waiting_by_destination(frame: &Frame, found: &QueueGroups) -> Markup {
     html! {
         h2 { "Waiting for delivery: " (found.total()) }
-        (frame.groups("Destination", &found.groups, &|group| Some(link(&group.value))))
+        (frame.groups("Destination", &found.groups, &|group| Some(destination_link(&group.value))))
         p.soft { "Held mail is not counted here." }
         (command(&["queue groups --by destination --state queued"]))
     }
@@ -97,7 +97,12 @@ fn queue_link(domain: &str, group: &QueueGroup) -> String {
 }
 
 /// Renders why the mail for one destination waits, with a recent error from each node.
-fn waiting(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) -> Markup {
+fn waiting_by_reason(
+    frame: &Frame,
+    name: &str,
+    found: &QueueGroups,
+    items: &[QueueItem],
+) -> Markup {
     let mut answers = BTreeMap::new();
     for item in items {
         let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
@@ -199,7 +204,7 @@ fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
 }
 
 /// Lists the suspensions in force, each with a button that ends it.
-fn suspensions(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
+fn suspensions_table(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
     html! {
         @if !rules.is_empty() {
             table {

@@ -71,13 +71,13 @@ pub(crate) fn chosen_tab(selection: Selection<'_>) -> GroupingTab {
 
 pub(crate) fn page(frame: &Frame, view: &QueuePage<'_>) -> Response {
     let body = html! {
-        (success(result(view.selection).as_deref()))
+        (success(describe_last_action(view.selection).as_deref()))
         @if let Some(text) = &view.warning { (warning(text)) }
-        (filter(frame, view))
+        (filter_form(frame, view))
         @if let Some((found, items)) = &view.found {
             (gaps(found))
             (groups(frame, view.selection, found))
-            @if found.messages > 0 { (messages(frame, view.selection, items)) }
+            @if found.messages > 0 { (messages_section(frame, view.selection, items)) }
             p.soft { "Mail that has left the queue is under " a href="/manage/helpdesk" { "Find mail" } "." }
         }
     };
@@ -85,7 +85,7 @@ pub(crate) fn page(frame: &Frame, view: &QueuePage<'_>) -> Response {
 }
 
 /// Describes the action that has led to this page.
-fn result(selection: Selection<'_>) -> Option<String> {
+fn describe_last_action(selection: Selection<'_>) -> Option<String> {
     let past = Action::named(selection.get("verb"))?.verb.past();
     Some(match selection.get("done") {
         "running" => {
@@ -103,7 +103,10 @@ fn link(selection: Selection<'_>, changes: &[(&str, &str)]) -> String {
 }
 
 /// Renders the form for the filter, which is folded away unless the filter is invalid.
-fn filter(frame: &Frame, QueuePage { selection, problems, found, .. }: &QueuePage<'_>) -> Markup {
+fn filter_form(
+    frame: &Frame,
+    QueuePage { selection, problems, found, .. }: &QueuePage<'_>,
+) -> Markup {
     let states = [
         ((), "", "Any"),
         ((), "new", "New"),
@@ -172,7 +175,7 @@ fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Marku
                 form method="get" action=(CONFIRM) {
                     (place(selection))
                     input type="hidden" name="all" value="yes";
-                    (buttons("all"))
+                    (action_buttons("all"))
                 }
             }
             (command(&[vec![format!("queue groups --by {chosen}")], selection.arguments()].concat()))
@@ -181,7 +184,7 @@ fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Marku
 }
 
 /// Renders a button for each action. `scope` ends their labels, as in "Retry all".
-fn buttons(scope: &str) -> Markup {
+fn action_buttons(scope: &str) -> Markup {
     html! {
         div.row.actions {
             @for action in &ACTIONS {
@@ -194,7 +197,7 @@ fn buttons(scope: &str) -> Markup {
 }
 
 /// Renders one page of messages. `items` has one more than is shown if there is a further page.
-fn messages(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Markup {
+fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Markup {
     html! {
         section #messages {
             h2 { "Messages, the oldest first" }
@@ -205,9 +208,9 @@ fn messages(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Mar
                     (place(selection))
                     table.messages {
                         (head(&["Message", "Recipients, and why they wait", "Next attempt", "Expires"]))
-                        tbody { @for item in items.iter().take(PAGE_SIZE) { (row(frame, item)) } }
+                        tbody { @for item in items.iter().take(PAGE_SIZE) { (message_row(frame, item)) } }
                     }
-                    (buttons("selected"))
+                    (action_buttons("selected"))
                 }
             }
             p.row.pages {
@@ -224,7 +227,7 @@ fn messages(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Mar
     }
 }
 
-fn row(frame: &Frame, item: &QueueItem) -> Markup {
+fn message_row(frame: &Frame, item: &QueueItem) -> Markup {
     let user = item.origin.as_ref().map_or("", |origin| &origin.authenticated);
     let is_held = !item.reason.is_empty();
     html! {
