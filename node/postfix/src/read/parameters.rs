@@ -90,7 +90,7 @@ impl<'a> Parameters<'a> {
     }
 
     /// Returns the effective setting, and records the usage in it and in any that it overrides.
-    fn setting(self, name: &str, usage: Usage) -> Option<&'a Setting> {
+    fn use_setting(self, name: &str, usage: Usage) -> Option<&'a Setting> {
         let own = self.overrides.and_then(|overrides| overrides.0.get(name));
         let general = self.main.0.get(name);
         for setting in own.iter().chain(&general) {
@@ -114,7 +114,7 @@ impl<'a> Parameters<'a> {
 
     fn unexpanded(self, name: &str, usage: Usage) -> String {
         // Like Postfix, ignore a `config_directory` that is set in the configuration itself.
-        if let Some(setting) = self.setting(name, usage)
+        if let Some(setting) = self.use_setting(name, usage)
             && name != "config_directory"
         {
             return setting.value.clone();
@@ -184,21 +184,21 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn is_yes(self, name: &str) -> bool {
-        self.parsed(name, "yes or no", parse_boolean)
+        self.parse_or_default(name, "yes or no", parse_boolean)
     }
 
     pub(crate) fn number(self, name: &str) -> u64 {
-        self.parsed(name, "a number", |text| text.parse().ok())
+        self.parse_or_default(name, "a number", |text| text.parse().ok())
     }
 
     /// Returns a time in seconds. A value without a unit has the unit of the default.
     pub(crate) fn seconds(self, name: &str) -> u64 {
-        let usual = default_of(name).and_then(|text| text.chars().last()).unwrap_or('s');
-        self.parsed(name, "a time such as 4h", |text| seconds(text, usual))
+        let default_unit = default_of(name).and_then(|text| text.chars().last()).unwrap_or('s');
+        self.parse_or_default(name, "a time such as 4h", |text| seconds(text, default_unit))
     }
 
     /// Parses a value. An invalid one is reported, and replaced by the default.
-    fn parsed<T: Default>(
+    fn parse_or_default<T: Default>(
         self,
         name: &str,
         expected: &str,
@@ -221,10 +221,10 @@ fn parse_boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Parses a time such as `4h`. A bare number has `usual_unit`.
-pub(crate) fn seconds(text: &str, usual_unit: char) -> Option<u64> {
+/// Parses a time such as `4h`. A bare number has `default_unit`.
+pub(crate) fn seconds(text: &str, default_unit: char) -> Option<u64> {
     let digits = text.trim_end_matches(['s', 'm', 'h', 'd', 'w']);
-    let unit = match text[digits.len()..].chars().next().unwrap_or(usual_unit) {
+    let unit = match text[digits.len()..].chars().next().unwrap_or(default_unit) {
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,

@@ -129,7 +129,7 @@ pub(crate) fn load(
             let lines = reader.read_lines(name, origin, directory)?;
             let is_aliases =
                 syntax == Syntax::Aliases && kind != "texthash" && !is_for_postmap(&lines);
-            reader.read_indexed(&lines, if is_aliases { alias } else { key_and_value });
+            reader.read_indexed(&lines, if is_aliases { split_alias } else { split_map_entry });
             Form::Indexed
         }
         _ => return Err(TableError::Type(kind.to_owned())),
@@ -137,7 +137,7 @@ pub(crate) fn load(
     Ok(Table { form, entries: reader.entries })
 }
 
-fn key_and_value(text: &str) -> Option<(&str, &str)> {
+fn split_map_entry(text: &str) -> Option<(&str, &str)> {
     let mut quoted = false;
     let (key, value) = text.split_once(|c: char| {
         quoted ^= c == '"';
@@ -154,7 +154,7 @@ fn is_for_postmap(lines: &[Line]) -> bool {
     })
 }
 
-fn alias(text: &str) -> Option<(&str, &str)> {
+fn split_alias(text: &str) -> Option<(&str, &str)> {
     let (name, value) = text.split_once(':')?;
     let name = name.trim().trim_matches('"');
     let value = value.trim();
@@ -162,7 +162,7 @@ fn alias(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the condition of a line `if CONDITION`.
-fn condition(text: &str) -> Option<&str> {
+fn if_condition(text: &str) -> Option<&str> {
     let (keyword, rest) = text.split_at_checked("if".len())?;
     if !keyword.eq_ignore_ascii_case("if") || rest.starts_with(char::is_alphanumeric) {
         return None;
@@ -171,7 +171,7 @@ fn condition(text: &str) -> Option<&str> {
 }
 
 /// Splits a line after its pattern, which may have the old form `/this/!/but not that/`.
-fn pattern(text: &str) -> Option<(&str, &str)> {
+fn split_pattern(text: &str) -> Option<(&str, &str)> {
     let mut rest = text;
     loop {
         rest = after_expression(rest)?;
@@ -274,23 +274,23 @@ impl Reader<'_> {
     }
 
     fn read_patterns(&mut self, lines: &[Line], form: Form) {
-        let mut depth = 0;
+        let mut open_ifs = 0;
         for line in lines {
             if line.is_comment() {
                 self.push(Key::Comment, &line.text, line.number);
-            } else if is_endif(&line.text) && depth > 0 {
-                depth -= 1;
+            } else if is_endif(&line.text) && open_ifs > 0 {
+                open_ifs -= 1;
                 self.push(Key::EndIf, "", line.number);
-            } else if let Some((pattern, _)) = condition(&line.text).and_then(pattern) {
-                depth += 1;
+            } else if let Some((pattern, _)) = if_condition(&line.text).and_then(split_pattern) {
+                open_ifs += 1;
                 self.push(Key::If(pattern.to_owned()), "", line.number);
-            } else if let Some((pattern, value)) = pattern(&line.text) {
+            } else if let Some((pattern, value)) = split_pattern(&line.text) {
                 self.add_rule(line, pattern, value, form);
             } else {
                 self.report_malformed(line, "/pattern/ and a value");
             }
         }
-        for _ in 0..depth {
+        for _ in 0..open_ifs {
             self.push(Key::EndIf, "", 0);
         }
     }
@@ -319,7 +319,7 @@ impl Reader<'_> {
                 self.push(Key::Comment, &line.text, line.number);
             } else if is_endif(&line.text) && !scopes.is_empty() {
                 scopes.pop();
-            } else if let Some(condition) = condition(&line.text)
+            } else if let Some(condition) = if_condition(&line.text)
                 && let Some(scope) = matched_in_scope(condition, &scopes)
             {
                 scopes.push(scope);

@@ -141,10 +141,17 @@ impl<'a> Site<'a> {
         let Some(back) = self.reinjection().filter(|back| back.port == port) else {
             return String::new();
         };
-        let parameters = back.parameters;
-        let origin = &back.service.origin;
-        parameters.mark_translated(XFORWARD_HOSTS);
+        back.parameters.mark_translated(XFORWARD_HOSTS);
+        self.review_reinjection(back);
 
+        let hosts = if back.is_on_loopback { None } else { self.mynetworks(back.parameters) };
+        property("hosts", hosts.as_deref().unwrap_or("127.0.0.0/8 ::1")) + " reinjection=#true"
+    }
+
+    /// Reports the service that was chosen for reinjection, the other candidates, and its milters.
+    fn review_reinjection(&self, back: Reinjection<'a>) {
+        let Reinjection { parameters, port, .. } = back;
+        let origin = &back.service.origin;
         let what = format!("the service {} takes mail back from the filter", back.service.name);
         let advice = "That mail keeps the rights of its first client. The filter's own messages, except \
                       for bounces, reach only your domains (docs/guides/spam-and-viruses.md).";
@@ -163,9 +170,6 @@ impl<'a> Site<'a> {
             let advice = "Add no_milters to receive_override_options, and let ppswitch sign.";
             self.report.attention(origin, what, advice);
         }
-
-        let hosts = if back.is_on_loopback { None } else { self.mynetworks(parameters) };
-        property("hosts", hosts.as_deref().unwrap_or("127.0.0.0/8 ::1")) + " reinjection=#true"
     }
 
     /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:

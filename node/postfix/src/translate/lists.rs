@@ -47,6 +47,12 @@ enum Member {
     Table(String, &'static str),
 }
 
+/// A member, and whether the list includes or excludes what it matches.
+struct ListEntry {
+    member: Member,
+    is_exception: bool,
+}
+
 impl Member {
     /// Whether another item matches everything that this one does.
     fn is_within(&self, other: &Self) -> bool {
@@ -155,8 +161,7 @@ impl Site<'_> {
     ) -> Option<String> {
         let text = parameters.text(name);
         let origin = parameters.origin(name);
-        // Each member comes with whether it is an exception.
-        let mut members: Vec<(bool, Member)> = Vec::new();
+        let mut members: Vec<ListEntry> = Vec::new();
         let items = list::items(&text, &origin, self.directory, self.report);
         let has_exceptions = items.iter().any(|item| item.negated);
         for item in items {
@@ -166,20 +171,22 @@ impl Site<'_> {
                 self.text_members(&item, kind, name, subdomains)
             };
             for member in found {
-                let mut opposite = members.iter().filter(|(negated, _)| *negated != item.negated);
-                if has_exceptions && opposite.any(|(_, earlier)| member.is_within(earlier)) {
+                let mut opposite =
+                    members.iter().filter(|entry| entry.is_exception != item.negated);
+                if has_exceptions && opposite.any(|earlier| member.is_within(&earlier.member)) {
                     let what = format!("{name}: an earlier item decides about {}", item.text);
                     let advice =
                         "It has no effect in Postfix, and was left out. Put exceptions first.";
                     self.report.note(&item.origin, &what, advice);
                 } else {
-                    members.push((item.negated, member));
+                    members.push(ListEntry { member, is_exception: item.negated });
                 }
             }
         }
 
-        // In a policy, a list that ends with an exception contains everything else.
-        while members.pop_if(|(negated, _)| *negated).is_some() {}
+        // In a policy, a list that ends with an exception contains everything else. In Postfix,
+        // such exceptions have no effect, so they are dropped.
+        while members.pop_if(|entry| entry.is_exception).is_some() {}
         if members.is_empty() {
             return None;
         }
@@ -298,23 +305,23 @@ impl Site<'_> {
 }
 
 /// Writes the members as arguments, unless one is a table or the line would be too long.
-fn members_on_one_line(members: &[(bool, Member)]) -> Option<String> {
+fn members_on_one_line(members: &[ListEntry]) -> Option<String> {
     let mut line = String::new();
-    for (negated, member) in members {
+    for ListEntry { member, is_exception } in members {
         let Member::Text(text) = member else { return None };
         line.push(' ');
-        line.push_str(&quoted_item(*negated, text));
+        line.push_str(&quoted_item(*is_exception, text));
     }
     if line.len() <= LINE_BYTES_MAX { Some(line) } else { None }
 }
 
-fn members_in_block(members: &[(bool, Member)]) -> String {
+fn members_in_block(members: &[ListEntry]) -> String {
     let mut statements = Vec::new();
-    for (negated, member) in members {
+    for ListEntry { member, is_exception } in members {
         statements.push(match member {
-            Member::Text(text) => format!("item {}", quoted_item(*negated, text)),
+            Member::Text(text) => format!("item {}", quoted_item(*is_exception, text)),
             Member::Table(table, options) => {
-                format!("table {}{options}", quoted_item(*negated, table))
+                format!("table {}{options}", quoted_item(*is_exception, table))
             }
         });
     }

@@ -36,6 +36,24 @@ const LUSER_MACROS: [(&str, &str); 5] = [
     ("recipient", "{local_part}{suffix}@{domain}"),
 ];
 
+/// How Postfix treats the recipients in `mydestination`.
+struct LocalDelivery {
+    /// Whether `local_transport` names the local delivery agent.
+    uses_local_agent: bool,
+    /// Whether that agent writes to the mailboxes of Unix accounts.
+    has_mailboxes: bool,
+    /// The tables of `alias_maps`.
+    aliases: Vec<String>,
+    /// The table of Unix accounts.
+    accounts: Option<String>,
+    /// The first of the [`FALLBACKS`] that is set.
+    fallback: Option<&'static str>,
+    /// Whether the routers for deliveries know exactly the recipients that Postfix accepts.
+    is_exact: bool,
+    /// The option with the reply to an unknown user.
+    message: String,
+}
+
 impl Site<'_> {
     /// Adds the routers for `mydestination`: first the check of recipients, then the aliases, and
     /// last whatever takes the mail for users without an alias.
@@ -52,6 +70,12 @@ impl Site<'_> {
         let conditions = property("domains", &domains);
         let class =
             AddressClass { name: "local", conditions: &conditions, parameter: "local_transport" };
+        let delivery = self.translate_local_recipients(class);
+        self.add_local_delivery_routers(class, &delivery);
+    }
+
+    /// Translates the tables of local recipients, and adds the routers that check against them.
+    fn translate_local_recipients(&mut self, class: AddressClass<'_>) -> LocalDelivery {
         let transport = self.main.text("local_transport");
         let agent = self.agent(transport.split(':').next().unwrap_or_default());
         let uses_local_agent = agent.is_some_and(|agent| agent.program == "local");
@@ -59,7 +83,7 @@ impl Site<'_> {
         let (aliases, has_all_aliases) = self.local_tables("alias_maps", Role::LocalAliases);
         let (mut listed, has_all_listed) = self.local_tables("local_recipient_maps", Role::Members);
         if !has_all_aliases || !has_all_listed {
-            let router = self.deferring_router("local_unfinished", &conditions, UNFINISHED);
+            let router = self.deferring_router("local_unfinished", class.conditions, UNFINISHED);
             let comment = "TODO: a table of alias_maps or local_recipient_maps is missing or unfinished. Correct it, and remove this router.";
             self.out.routers.push(commented(comment, &router));
         }
@@ -78,7 +102,6 @@ impl Site<'_> {
         });
 
         let checks_recipients = !self.main.text("local_recipient_maps").is_empty();
-        // Whether the routers for deliveries know exactly the recipients that Postfix accepts.
         let is_exact = uses_local_agent
             && checks_recipients
             && lists_only_aliases
@@ -95,35 +118,44 @@ impl Site<'_> {
         if checks_recipients && !(is_exact && self.main.text("transport_maps").is_empty()) {
             self.refuse_unlisted_local_users(class, &listed, &message);
         }
+        LocalDelivery {
+            uses_local_agent,
+            has_mailboxes,
+            aliases,
+            accounts,
+            fallback,
+            is_exact,
+            message,
+        }
+    }
 
-        if !uses_local_agent || fallback.is_some() {
+    /// Adds the routers for accepted mail: the aliases, the accounts, and then the fallback.
+    fn add_local_delivery_routers(&mut self, class: AddressClass<'_>, delivery: &LocalDelivery) {
+        let conditions = class.conditions;
+        if !delivery.uses_local_agent || delivery.fallback.is_some() {
             let router =
                 format!("discard \"double_bounce\"{conditions} local-parts=\"double-bounce\"");
             self.add_router("double_bounce_sender", &router);
         }
-        if !uses_local_agent {
+        if !delivery.uses_local_agent {
             self.report_unused(&FALLBACKS, "local_transport is not the local delivery agent");
             return self.add_delivery_routers(class);
         }
 
         self.add_exceptions_router(class);
-        self.add_alias_routers(&conditions, &aliases);
-        if has_mailboxes && let Some(accounts) = accounts {
-            self.defer_accounts(&conditions, &accounts);
+        self.add_alias_routers(conditions, &delivery.aliases);
+        if delivery.has_mailboxes
+            && let Some(accounts) = &delivery.accounts
+        {
+            self.defer_accounts(conditions, accounts);
         }
 
-        self.add_fallback_routers(class, fallback, is_exact, &message);
+        self.add_fallback_routers(class, delivery);
     }
 
-    /// Adds the routers for the users that have neither an alias nor an account. `fallback` is one
-    /// of the [`FALLBACKS`]. With `is_exact`, Postfix refuses all these users during the session.
-    fn add_fallback_routers(
-        &mut self,
-        class: AddressClass<'_>,
-        fallback: Option<&str>,
-        is_exact: bool,
-        message: &str,
-    ) {
+    /// Adds the routers for the users that have neither an alias nor an account.
+    fn add_fallback_routers(&mut self, class: AddressClass<'_>, delivery: &LocalDelivery) {
+        let LocalDelivery { fallback, is_exact, ref message, .. } = *delivery;
         let conditions = class.conditions;
         if let Some(parameter) = fallback.filter(|name| *name != "luser_relay") {
             self.report_unused(&["luser_relay"], "all other mail goes to a transport");

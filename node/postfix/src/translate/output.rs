@@ -11,7 +11,7 @@ use ppsw_policy::POLICY;
 use super::layout;
 use crate::report::Origin;
 
-const HEAD: &str = "// Imported from Postfix; see IMPORT.md. docs/reference/policy.md and routing.md describe the language.\n";
+const POLICY_HEADING: &str = "// Imported from Postfix; see IMPORT.md. docs/reference/policy.md and routing.md describe the language.\n";
 
 /// Maximum length of a name that is derived from a text of the configuration.
 const NAME_CHARS_MAX: usize = 48;
@@ -58,7 +58,7 @@ impl Kind {
 struct Definition {
     kind: Kind,
     /// The name that was asked for. Another definition may have had it first.
-    wanted: String,
+    requested_name: String,
     name: String,
     comment: String,
     body: String,
@@ -88,15 +88,29 @@ pub(crate) struct Output {
 impl Output {
     /// Adds a named statement, and returns its name. Services often share a setting, so an equal
     /// statement is written once. A different one gets a number after its name.
-    pub(super) fn define(&mut self, kind: Kind, wanted: &str, comment: &str, body: &str) -> String {
-        if let Some(old) = self.namespace(kind).find(|old| old.wanted == wanted && old.body == body)
+    pub(super) fn define(
+        &mut self,
+        kind: Kind,
+        requested_name: &str,
+        comment: &str,
+        body: &str,
+    ) -> String {
+        if let Some(old) = self
+            .namespace(kind)
+            .find(|old| old.requested_name == requested_name && old.body == body)
         {
             return old.name.clone();
         }
 
-        let name = unused_name(&safe_name(wanted), "", |name| self.is_taken(kind, name));
-        let [wanted, comment, body] = [wanted, comment, body].map(str::to_owned);
-        self.definitions.push(Definition { kind, wanted, name: name.clone(), comment, body });
+        let name = unused_name(&safe_name(requested_name), "", |name| self.is_taken(kind, name));
+        let [requested_name, comment, body] = [requested_name, comment, body].map(str::to_owned);
+        self.definitions.push(Definition {
+            kind,
+            requested_name,
+            name: name.clone(),
+            comment,
+            body,
+        });
         name
     }
 
@@ -165,7 +179,7 @@ impl Output {
             named_block("retry", &self.retry),
         ];
 
-        let mut text = HEAD.to_owned();
+        let mut text = POLICY_HEADING.to_owned();
         for section in sections.iter().filter(|section| !section.is_empty()) {
             text.push_str(&format!("\n{section}\n"));
         }

@@ -96,7 +96,7 @@ const UNSUPPORTED_PERMITS: [&str; 3] =
     ["permit_mx_backup", "permit_tls_clientcerts", "permit_naked_ip_address"];
 
 /// The local parts that name another destination, such as `user%elsewhere.example`.
-const ROUTED: [&str; 3] = ["*%*", "*!*", "*@*"];
+const ROUTING_LOCAL_PARTS: [&str; 3] = ["*%*", "*!*", "*@*"];
 
 /// The restrictions that compare the sender with the login, with their option `mismatch`.
 const LOGIN_MISMATCHES: [(&str, &str); 4] = [
@@ -136,7 +136,7 @@ impl Context<'_> {
     }
 
     /// Returns the option `code` if a parameter changes a reply code.
-    fn code(self, name: &str) -> String {
+    fn code_option(self, name: &str) -> String {
         if !self.parameters.is_set(name) {
             return String::new();
         }
@@ -171,8 +171,9 @@ impl Site<'_> {
             }
 
             // A class that permits ends its caller too, but a list permits at its end anyway.
-            let is_last = context.name.starts_with("smtpd_") && rest.clone().all(is_permit);
-            if UNSUPPORTED_PERMITS.contains(&word) && is_last {
+            let only_permits_follow =
+                context.name.starts_with("smtpd_") && rest.clone().all(is_permit);
+            if UNSUPPORTED_PERMITS.contains(&word) && only_permits_follow {
                 self.report_no_effect(word, "the list permits the same mail without it", context);
                 continue;
             }
@@ -234,13 +235,7 @@ impl Site<'_> {
     ) -> Option<Vec<String>> {
         let parameters = context.parameters;
         if let Some((_, mismatch)) = LOGIN_MISMATCHES.iter().find(|known| known.0 == name) {
-            let tables = self.translate_tables(parameters, "smtpd_sender_login_maps", Role::Plain);
-            let applies = context.knows(Step::Mail)
-                && parameters.is_yes("smtpd_sasl_auth_enable")
-                && !tables.is_empty();
-            let rule =
-                format!("check{} mismatch=\"{mismatch}\"", property("sender-logins", &tables));
-            return Some(if applies { vec![rule] } else { Vec::new() });
+            return Some(Vec::from_iter(self.login_mismatch_rule(mismatch, context)));
         }
         if name == "reject_maps_rbl" {
             let mut rules = Vec::new();
@@ -276,6 +271,19 @@ impl Site<'_> {
         }
     }
 
+    /// Returns the rule that compares the sender with the login, unless it can never apply.
+    fn login_mismatch_rule(&mut self, mismatch: &str, context: Context<'_>) -> Option<String> {
+        let parameters = context.parameters;
+        let tables = self.translate_tables(parameters, "smtpd_sender_login_maps", Role::Plain);
+        let applies = context.knows(Step::Mail)
+            && parameters.is_yes("smtpd_sasl_auth_enable")
+            && !tables.is_empty();
+        if !applies {
+            return None;
+        }
+        Some(format!("check{} mismatch=\"{mismatch}\"", property("sender-logins", &tables)))
+    }
+
     /// Returns the rule that looks up `subject` in the DNS list `zone`, unless it can never apply.
     fn dns_list_rule(
         &self,
@@ -308,7 +316,7 @@ impl Site<'_> {
         let is_undotted =
             self.matches_subdomains("smtpd_access_maps") || name == "check_sasl_access";
         let dotted = if is_undotted { "" } else { " dotted=#true" };
-        let code = context.code("access_map_reject_code");
+        let code = context.code_option("access_map_reject_code");
         let role = if context.step < Step::Mail { Role::EarlyAccess } else { Role::Access };
         match self.access_table(spec, role, name, context.origin) {
             Ok(table) => format!("check{}{dotted}{code}", property(keyword, &table)),
@@ -323,29 +331,45 @@ impl Site<'_> {
         argument: &str,
         context: Context<'_>,
     ) -> Option<Vec<String>> {
-        let Context { parameters, origin, .. } = context;
         let name =
             if name == "reject_unknown_address" { "reject_unknown_sender_domain" } else { name };
         if let Some((_, code, step)) = BUILT_IN.iter().find(|known| known.0 == name) {
             if !context.knows(*step) {
                 return Some(self.skip_too_early(name, context));
             }
-            // Postfix does not look up the domains for which it is the final destination.
-            let classes =
-                [&self.classes.local, &self.classes.virtual_alias, &self.classes.virtual_mailbox];
-            let others: Vec<_> =
-                classes.into_iter().flatten().map(|list| format!("!{list}")).collect();
-            let condition = match name {
-                "reject_unknown_sender_domain" => property("sender-domains", &others.join(" ")),
-                "reject_unknown_recipient_domain" => property("domains", &others.join(" ")),
-                _ => String::new(),
-            };
-            return Some(vec![format!("check{condition} action=\"{name}\"{}", context.code(code))]);
+            let condition = self.built_in_condition(name);
+            return Some(vec![format!(
+                "check{condition} action=\"{name}\"{}",
+                context.code_option(code)
+            )]);
         }
         if step_by_suffix(name).is_some_and(|step| !context.knows(step)) {
             return Some(self.skip_too_early(name, context));
         }
+        self.spell_out_test(name, argument, context)
+    }
 
+    /// Returns the condition for one of the [`BUILT_IN`] restrictions. Most have none, but Postfix
+    /// does not look up the domains for which it is the final destination.
+    fn built_in_condition(&self, name: &str) -> String {
+        let classes =
+            [&self.classes.local, &self.classes.virtual_alias, &self.classes.virtual_mailbox];
+        let others: Vec<_> = classes.into_iter().flatten().map(|list| format!("!{list}")).collect();
+        match name {
+            "reject_unknown_sender_domain" => property("sender-domains", &others.join(" ")),
+            "reject_unknown_recipient_domain" => property("domains", &others.join(" ")),
+            _ => String::new(),
+        }
+    }
+
+    /// Writes the rules for a test that is not [`BUILT_IN`]. Returns `None` if it is unknown.
+    fn spell_out_test(
+        &mut self,
+        name: &str,
+        argument: &str,
+        context: Context<'_>,
+    ) -> Option<Vec<String>> {
+        let Context { parameters, origin, .. } = context;
         let rule = match name {
             "permit" => "accept".to_owned(),
             "reject" => refusal(parameters.number("reject_code"), "7.1", "", "Access denied"),
@@ -365,14 +389,7 @@ impl Site<'_> {
                 );
                 r#"accept verify="certificate""#.to_owned()
             }
-            "permit_auth_destination" => {
-                return Some(
-                    self.own_destination_conditions()
-                        .map(|own| format!("accept{own}"))
-                        .into_iter()
-                        .collect(),
-                );
-            }
+            "permit_auth_destination" => return Some(self.accept_own_destinations()),
             "reject_unauth_destination" => {
                 return Some(self.relay_control(parameters.number("relay_domains_reject_code")));
             }
@@ -573,7 +590,13 @@ impl Site<'_> {
     /// Returns the conditions for recipients that anybody may send to, if there are any.
     fn own_destination_conditions(&self) -> Option<String> {
         let domains = property("domains", self.classes.all.as_ref()?);
-        Some(domains + &property("local-parts", &ROUTED.map(|item| format!("!{item}")).join(" ")))
+        let exceptions = ROUTING_LOCAL_PARTS.map(|item| format!("!{item}"));
+        Some(domains + &property("local-parts", &exceptions.join(" ")))
+    }
+
+    /// Returns the rules for `permit_auth_destination`: one, or none if the site has no domains.
+    fn accept_own_destinations(&self) -> Vec<String> {
+        Vec::from_iter(self.own_destination_conditions().map(|own| format!("accept{own}")))
     }
 
     /// Returns the rules for `reject_unauth_destination`.
@@ -581,7 +604,7 @@ impl Site<'_> {
         let Some(domains) = &self.classes.all else { return vec![relay_refusal(code, "")] };
         vec![
             relay_refusal(code, &format!(" domains=\"!{domains}\"")),
-            relay_refusal(code, &property("local-parts", &ROUTED.join(" "))),
+            relay_refusal(code, &property("local-parts", &ROUTING_LOCAL_PARTS.join(" "))),
         ]
     }
 
@@ -593,8 +616,7 @@ impl Site<'_> {
             let advice = "Add their addresses to mynetworks, write reject_unauth_destination instead, and import again.";
             self.report.attention(context.origin, what, advice);
         }
-        let mut rules =
-            Vec::from_iter(self.own_destination_conditions().map(|own| format!("accept{own}")));
+        let mut rules = self.accept_own_destinations();
         let code = context.parameters.number("relay_domains_reject_code");
         rules.push(relay_refusal(code, ""));
         rules

@@ -18,6 +18,9 @@ use crate::read::{parameters::Parameters, table::type_and_name};
 const LOCAL_CLIENTS: &str = "local_header_rewrite_clients";
 const REMOTE_DOMAIN: &str = "remote_header_rewrite_domain";
 
+/// The options of an ACL rule that adds missing fields to the header.
+const COMPLETE_HEADER: &str = r#"control="submission" sender-retain=#true"#;
+
 /// The classes of addresses, with the flags of a rewriting rule for each. Capitals stand for the
 /// envelope, and small letters for `From`, `Sender`, `Reply-To`, `To`, `Cc` and `Bcc`.
 const CLASSES: [(&str, &str); 4] = [
@@ -98,7 +101,18 @@ impl Site<'_> {
             let advice = "The rules of main.cf apply to all recipients. Use a router with `personality` for the others.";
             self.report.attention(&server.origin(service), what, advice);
         }
+        self.add_remote_client_rules(server, cleanup, stages);
+        self.add_local_client_rules(server, cleanup, stages);
+    }
 
+    /// Adds the rules without conditions. For local clients, later rules choose another block.
+    fn add_remote_client_rules(
+        &mut self,
+        server: Parameters<'_>,
+        cleanup: Parameters<'_>,
+        stages: &mut Stages,
+    ) {
+        let service = "cleanup_service_name";
         let remote = self.remote_scope();
         let rules = self.rewriting_rules(cleanup, remote);
         if rules != self.rewriting_rules(self.main, remote) {
@@ -111,21 +125,28 @@ impl Site<'_> {
             stages.add("mail", format!("warn control=\"client-rewriting\" rules=\"{name}\""));
         }
 
-        let completes = r#"control="submission" sender-retain=#true"#;
         if cleanup.is_yes("always_add_missing_headers") || remote.header.is_some() {
             let name =
                 if remote.header.is_some() { REMOTE_DOMAIN } else { "always_add_missing_headers" };
             let comment =
                 format!("{}: adds a missing Date, From or Message-ID.", cite(cleanup, name));
-            stages.add("mail", commented(&comment, &format!("warn {completes}")));
+            stages.add("mail", commented(&comment, &format!("warn {COMPLETE_HEADER}")));
         }
+    }
 
+    /// Adds a rule for each kind of local client, which completes and rewrites its header.
+    fn add_local_client_rules(
+        &mut self,
+        server: Parameters<'_>,
+        cleanup: Parameters<'_>,
+        stages: &mut Stages,
+    ) {
         let rules = block(&self.rewriting_rules(cleanup, Scope::for_client(Some(Client::Local))));
         for condition in self.local_clients(server) {
             let cited = cite(server, LOCAL_CLIENTS);
             let name = self.out.define(Kind::Rewrite, "local_clients", &cited, &rules);
             let rule = format!(
-                "warn{condition} {completes} {{ control \"client-rewriting\" rules=\"{name}\"; }}"
+                "warn{condition} {COMPLETE_HEADER} {{ control \"client-rewriting\" rules=\"{name}\"; }}"
             );
             stages.add("mail", rule);
         }
@@ -137,6 +158,11 @@ impl Site<'_> {
         parameters: Parameters<'_>,
         protocol: &str,
     ) -> String {
+        let checks = self.header_checks_option(parameters, protocol);
+        checks + &self.generic_maps_option(parameters, protocol)
+    }
+
+    fn header_checks_option(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
         let name = format!("{protocol}_header_checks");
         let tables = self.header_tables(parameters, &name);
         self.review_later_checks(parameters, &name, &tables);
@@ -148,11 +174,15 @@ impl Site<'_> {
                 "Postfix breaks the signature.",
             );
         }
+        checks
+    }
 
+    /// Defines the block of rules for the generic maps, and returns the option that names it.
+    fn generic_maps_option(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
         let name = format!("{protocol}_generic_maps");
         let tables = self.translate_tables(parameters, &name, Role::Plain);
         if tables.is_empty() {
-            return checks;
+            return String::new();
         }
         if self.main.text("smtpd_milters").is_empty() {
             self.report.note(
@@ -168,7 +198,7 @@ impl Site<'_> {
         let rule = format!("map {} repeat=#false{}", quoted(&tables), self.keep_suffix("generic"));
         let name =
             self.out.define(Kind::Rewrite, "generic", &cite(parameters, &name), &block(&[rule]));
-        checks + &property("rewrite", &name)
+        property("rewrite", &name)
     }
 
     fn remote_scope(&self) -> Scope {

@@ -63,13 +63,24 @@ impl Site<'_> {
         self.out.routers.push(commented(&cite(self.main, parameter), statement));
     }
 
+    /// Adds all routers, in the order that the module comment describes.
     pub(super) fn translate_routing(&mut self) {
-        let main = self.main;
         if let Some(local) = self.classes.local.clone() {
             self.add_option("mydestination", &format!("local_domains {}", quoted(&local)));
         }
         self.add_bcc_routers();
+        self.add_virtual_alias_router();
+        self.add_hyphen_router();
 
+        // The routers for reserved domains and for labels are inserted here later.
+        self.label_routers_at = self.out.routers.len();
+        self.add_relocated_router();
+        self.add_class_routers();
+        self.add_reserved_routers();
+    }
+
+    fn add_virtual_alias_router(&mut self) {
+        let main = self.main;
         if !main.is_set("virtual_alias_maps") {
             // The default of that parameter is its old name.
             main.mark_translated("virtual_maps");
@@ -82,17 +93,20 @@ impl Site<'_> {
                 &format!("aliases \"{VIRTUAL_ALIASES}\"{options} verify-targets=#false"),
             );
         }
-        self.add_hyphen_router();
+    }
 
-        self.label_routers_at = self.out.routers.len();
-        let moved = self.translate_tables(main, "relocated_maps", Role::Plain);
+    fn add_relocated_router(&mut self) {
+        let moved = self.translate_tables(self.main, "relocated_maps", Role::Plain);
         if !moved.is_empty() {
             self.add_router(
                 "relocated_maps",
                 &format!("relocated \"relocated\"{}", property("tables", &moved)),
             );
         }
+    }
 
+    /// Adds the routers of each address class, and last those for all other addresses.
+    fn add_class_routers(&mut self) {
         self.add_local_routers();
         if let Some(domains) = self.classes.virtual_alias.clone() {
             let text =
@@ -110,7 +124,6 @@ impl Site<'_> {
             conditions: "",
             parameter: "default_transport",
         });
-        self.add_reserved_routers();
     }
 
     /// Adds the routers that refuse the unknown recipients of a class and deliver to the others.
@@ -270,12 +283,12 @@ impl Site<'_> {
             let by_sender =
                 self.translate_tables(main, "sender_dependent_relayhost_maps", Role::RelayHosts);
             if hop.is_empty() {
-                options += &(property("relayhost", &relayhost)
-                    + &property("sender-relayhosts", &by_sender));
-            }
-            for name in ["relayhost", "sender_dependent_relayhost_maps"] {
-                if hop.is_empty() && !main.text(name).is_empty() {
-                    comment += &format!(", {}", cite(main, name));
+                options += &property("relayhost", &relayhost);
+                options += &property("sender-relayhosts", &by_sender);
+                for name in ["relayhost", "sender_dependent_relayhost_maps"] {
+                    if !main.text(name).is_empty() {
+                        comment += &format!(", {}", cite(main, name));
+                    }
                 }
             }
         }

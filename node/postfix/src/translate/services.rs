@@ -115,6 +115,21 @@ impl Server<'_> {
         }
     }
 
+    /// Orders servers from the most specific to the most general, as `false` sorts first. The last
+    /// server of a port also serves other addresses, so it must not be one for loopback.
+    fn generality(&self) -> [bool; 4] {
+        let is_loopback = self
+            .address
+            .as_ref()
+            .is_some_and(|address| address.starts_with("127.") || address == "::1");
+        [
+            self.port == SMTP_PORT,
+            USUAL_PORTS.contains(&self.port),
+            self.address.is_none(),
+            !is_loopback,
+        ]
+    }
+
     /// Returns the conditions that tell its sessions from those of other servers. They name the
     /// service rather than the port where they can, so that listeners may have any port.
     fn selectors(&self, all: &[Self]) -> String {
@@ -171,7 +186,7 @@ impl<'a> Site<'a> {
 
             // The last personality takes all remaining sessions.
             let selectors = if index + 1 < servers.len() { selectors.as_str() } else { "" };
-            self.add_personality(server, &acl, selectors, &server.comment);
+            self.add_personality(server, &acl, selectors);
         }
     }
 
@@ -222,20 +237,7 @@ impl<'a> Site<'a> {
             return None;
         };
         if !USUAL_PORTS.contains(&port) {
-            let what = format!(
-                "the service {} applies to listeners on port {port}{}",
-                service.name,
-                if parameters.is_yes("smtpd_tls_wrappermode") {
-                    " with the service submissions"
-                } else {
-                    ""
-                }
-            );
-            self.report.note(
-                &service.origin,
-                &what,
-                "Add such a listener to ppswd.toml if you still need it.",
-            );
+            self.report_unusual_port(service, parameters, port);
         }
 
         let address = listening_address(host);
@@ -246,6 +248,15 @@ impl<'a> Site<'a> {
             if self.has_master_cf { service.origin.to_string() } else { "default".to_owned() };
         let comment = format!("The service {} ({place})", service.name);
         Some(Server { parameters, postscreen, address, port, comment })
+    }
+
+    fn report_unusual_port(&self, service: &Service, parameters: Parameters<'_>, port: u16) {
+        let has_implicit_tls = parameters.is_yes("smtpd_tls_wrappermode");
+        let detail = if has_implicit_tls { " with the service submissions" } else { "" };
+        let what =
+            format!("the service {} applies to listeners on port {port}{detail}", service.name);
+        let advice = "Add such a listener to ppswd.toml if you still need it.";
+        self.report.note(&service.origin, &what, advice);
     }
 
     /// Returns the SMTP servers. The last one is on port 25, and serves all sessions that remain.
@@ -265,19 +276,7 @@ impl<'a> Site<'a> {
             });
         }
 
-        // The last server of a port also serves other addresses, so it must not be one for loopback.
-        servers.sort_by_key(|server| {
-            let is_loopback = server
-                .address
-                .as_ref()
-                .is_some_and(|address| address.starts_with("127.") || address == "::1");
-            (
-                server.port == SMTP_PORT,
-                USUAL_PORTS.contains(&server.port),
-                server.address.is_none(),
-                !is_loopback,
-            )
-        });
+        servers.sort_by_key(Server::generality);
         servers
     }
 
@@ -325,7 +324,7 @@ impl<'a> Site<'a> {
         OLD_RELAY_DEFAULT.to_owned()
     }
 
-    fn add_personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str, comment: &str) {
+    fn add_personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str) {
         let parameters = server.parameters;
         let mut options = property("name", &parameters.text("myhostname"));
         if size_limit(parameters) != size_limit(self.main) {
@@ -339,7 +338,7 @@ impl<'a> Site<'a> {
             options += &property("role", role);
         }
         let statement = format!("personality {}{selectors}{options}", quoted(acl));
-        self.out.personalities.push(commented(comment, &statement));
+        self.out.personalities.push(commented(&server.comment, &statement));
     }
 
     /// Translates everything that a server checks.

@@ -22,18 +22,18 @@ const PYTHON: [&str; 2] = ["policyd-spf", "postfix-policyd-spf-python"];
 const PERL: &str = "postfix-policyd-spf-perl";
 
 /// The places of the settings of the program in Python.
-const SETTINGS: [&str; 3] = [
+const SETTINGS_PATHS: [&str; 3] = [
     "/etc/postfix-policyd-spf-python/policyd-spf.conf",
     "/etc/python-policyd-spf/policyd-spf.conf",
     "/usr/local/etc/python-policyd-spf/policyd-spf.conf",
 ];
 
 /// The exceptions of the program in Perl.
-const EXEMPTIONS: [&str; 2] =
+const EXEMPTION_PATHS: [&str; 2] =
     ["/etc/postfix/exempt_spf_addresses", "/etc/postfix/exempt_spf_domains"];
 
 /// The settings that change only logs, timeouts, and the wording of fields and replies.
-const HARMLESS: [&str; 9] = [
+const HARMLESS_SETTINGS: [&str; 9] = [
     "Authserv_Id",
     "Header_Type",
     "Hide_Receiver",
@@ -50,9 +50,9 @@ struct SpfCheck {
     /// The SPF results that it refuses, separated by spaces.
     refused: &'static str,
     /// Whether it refuses mail with the result `permerror`.
-    refuses_errors: bool,
+    refuses_permerror: bool,
     /// Whether it defers mail with the result `temperror`.
-    defers_errors: bool,
+    defers_temperror: bool,
     /// Whether it refuses bounces, for which SPF tests the HELO name.
     checks_bounces: bool,
     /// Whether it only records the result in the header, and refuses nothing.
@@ -67,8 +67,8 @@ impl Default for SpfCheck {
     fn default() -> Self {
         Self {
             refused: "fail",
-            refuses_errors: false,
-            defers_errors: false,
+            refuses_permerror: false,
+            defers_temperror: false,
             checks_bounces: true,
             only_tests: false,
             skipped: vec!["127.0.0.0/8".to_owned(), "::1".to_owned()],
@@ -87,15 +87,15 @@ impl SpfCheck {
             ("Mail_From_reject", "False" | "No_Check") => self.refused = "",
             ("HELO_reject", "Fail" | "Null") => self.checks_bounces = true,
             ("HELO_reject", "False" | "No_Check") => self.checks_bounces = false,
-            ("PermError_reject", "True" | "False") => self.refuses_errors = value == "True",
-            ("TempError_Defer", "True" | "False") => self.defers_errors = value == "True",
+            ("PermError_reject", "True" | "False") => self.refuses_permerror = value == "True",
+            ("TempError_Defer", "True" | "False") => self.defers_temperror = value == "True",
             // Despite the name, it is 0 that turns on the test mode of policyd-spf.
             ("TestOnly", "0" | "1") => self.only_tests = value == "0",
             // This is the former name of TestOnly. Its usual value says nothing.
             ("defaultSeedOnly", "1") | ("Void_Limit", "2") | ("No_Mail" | "Mock", "False") => {}
             ("skip_addresses", _) => self.skipped = networks(value)?,
             ("Whitelist", _) => self.allowed = networks(value)?,
-            _ if HARMLESS.contains(&name) => {}
+            _ if HARMLESS_SETTINGS.contains(&name) => {}
             _ => return None,
         }
         Some(())
@@ -129,11 +129,11 @@ impl SpfCheck {
 
         let refused = conditions.clone() + &property("spf", self.refused);
         rules.push(refusal(550, "7.23", &refused, "SPF does not allow {client} to send this mail"));
-        if self.refuses_errors {
+        if self.refuses_permerror {
             let invalid = conditions.clone() + &property("spf", "permerror");
             rules.push(refusal(550, "7.24", &invalid, "The SPF record is invalid"));
         }
-        if self.defers_errors {
+        if self.defers_temperror {
             let unreadable = conditions + &property("spf", "temperror");
             rules.push(refusal(451, "7.24", &unreadable, "The SPF record cannot be read now"));
         }
@@ -154,7 +154,7 @@ fn networks(text: &str) -> Option<Vec<String>> {
 }
 
 /// Returns the name of the SPF program in the command of a service, and the arguments after it.
-fn program(service: &Service) -> Option<(&str, &[String])> {
+fn spf_program(service: &Service) -> Option<(&str, &[String])> {
     let start = service.arguments.iter().position(|word| word.starts_with("argv="))?;
     let command = &service.arguments[start..];
     // An interpreter may come first.
@@ -172,7 +172,8 @@ impl<'a> Site<'a> {
     pub(super) fn spf_service(&self, argument: &str) -> Option<&'a Service> {
         let address = *words(unbraced(argument)).first()?;
         let name = address.strip_prefix("unix:private/")?;
-        self.agent(name).filter(|service| service.program == "spawn" && program(service).is_some())
+        self.agent(name)
+            .filter(|service| service.program == "spawn" && spf_program(service).is_some())
     }
 
     /// Returns the rule that takes the place of a service in a list of restrictions.
@@ -203,14 +204,14 @@ impl<'a> Site<'a> {
     /// Works out what a service does from its settings, and reports those without an equivalent.
     fn spf_check(&self, service: &Service) -> SpfCheck {
         let mut check = SpfCheck::default();
-        let (name, arguments) = program(service).unwrap_or_default();
+        let (name, arguments) = spf_program(service).unwrap_or_default();
         if name == PERL {
-            for path in EXEMPTIONS.into_iter().filter(|path| self.directory.has(path)) {
+            for path in EXEMPTION_PATHS.into_iter().filter(|path| self.directory.has(path)) {
                 let what = format!("the exceptions in {path} were not translated");
                 let advice = "Add them to the rule that sets the variable for SPF.";
                 self.report.attention(&service.origin, &what, advice);
             }
-            return SpfCheck { defers_errors: true, ..check };
+            return SpfCheck { defers_temperror: true, ..check };
         }
 
         let Some(file) = self.spf_settings(service, arguments) else { return check };
@@ -231,7 +232,7 @@ impl<'a> Site<'a> {
     fn spf_settings(&self, service: &Service, arguments: &[String]) -> Option<File> {
         let path = match arguments.first() {
             Some(path) => Some(path.as_str()),
-            None => SETTINGS.into_iter().find(|path| self.directory.has(path)),
+            None => SETTINGS_PATHS.into_iter().find(|path| self.directory.has(path)),
         };
         let Some(path) = path else {
             let advice = "Its defaults are assumed. If yours differ, copy the file into the directory, and import again.";

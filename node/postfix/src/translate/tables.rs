@@ -33,11 +33,19 @@ const KEY_WIDTH_MAX: usize = 48;
 const NETWORKS_NOTE: &str =
     "The most specific network counts now, whatever the order of the lines. From";
 
-/// A line of a translated table: a key and its value, or any other text.
-type Row = (String, String);
+/// A line of a translated table. A comment or a condition is a key with an empty value.
+struct Row {
+    key: String,
+    value: String,
+}
 
 fn text_row(text: String) -> Row {
-    (text, String::new())
+    Row { key: text, value: String::new() }
+}
+
+/// Whether a table has a source file, as opposed to content in its spec.
+fn has_source_file(kind: &str, source: &str) -> bool {
+    kind != "static" && !source.starts_with('{')
 }
 
 impl Site<'_> {
@@ -93,7 +101,7 @@ impl Site<'_> {
         origin: &Origin,
     ) -> Result<String, TableError> {
         let (kind, source) = type_and_name(spec);
-        let is_file = kind != "static" && !source.starts_with('{');
+        let is_file = has_source_file(kind, source);
         // All indexed types read the same source file, so they count as one.
         let identity = if is_file && INDEXED.contains(&kind) {
             format!("hash:{}", self.directory.normalized(source))
@@ -125,16 +133,7 @@ impl Site<'_> {
         let name = table_name(&path).to_owned();
         self.tables.insert((identity, role), name.clone());
 
-        // The first line of the file names the parameters that it serves.
-        let lines = self.out.tables.entry(path.clone()).or_default();
-        match lines.first_mut() {
-            Some((head, _)) => head.push_str(&format!(", also for {parameter}")),
-            None if is_file && table.form == Form::Networks => {
-                lines.push((format!("# {NETWORKS_NOTE} {parameter}: {kind}:{source}"), None));
-            }
-            None if is_file => lines.push((format!("# {parameter}: {kind}:{source}"), None)),
-            None => lines.push((format!("# {parameter}: {kind}"), None)),
-        }
+        self.add_to_heading(&path, table.form, parameter, spec);
         if is_new && let Some((first, _)) = others.first() {
             let what = format!(
                 "{parameter} reads {source} in another way, so it became both {first} and {path}"
@@ -142,6 +141,7 @@ impl Site<'_> {
             self.report.note(origin, &what, "Make each later change in both files.");
         }
 
+        // See the module comment: the file waits in `unwritten` until a role needs its values.
         if role.has_only_keys() {
             if is_new {
                 self.unwritten.insert(path, (table, role));
@@ -150,6 +150,21 @@ impl Site<'_> {
             self.write_entries(&path, &table, role);
         }
         Ok(name)
+    }
+
+    /// Adds a parameter to the first line of a file, which names all those that it serves.
+    fn add_to_heading(&mut self, path: &str, form: Form, parameter: &str, spec: &str) {
+        let (kind, source) = type_and_name(spec);
+        let is_file = has_source_file(kind, source);
+        let lines = self.out.tables.entry(path.to_owned()).or_default();
+        match lines.first_mut() {
+            Some((head, _)) => head.push_str(&format!(", also for {parameter}")),
+            None if is_file && form == Form::Networks => {
+                lines.push((format!("# {NETWORKS_NOTE} {parameter}: {kind}:{source}"), None));
+            }
+            None if is_file => lines.push((format!("# {parameter}: {kind}:{source}"), None)),
+            None => lines.push((format!("# {parameter}: {kind}"), None)),
+        }
     }
 
     /// Returns the name of a table that is translated for this role already.
@@ -225,8 +240,7 @@ impl Site<'_> {
         aligned(&rows)
     }
 
-    /// Translates an entry. The first time that the policy's check refuses it, its value is replaced
-    /// by one that lets no mail through. If it is refused again, its key is at fault.
+    /// Translates an entry. `refusals` has the reasons for which earlier rounds have refused it.
     fn translate_entry(
         &mut self,
         entry: &Entry,
@@ -254,22 +268,39 @@ impl Site<'_> {
             key = translated;
         }
 
-        let is_condition = matches!(entry.key, Key::If(_));
-        let Some(reason) = refusals.last() else {
-            let row =
-                if is_condition { text_row(key) } else { (key, self.translate_value(entry, role)) };
-            return vec![row];
-        };
+        if !refusals.is_empty() {
+            let mut rows = vec![original];
+            rows.extend(self.replace_refused_entry(entry, key, form, role, refusals));
+            return rows;
+        }
+        match entry.key {
+            Key::If(_) => vec![text_row(key)],
+            _ => vec![Row { key, value: self.translate_value(entry, role) }],
+        }
+    }
 
+    /// Reports a refused entry, and returns the rows that take its place. After the first refusal,
+    /// its value is replaced by one that lets no mail through. After another, its key is at fault.
+    fn replace_refused_entry(
+        &mut self,
+        entry: &Entry,
+        key: String,
+        form: Form,
+        role: Role,
+        refusals: &[String],
+    ) -> Vec<Row> {
+        let Some(reason) = refusals.last() else { return Vec::new() };
+        let is_condition = matches!(entry.key, Key::If(_));
         let what = format!("the entry {key} was not translated: {reason}");
         let suspects_value = refusals.len() == 1 && !is_condition;
         let is_pattern = is_condition || matches!(entry.key, Key::Pattern(_));
-        let mut rows = vec![original];
+
+        let mut rows = Vec::new();
         let may_match = is_pattern && (form != Form::Posix || may_match_in_postfix(&key));
         let substitute = if suspects_value || may_match { self.substitute(role) } else { None };
         let (severity, advice) = match substitute {
             Some(value) if suspects_value => {
-                rows.push((key, value));
+                rows.push(Row { key, value });
                 (
                     Severity::Attention,
                     "Its mail waits until you correct the entry in the imported table.",
@@ -277,7 +308,7 @@ impl Site<'_> {
             }
             // Nobody can say which mail the pattern would have matched.
             Some(value) if refusals.len() <= 2 && role != Role::HeaderChecks => {
-                rows.push((ANYTHING.to_owned(), value));
+                rows.push(Row { key: ANYTHING.to_owned(), value });
                 (
                     Severity::Attention,
                     "All mail that reaches this line waits until you rewrite it in the imported table.",
@@ -390,12 +421,12 @@ fn has_ambiguous_keys(table: &Table) -> bool {
 
 /// Formats rows so that their values form a column. Each row comes with the index of its entry.
 fn aligned(rows: &[(Row, usize)]) -> TableLines {
-    let widths = rows.iter().filter(|((_, value), _)| !value.is_empty());
-    let widths = widths.map(|((key, _), _)| key.chars().count());
+    let with_values = rows.iter().filter(|(row, _)| !row.value.is_empty());
+    let widths = with_values.map(|(row, _)| row.key.chars().count());
     let width = widths.filter(|width| *width <= KEY_WIDTH_MAX).max().unwrap_or(0);
 
     let mut lines = Vec::new();
-    for ((key, value), index) in rows {
+    for (Row { key, value }, index) in rows {
         let line = format!("{key:width$}  {value}");
         lines.push((line.trim_end().to_owned(), Some(*index)));
     }

@@ -105,9 +105,9 @@ impl Site<'_> {
         protocol: &str,
     ) -> Vec<String> {
         let origin = parameters.origin(&format!("{protocol}_tls_security_level"));
-        let written = security_level(parameters, protocol);
+        let postfix_level = security_level(parameters, protocol);
         let is_implicit = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
-        let level = match written.as_str() {
+        let level = match postfix_level.as_str() {
             "none" | "may" | "dane" if is_implicit => "must",
             "none" if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) => "never",
             "none" | "may" | "dane" => "may",
@@ -118,21 +118,21 @@ impl Site<'_> {
         let mut options = vec![property("tls", level)];
         if level == "verify" {
             let Verification { names, ca_file } =
-                self.verification(parameters, protocol, &written, &[], &origin);
+                self.verification(parameters, protocol, &postfix_level, &[], &origin);
             if names != ["hostname"] {
                 options.push(property("tls-match", &names.join(" ")));
             }
             options.push(property("tls-ca-file", &ca_file));
         }
 
-        if written == "dane" {
+        if postfix_level == "dane" {
             self.review_dane(&self.main.text("relayhost"), &origin);
         }
         let has_tables = !parameters.text(&format!("{protocol}_tls_policy_maps")).is_empty();
         self.review_versions(
             parameters,
             protocol,
-            has_tables || !matches!(&*written, "none" | "may"),
+            has_tables || !matches!(&*postfix_level, "none" | "may"),
         );
         self.review_tls_tables(parameters, protocol);
         if level != "never" {
@@ -161,7 +161,22 @@ impl Site<'_> {
 
         let default_names = parameters.words(&format!("{protocol}_tls_{level}_cert_match"));
         let names = attribute_values(attributes, "match").unwrap_or(default_names);
+        match self.ca_file(parameters, protocol, attributes, origin) {
+            Some(ca_file) => Verification { names, ca_file },
+            None => Verification::impossible(),
+        }
+    }
 
+    /// Returns the file with the trusted CAs, or an empty path for the public ones. Reports CAs
+    /// that cannot be translated, and returns `None` for them.
+    fn ca_file(
+        &mut self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+        attributes: &[(&str, &str)],
+        origin: &Origin,
+    ) -> Option<String> {
+        // Trust anchors, if there are any, replace all other CAs.
         let default_anchors = parameters.words(&format!("{protocol}_tls_trust_anchor_file"));
         let mut sources = attribute_values(attributes, "tafile").unwrap_or(default_anchors);
         let parameter = format!("{protocol}_tls_CAfile");
@@ -181,7 +196,7 @@ impl Site<'_> {
                 let what = format!("the CAs of {} are not in a single file", sources.join(" and "));
                 let advice = format!("Its mail waits. Join them in {parameter}, and import again.");
                 self.report.attention(origin, &what, &advice);
-                return Verification::impossible();
+                return None;
             }
         };
         if has_public && !ca_file.is_empty() {
@@ -195,9 +210,9 @@ impl Site<'_> {
         } else if !has_public && ca_file.is_empty() {
             let what = format!("{parameter} is not set, so Postfix cannot verify any certificate");
             self.report.attention(origin, &what, "Its mail waits. Name the CAs, and import again.");
-            return Verification::impossible();
+            return None;
         }
-        Verification { names, ca_file }
+        Some(ca_file)
     }
 
     /// Returns the options for the client certificate, or nothing if there is none.
@@ -285,16 +300,9 @@ impl Site<'_> {
         }
     }
 
-    /// Translates a value of `smtp_tls_policy_maps`.
-    pub(super) fn tls_policy(&mut self, entry: &Entry) -> String {
-        let found = words(&entry.value);
-        let level = found.first().map(|level| level.to_ascii_lowercase()).unwrap_or_default();
-        let attributes: Vec<_> = found
-            .iter()
-            .skip(1)
-            .map(|word| assignment(unbraced(word)).unwrap_or((word, "")))
-            .collect();
-        for (name, value) in &attributes {
+    /// Reports the attributes of a TLS policy that are left out.
+    fn review_attributes(&self, entry: &Entry, attributes: &[(&str, &str)]) {
+        for (name, value) in attributes {
             let what = format!("the attribute {name} of a TLS policy was left out");
             match name.to_ascii_lowercase().as_str() {
                 "match" | "tafile" | "connection_reuse" => {}
@@ -312,6 +320,18 @@ impl Site<'_> {
                 ),
             }
         }
+    }
+
+    /// Translates a value of `smtp_tls_policy_maps`, such as `secure match=example.org`.
+    pub(super) fn tls_policy(&mut self, entry: &Entry) -> String {
+        let words = words(&entry.value);
+        let level = words.first().map(|level| level.to_ascii_lowercase()).unwrap_or_default();
+        let attributes: Vec<_> = words
+            .iter()
+            .skip(1)
+            .map(|word| assignment(unbraced(word)).unwrap_or((word, "")))
+            .collect();
+        self.review_attributes(entry, &attributes);
 
         if level == "dane"
             && let Key::Text(next_hop) = &entry.key
@@ -343,9 +363,9 @@ impl Site<'_> {
         let mut lines = vec![format!("# {name}")];
         for spec in specs {
             match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
-                Ok(table) => {
-                    lines.extend(table.entries.iter().flat_map(|entry| self.per_site(entry)))
-                }
+                Ok(table) => lines.extend(
+                    table.entries.iter().flat_map(|entry| self.translate_per_site_entry(entry)),
+                ),
                 Err(error) => self.report.blocker(
                     &origin,
                     &describe_missing(name, &spec, &error),
@@ -360,7 +380,7 @@ impl Site<'_> {
 
     /// Translates an entry of the obsolete `smtp_tls_per_site`. Postfix also looks up MX hosts there,
     /// so an entry that demands TLS might not protect all the mail that it did.
-    fn per_site(&self, entry: &Entry) -> Vec<String> {
+    fn translate_per_site_entry(&self, entry: &Entry) -> Vec<String> {
         match (&entry.key, entry.value.to_ascii_lowercase().as_str()) {
             (Key::Comment, _) => vec![entry.value.clone()],
             (Key::Text(site), "none") => vec![format!("{site}  none"), format!("[{site}]  none")],

@@ -83,14 +83,7 @@ impl<'a> Site<'a> {
         let service = self.agent(name);
         let program = match service {
             Some(service) => service.program.as_str(),
-            None if ["error", "retry", "discard"].contains(&name) => name,
-            None if !self.has_master_cf => {
-                let what = format!("the transport {name} is not known without master.cf");
-                let advice = "It is taken for a copy of smtp. Copy master.cf into the directory, and import again.";
-                self.report.attention(origin, &what, advice);
-                "smtp"
-            }
-            None => "",
+            None => self.assumed_program(name, origin),
         };
 
         if let Some(server) = self.own_server(value) {
@@ -104,12 +97,12 @@ impl<'a> Site<'a> {
 
         // For the agents that refuse mail, the next hop is the text of the reply.
         let reply = if hop.is_empty() { "Address is undeliverable" } else { hop };
-        let (what, advice) = match program {
-            "error" if name == "retry" => return Target::Defer(reply.to_owned()),
-            "error" => return Target::Fail(reply.to_owned()),
-            "retry" => return Target::Defer(reply.to_owned()),
-            "discard" => return Target::Discard,
-            "local" => return Target::Local,
+        match program {
+            "error" if name == "retry" => Target::Defer(reply.to_owned()),
+            "error" => Target::Fail(reply.to_owned()),
+            "retry" => Target::Defer(reply.to_owned()),
+            "discard" => Target::Discard,
+            "local" => Target::Local,
             "smtp" | "lmtp" => {
                 let kind = if program == "smtp" { Kind::Smtp } else { Kind::Lmtp };
                 if hop.starts_with("unix:") {
@@ -117,19 +110,35 @@ impl<'a> Site<'a> {
                     let transport = self.define_client_at(kind, name, service, &socket);
                     return Target::Transport(transport, String::new());
                 }
-                return Target::Transport(self.define_client(kind, name, service), hop.to_owned());
+                Target::Transport(self.define_client(kind, name, service), hop.to_owned())
             }
-            "pipe" if let Some(service) = service => return self.define_pipe(service, hop),
-            "virtual" => (
-                "ppswitch does not write to mailboxes, as the transport virtual does".to_owned(),
+            "pipe" if let Some(service) = service => self.define_pipe(service, hop),
+            "virtual" => self.report_unfinished_target(
+                origin,
+                "ppswitch does not write to mailboxes, as the transport virtual does",
                 "Name an LMTP server such as Dovecot as lmtp:inet:HOST:PORT, and import again.",
             ),
-            _ => (
-                format!("master.cf has no delivery agent called {name:?}"),
+            _ => self.report_unfinished_target(
+                origin,
+                &format!("master.cf has no delivery agent called {name:?}"),
                 "Correct the name, and import again.",
             ),
-        };
-        self.report_unfinished_target(origin, &what, advice)
+        }
+    }
+
+    /// Guesses the program of a transport that has no service. It is empty if there can be none.
+    fn assumed_program<'n>(&self, name: &'n str, origin: &Origin) -> &'n str {
+        if ["error", "retry", "discard"].contains(&name) {
+            return name;
+        }
+        if self.has_master_cf {
+            return "";
+        }
+        let what = format!("the transport {name} is not known without master.cf");
+        let advice =
+            "It is taken for a copy of smtp. Copy master.cf into the directory, and import again.";
+        self.report.attention(origin, &what, advice);
+        "smtp"
     }
 
     fn report_unfinished_target(&self, origin: &Origin, what: &str, advice: &str) -> Target {
@@ -193,10 +202,10 @@ impl<'a> Site<'a> {
     }
 
     /// Translates the limits that a transport has for each destination.
-    fn translate_pacing(&mut self, name: &str, transport: &str) {
+    fn translate_pacing(&mut self, agent: &str, transport: &str) {
         let main = self.main;
-        let limit = self.destination_parameter(name, "concurrency_limit");
-        let delay = self.destination_parameter(name, "rate_delay");
+        let limit = self.destination_parameter(agent, "concurrency_limit");
+        let delay = self.destination_parameter(agent, "rate_delay");
         let connections = limit.as_ref().map_or(0, |name| main.number(name));
         let seconds = delay.as_ref().map_or(0, |name| main.seconds(name));
         let options = if seconds > 0 {

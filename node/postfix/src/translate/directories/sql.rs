@@ -12,11 +12,11 @@ use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, 
 use crate::read::text::words;
 
 /// The settings that are translated, or that cannot change the result.
-const KNOWN: &str = "hosts user password dbname query table select_field where_field \
+const KNOWN_SETTINGS: &str = "hosts user password dbname query table select_field where_field \
     additional_conditions idle_interval retry_interval charset encoding";
 
 /// After these words, a row depends on other rows, or `AND` has another meaning.
-const UNSUPPORTED: &str =
+const UNSUPPORTED_WORDS: &str =
     "union intersect except group having order limit offset fetch between case xor on into";
 
 /// The functions that a result may call. Others might combine several rows. The empty name stands
@@ -29,7 +29,7 @@ const POSTGRESQL_PASSWORD_FILE: &str = "/etc/ppswd/pgpass";
 
 /// Returns the call of `mysql` that lists a table. With `is_list`, only its keys matter.
 pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
-    let (query, mut export) = listing(settings, is_list)?;
+    let (query, mut export) = query_for_all_rows(settings, is_list)?;
     let command = &mut export.command;
     command.push("/usr/bin/mysql".to_owned());
     if settings.get("password").is_some() {
@@ -54,7 +54,7 @@ pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, Q
 
 /// Like [`from_mysql`], for `psql`.
 pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
-    let (query, mut export) = listing(settings, is_list)?;
+    let (query, mut export) = query_for_all_rows(settings, is_list)?;
     let command = &mut export.command;
     command.extend(["/usr/bin/env", "PGCLIENTENCODING=UTF8"].map(str::to_owned));
     if settings.get("password").is_some() {
@@ -90,8 +90,8 @@ fn server_address(settings: &Settings) -> Result<(&str, Option<&str>), QueryErro
 }
 
 /// Returns the query for all rows, and the meaning of its columns.
-fn listing(settings: &Settings, is_list: bool) -> Result<(String, Export), QueryError> {
-    settings.allow_only(KNOWN)?;
+fn query_for_all_rows(settings: &Settings, is_list: bool) -> Result<(String, Export), QueryError> {
+    settings.allow_only(KNOWN_SETTINGS)?;
     let query = match settings.get("query") {
         Some(query) => query.to_owned(),
         None => format!(
@@ -126,21 +126,9 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
 
     let mut matches = Vec::new();
     let mut conditions = Vec::new();
-    without_key(filter, 0, &mut matches, &mut conditions)?;
+    sort_conditions(filter, 0, &mut matches, &mut conditions)?;
 
-    // Collect the expressions of the result, without `DISTINCT` and column aliases.
-    let mut result = split(result, "distinct").pop()?;
-    if is_list && matches!(result, "*" | "'%s'") {
-        result = "1";
-    }
-    let mut columns = Vec::new();
-    for column in split(result, ",") {
-        let expression = *split(column, "as").first()?;
-        if !is_of_one_row(expression) {
-            return None;
-        }
-        columns.push(expression.to_owned());
-    }
+    let mut columns = result_columns(result, is_list)?;
     // Postfix treats an empty result as "not found".
     conditions.push(format!("CONCAT_WS('', {}) <> ''", columns.join(", ")));
 
@@ -161,13 +149,31 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
     Some((query.replace("%%", "%"), export))
 }
 
+/// Returns the expressions after `SELECT`, without `DISTINCT` and column aliases. Returns `None`
+/// if one of them might combine several rows.
+fn result_columns(result: &str, is_list: bool) -> Option<Vec<String>> {
+    let mut result = split(result, "distinct").pop()?;
+    if is_list && matches!(result, "*" | "'%s'") {
+        result = "1";
+    }
+    let mut columns = Vec::new();
+    for column in split(result, ",") {
+        let expression = *split(column, "as").first()?;
+        if !is_of_one_row(expression) {
+            return None;
+        }
+        columns.push(expression.to_owned());
+    }
+    Some(columns)
+}
+
 fn has_unsupported_word(clause: &str) -> bool {
-    words(UNSUPPORTED).iter().any(|word| split(clause, word).len() > 1)
+    words(UNSUPPORTED_WORDS).iter().any(|word| split(clause, word).len() > 1)
 }
 
 /// Sorts the operands of `AND` into comparisons with the key (`matches`), and `others`. Returns
 /// `None` if the key is used in any other way.
-fn without_key(
+fn sort_conditions(
     filter: &str,
     depth: usize,
     matches: &mut Vec<Match>,
@@ -180,7 +186,7 @@ fn without_key(
         others.push(format!("({filter})"));
     } else if any.len() == 1 && all.len() > 1 && depth < DEPTH_MAX {
         for one in all {
-            without_key(one, depth + 1, matches, others)?;
+            sort_conditions(one, depth + 1, matches, others)?;
         }
     } else {
         matches.push(any_of(any.into_iter().map(comparison))?);
@@ -255,6 +261,7 @@ fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
 
 /// Returns the text in lower case, with `?` for each byte in quotes or parentheses, including the
 /// delimiters. The length stays the same, so offsets in the result also apply to `text`.
+/// For example, `LOWER(a) = 'b'` becomes `lower??? = ???`.
 fn outline(text: &str) -> String {
     let mut quote = None;
     let mut depth = 0;
