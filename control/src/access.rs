@@ -33,10 +33,10 @@ use crate::{
 };
 
 /// Metadata key that marks the refusal of a removed node.
-const REMOVED: &str = "ppsw-removed";
+const REMOVED_MARK: &str = "ppsw-removed";
 
 /// Metadata key that marks the refusal of a node that cannot start yet.
-const WAITS: &str = "ppsw-waits";
+const WAITS_MARK: &str = "ppsw-waits";
 
 /// Methods with which a node drains itself at a stop, and returns. `serve::membership` keeps it
 /// from using them on other nodes.
@@ -49,7 +49,7 @@ const SELF_ENDING: [&str; 2] = ["RevokeCredential", "RetireCa"];
 pub(crate) struct Guard {
     pub(crate) cluster: String,
     pub(crate) state: watch::Receiver<Arc<State>>,
-    /// The state of this node's replica. After a start it is known before the other one.
+    /// The state of this node's replica. After a start it is known before `state`.
     pub(crate) replica: watch::Receiver<Arc<State>>,
     /// When credentials were revoked, as far as this node knew when it stopped.
     pub(crate) revoked: BTreeMap<String, u64>,
@@ -95,7 +95,8 @@ fn end_on_revocation(guard: Arc<Guard>, caller: Peer, response: Response) -> Res
     let watcher = Arc::clone(&guard);
     let peer = caller.clone();
     let ended = async move {
-        if states.wait_for(|state| watcher.still_valid(&peer, state).is_err()).await.is_err() {
+        if states.wait_for(|state| watcher.check_still_valid(&peer, state).is_err()).await.is_err()
+        {
             // The node stops, which ends the response soon.
             std::future::pending::<()>().await;
         }
@@ -103,7 +104,7 @@ fn end_on_revocation(guard: Arc<Guard>, caller: Peer, response: Response) -> Res
     // gRPC sends the status after the body, so the trailers can say why it was cut off.
     let trailers = async move {
         let state = guard.state.borrow().clone();
-        let status = guard.still_valid(&caller, &state).err()?;
+        let status = guard.check_still_valid(&caller, &state).err()?;
         let mut headers = HeaderMap::new();
         status.add_header(&mut headers).ok()?;
         Some(Ok(headers))
@@ -132,15 +133,7 @@ impl Guard {
             )));
         }
 
-        // Only nodes call nodes: for control, and for every Raft group.
-        let allowed: &[Role] = match service {
-            "ppsw.control.v1.Admin" => roles_for(method),
-            _ => &[Role::Node],
-        };
-        let is_own_drain = caller.role == Role::Node && OWN_DRAIN.contains(&method);
-        if !allowed.contains(&caller.role) && !is_own_drain {
-            return Err(wrong_role(allowed, caller.role));
-        }
+        check_role(service, method, caller.role)?;
         if method == "Rejoin" {
             // The node may repeat this call after a lost answer, when its old number is gone
             // already. It is then recognised by its key.
@@ -148,7 +141,7 @@ impl Guard {
         }
 
         let state = self.state.borrow().clone();
-        self.still_valid(caller, &state)?;
+        self.check_still_valid(caller, &state)?;
         if caller.role != Role::Node
             && state.known()
             && !state.credentials.contains_key(&(caller.name.clone(), caller.created.0))
@@ -160,7 +153,7 @@ impl Guard {
     }
 
     /// Refuses removed nodes, revoked credentials and retired CAs, which TLS would still accept.
-    fn still_valid(&self, caller: &Peer, state: &State) -> Result<(), Status> {
+    fn check_still_valid(&self, caller: &Peer, state: &State) -> Result<(), Status> {
         if !state.trusts(&caller.issuer) {
             return Err(Status::unauthenticated(format!(
                 "the certificate of {} was issued by a CA that has been replaced: use a newer one",
@@ -188,6 +181,19 @@ impl Guard {
         }
         Ok(())
     }
+}
+
+/// Checks that a role allows a method. All services but `Admin` are only for nodes.
+fn check_role(service: &str, method: &str, role: Role) -> Result<(), Status> {
+    let allowed: &[Role] = match service {
+        "ppsw.control.v1.Admin" => roles_for(method),
+        _ => &[Role::Node],
+    };
+    let is_own_drain = role == Role::Node && OWN_DRAIN.contains(&method);
+    if !allowed.contains(&role) && !is_own_drain {
+        return Err(wrong_role(allowed, role));
+    }
+    Ok(())
 }
 
 /// Returns the roles that may call a method of the service `Admin`.
@@ -226,26 +232,26 @@ pub(crate) fn has_left(node: NodeId, state: &State) -> Status {
         None => format!("node {node} is no longer a member of the cluster"),
     };
     let mut status = Status::permission_denied(why);
-    status.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
+    status.metadata_mut().insert(REMOVED_MARK, MetadataValue::from_static("1"));
     status
 }
 
 /// Returns the reason if a node answered that the caller was removed. TLS has checked that the
 /// answer is from a member.
 pub(crate) fn removed(status: &Status) -> Option<String> {
-    message_if_marked(status, REMOVED)
+    message_if_marked(status, REMOVED_MARK)
 }
 
 /// The refusal of a node that cannot start yet, with a sentence that says why.
 pub(crate) fn waits(why: String) -> Status {
     let mut status = Status::unavailable(why);
-    status.metadata_mut().insert(WAITS, MetadataValue::from_static("1"));
+    status.metadata_mut().insert(WAITS_MARK, MetadataValue::from_static("1"));
     status
 }
 
 /// Returns the reason if a node answered that it cannot start yet.
 pub(crate) fn obstacle(status: &Status) -> Option<String> {
-    message_if_marked(status, WAITS)
+    message_if_marked(status, WAITS_MARK)
 }
 
 fn message_if_marked(status: &Status, key: &str) -> Option<String> {

@@ -110,7 +110,7 @@ pub(crate) struct Context {
     /// The recipients that operators have been asked to confirm.
     pub(crate) remembered: Mutex<Selections>,
     /// Each connection that this node carries for the mail of a peer holds a clone.
-    pub(crate) carried: Arc<()>,
+    pub(crate) tunnel_counter: Arc<()>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
     pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) groups: Groups,
@@ -380,8 +380,12 @@ impl Context {
         });
         let answer = call.await;
 
-        // A refusal may say why that node cannot start, or that this one has been removed.
-        let refusal = answer.as_ref().err();
+        self.note_refusal(node, answer.as_ref().err());
+        answer.ok()
+    }
+
+    /// Remembers what a refusal says: why `node` cannot start, or that this node has been removed.
+    fn note_refusal(&self, node: NodeId, refusal: Option<&tonic::Status>) {
         match refusal.and_then(access::obstacle) {
             Some(why) => self.obstacles.locked().insert(node, why),
             None => self.obstacles.locked().remove(&node),
@@ -389,7 +393,6 @@ impl Context {
         if let Some(why) = refusal.and_then(access::removed) {
             self.removed.send_replace(Some(why));
         }
-        answer.ok()
     }
 
     /// Returns those of the nodes that answer.
@@ -529,8 +532,8 @@ fn group_report(group: &Group, messages: usize) -> pb::GroupReport {
 fn partition_report(partition: &Partition) -> pb::GroupReport {
     let group = partition.group();
     // Only the leader knows how far the other replicas are, and keeps log for them.
-    let lags = if group.leads() { group.status().matched } else { BTreeMap::new() };
-    let lags = lags
+    let matched_by_node = if group.leads() { group.status().matched } else { BTreeMap::new() };
+    let lags = matched_by_node
         .into_iter()
         .map(|(node, matched)| pb::Lag { node, bytes: partition.bytes_behind(matched) })
         .filter(|lag| lag.bytes > LAG_REPORTED_BYTES)

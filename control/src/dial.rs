@@ -1,6 +1,6 @@
-//! Connections to other nodes, and the TLS settings of clients and servers. Each node gets two
-//! channels, so that entries never delay heartbeats. TLS checks that the server is the node that is
-//! meant.
+//! Connections to other nodes, and the TLS settings of clients and servers. Each node gets separate
+//! channels for calls, log entries and DNS lookups, so that bulk traffic never delays heartbeats.
+//! TLS checks that the server is the node that is meant.
 //!
 //! When the certificate of this node is replaced, running requests continue, and new ones use new
 //! connections.
@@ -51,16 +51,23 @@ struct PeerAddresses {
     /// The addresses that the control group has recorded.
     addresses: BTreeMap<NodeId, String>,
     /// Where nodes were found that are no longer at their recorded address.
-    found: BTreeMap<NodeId, String>,
+    redirects: BTreeMap<NodeId, String>,
     /// Members that have rejoined under a new number, or are being removed by force.
     lost: BTreeSet<NodeId>,
-    /// The open channels. Those for Raft have a kind, and the one for DNS lookups has `None`.
-    channels: HashMap<(NodeId, Option<PeerChannel>), Channel>,
+    channels: HashMap<(NodeId, ChannelUse), Channel>,
+}
+
+/// The traffic that a shared channel carries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum ChannelUse {
+    /// Raft, and the calls of the control plane.
+    Cluster(PeerChannel),
+    DnsLookups,
 }
 
 impl PeerAddresses {
     fn address(&self, node: NodeId) -> Option<&String> {
-        self.found.get(&node).or_else(|| self.addresses.get(&node))
+        self.redirects.get(&node).or_else(|| self.addresses.get(&node))
     }
 }
 
@@ -71,7 +78,7 @@ impl PeerDialer {
         let book = PeerAddresses {
             tls: client_tls(identity),
             addresses: BTreeMap::new(),
-            found: BTreeMap::new(),
+            redirects: BTreeMap::new(),
             lost: BTreeSet::new(),
             channels: HashMap::new(),
         };
@@ -92,14 +99,14 @@ impl PeerDialer {
     /// Replaces the addresses of the members, and closes channels to old addresses.
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
-        let PeerAddresses { addresses: known, found, channels, .. } = &mut *book;
+        let PeerAddresses { addresses: known, redirects, channels, .. } = &mut *book;
         channels.retain(|(node, _), _| {
             let new = addresses.get(node);
             let recorded = known.get(node);
-            let in_use = found.get(node).or(recorded);
+            let in_use = redirects.get(node).or(recorded);
             new == recorded || new == in_use
         });
-        found.retain(|node, _| known.get(node) == addresses.get(node));
+        redirects.retain(|node, _| known.get(node) == addresses.get(node));
         *known = addresses;
     }
 
@@ -111,7 +118,7 @@ impl PeerDialer {
     /// Uses another address for a member, until the recorded one changes.
     pub(crate) fn redirect(&self, node: NodeId, address: String) {
         let mut book = self.book.locked();
-        book.found.insert(node, address);
+        book.redirects.insert(node, address);
         book.channels.retain(|(to, _), _| *to != node);
     }
 
@@ -150,18 +157,14 @@ impl PeerDialer {
     /// Returns a client that uses this channel.
     #[must_use]
     pub(crate) fn node_by(&self, node: NodeId, which: PeerChannel) -> Option<NodeClient<Channel>> {
-        self.channel(node, which).map(|channel| {
-            NodeClient::new(channel)
-                .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
-        })
+        self.channel(node, which).map(client_for_large_messages)
     }
 
     /// Returns a client for DNS lookups. Strangers decide how many there are, so they share no
     /// connection with Raft.
     #[must_use]
     pub(crate) fn lookups(&self, node: NodeId) -> Option<NodeClient<Channel>> {
-        self.shared_channel(node, None).map(NodeClient::new)
+        self.shared_channel(node, ChannelUse::DnsLookups).map(NodeClient::new)
     }
 
     /// Returns a client for large transfers, with a connection of its own.
@@ -180,11 +183,7 @@ impl PeerDialer {
         let channel = channel.inspect_err(
             |error| tracing::warn!(node, address, %error, "cannot connect to this address"),
         );
-        Some(
-            NodeClient::new(channel.ok()?)
-                .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(limits::MESSAGE_BYTES_MAX),
-        )
+        channel.ok().map(client_for_large_messages)
     }
 
     /// Returns all nodes with a known address.
@@ -195,15 +194,17 @@ impl PeerDialer {
     }
 
     /// Returns the channel that all callers share, and opens it at the first use.
-    fn shared_channel(&self, node: NodeId, which: Option<PeerChannel>) -> Option<Channel> {
+    fn shared_channel(&self, node: NodeId, which: ChannelUse) -> Option<Channel> {
         let mut book = self.book.locked();
         if let Some(channel) = book.channels.get(&(node, which)) {
             return Some(channel.clone());
         }
         let address = book.address(node)?;
         let (keep_alive, packets) = match which {
-            Some(PeerChannel::Bulk) => (limits::KEEP_ALIVE_ENTRIES, Packets::Full),
-            Some(PeerChannel::Control) | None => (limits::KEEP_ALIVE_CALLS, Packets::Small),
+            ChannelUse::Cluster(PeerChannel::Bulk) => (limits::KEEP_ALIVE_ENTRIES, Packets::Full),
+            ChannelUse::Cluster(PeerChannel::Control) | ChannelUse::DnsLookups => {
+                (limits::KEEP_ALIVE_CALLS, Packets::Small)
+            }
         };
         match self.open(node, address, book.tls.clone(), keep_alive, packets) {
             Ok(channel) => {
@@ -244,8 +245,14 @@ impl Dial for PeerDialer {
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
-        self.shared_channel(node, Some(which))
+        self.shared_channel(node, ChannelUse::Cluster(which))
     }
+}
+
+fn client_for_large_messages(channel: Channel) -> Client {
+    NodeClient::new(channel)
+        .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
 }
 
 /// Returns the settings for a connection of an operator, or of a machine that joins.

@@ -50,17 +50,18 @@ pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>, access: Access) -> i
 }
 
 fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(".new");
-    let fresh = Path::new(&fresh);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    let temporary = Path::new(&temporary);
     let mode = if access == Access::Secret { 0o600 } else { 0o644 };
 
     // A crash may have left this file behind, possibly with other permissions.
-    let _ = fs::remove_file(fresh);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(fresh)?;
+    let _ = fs::remove_file(temporary);
+    let mut file =
+        fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(fresh, path)?;
+    fs::rename(temporary, path)?;
     sync_parent(path)
 }
 

@@ -238,7 +238,7 @@ pub trait QueueHooks: Send + Sync + 'static {
     /// Forgets which hosts were unreachable, because an operator wants to retry.
     fn forget_hosts(&self);
     /// Returns what this node has learned about a destination, or about all if `name` is empty.
-    fn destination(&self, _name: &str, _recall: DestinationAction) -> Vec<pb::Remembered> {
+    fn destination(&self, _name: &str, _action: DestinationAction) -> Vec<pb::Remembered> {
         Vec::new()
     }
     /// Runs a program on this machine for another node.

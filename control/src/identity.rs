@@ -156,15 +156,20 @@ impl Identity {
         key.map(|key| Authority::load(&self.ca, key, &self.cluster)).transpose()
     }
 
-    /// Like [`Identity::store`], with another name for the directory.
-    pub(crate) fn store_as(&self, name: &Path, data: &Path, book: &AddressBook) -> io::Result<()> {
-        let fresh = data.join("identity.new");
-        files::make_private_dir(&fresh)?;
-        files::write(&fresh.join("ca.pem"), &self.ca, Access::Public)?;
-        files::write(&fresh.join("cert.pem"), &self.certificate, Access::Public)?;
-        files::write(&fresh.join("key.pem"), &self.key, Access::Secret)?;
+    /// Like [`Identity::store`], but the complete directory is renamed to `target`.
+    pub(crate) fn store_as(
+        &self,
+        target: &Path,
+        data: &Path,
+        book: &AddressBook,
+    ) -> io::Result<()> {
+        let staging = data.join("identity.new");
+        files::make_private_dir(&staging)?;
+        files::write(&staging.join("ca.pem"), &self.ca, Access::Public)?;
+        files::write(&staging.join("cert.pem"), &self.certificate, Access::Public)?;
+        files::write(&staging.join("key.pem"), &self.key, Access::Secret)?;
         if let Some(ca_key) = &self.ca_key {
-            files::write(&fresh.join("ca-key.pem"), ca_key, Access::Secret)?;
+            files::write(&staging.join("ca-key.pem"), ca_key, Access::Secret)?;
         }
 
         let record = Record {
@@ -173,9 +178,9 @@ impl Identity {
             cluster: self.cluster.clone(),
             founder: self.founder,
         };
-        files::write(&fresh.join("members.json"), json(book)?, Access::Public)?;
-        files::write(&fresh.join("identity.json"), json(&record)?, Access::Public)?;
-        files::rename(&fresh, name)
+        files::write(&staging.join("members.json"), json(book)?, Access::Public)?;
+        files::write(&staging.join("identity.json"), json(&record)?, Access::Public)?;
+        files::rename(&staging, target)
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) async fn find(
         ids.extend(known.map(|message| message.id.clone()));
     }
 
-    let into = choose(&state, &partitions)?;
+    let into = choose_partition(&state, &partitions)?;
     Ok(pb::FindImportedReply {
         ids: ids.into_iter().collect(),
         partitions: Vec::new(),
@@ -79,7 +79,10 @@ pub(crate) async fn find(
 
 /// Chooses the partition for the import. It is the first one that is not being retired, and that
 /// has room to remember the ids of more imported messages.
-fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<PartitionId, Status> {
+fn choose_partition(
+    state: &State,
+    partitions: &[pb::PartitionImports],
+) -> Result<PartitionId, Status> {
     let staying: Vec<_> =
         partitions.iter().filter(|found| !state.is_orphan(found.partition)).collect();
     if staying.is_empty() {
@@ -120,7 +123,7 @@ pub(crate) async fn find_here(
     for partition in context.led().into_iter().filter(|partition| partition.group().has_lease()) {
         for (former, message) in formers.iter().zip(&request.messages) {
             if partition.has_imported(former)
-                || (is_own && has(&partition, former.id, message).await)
+                || (is_own && has_own_message(&partition, former.id, message).await)
             {
                 reply.ids.push(message.id.clone());
             }
@@ -132,7 +135,11 @@ pub(crate) async fn find_here(
 }
 
 /// Whether a partition has a message of its own cluster, or has the entry that brought it.
-async fn has(partition: &Partition, id: MessageId, message: &pb::FormerMessage) -> bool {
+async fn has_own_message(
+    partition: &Partition,
+    id: MessageId,
+    message: &pb::FormerMessage,
+) -> bool {
     // A process that went back in time may have used an id twice, so compare the arrival times too.
     if let Some(queued) = partition.get(id)
         && message.received_ms.is_none_or(|received| received == queued.envelope.received.0)
@@ -166,20 +173,20 @@ fn read_id(text: &str) -> Result<MessageId, Status> {
 /// Passes a message to the leader of its partition.
 pub(crate) async fn relay(
     context: &Arc<Context>,
-    mut chunks: Streaming<pb::ImportPiece>,
+    mut pieces: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
-    let head = head(&mut chunks).await?;
+    let head = head(&mut pieces).await?;
     context.state().require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
     let partition = head.partition;
     if context.groups.get(partition).is_some_and(|group| group.leads()) {
-        return here(context, head, chunks).await;
+        return here(context, head, pieces).await;
     }
 
     let first = pb::ImportPiece { head: Some(head), content: Default::default() };
     // If the operator's stream breaks, this one ends too early, and the leader refuses the message.
-    let rest = chunks.take_while(|chunk| futures::future::ready(chunk.is_ok()));
+    let rest = pieces.take_while(|piece| futures::future::ready(piece.is_ok()));
     let all =
-        stream::iter([first]).chain(rest.filter_map(|chunk| futures::future::ready(chunk.ok())));
+        stream::iter([first]).chain(rest.filter_map(|piece| futures::future::ready(piece.ok())));
     send(context, partition, all).await
 }
 
@@ -211,15 +218,17 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
 
 /// Reads the first piece.
 pub(crate) async fn head(
-    chunks: &mut Streaming<pb::ImportPiece>,
+    pieces: &mut Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportHead, Status> {
-    let first = next(chunks).await?;
-    first.and_then(|chunk| chunk.head).ok_or_else(|| Status::invalid_argument("no message"))
+    let first = next_piece(pieces).await?;
+    first.and_then(|piece| piece.head).ok_or_else(|| Status::invalid_argument("no message"))
 }
 
-async fn next(chunks: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::ImportPiece>, Status> {
-    let chunk = timeout(CHUNK_TIMEOUT, chunks.message()).await;
-    chunk
+async fn next_piece(
+    pieces: &mut Streaming<pb::ImportPiece>,
+) -> Result<Option<pb::ImportPiece>, Status> {
+    let piece = timeout(CHUNK_TIMEOUT, pieces.message()).await;
+    piece
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("the upload of the message has stalled")))
 }
 
@@ -228,7 +237,7 @@ async fn next(chunks: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::Impo
 pub(crate) async fn here(
     context: &Context,
     head: pb::ImportHead,
-    mut chunks: Streaming<pb::ImportPiece>,
+    mut pieces: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
     let pb::ImportHead { partition, cluster, id, record } = head;
     let import = Import::read(&cluster, read_id(&id)?, record).map_err(Status::invalid_argument)?;
@@ -240,12 +249,12 @@ pub(crate) async fn here(
     let mut writer = context.spool.begin_in(partition).map_err(not_accepted)?;
     let new = writer.id();
     let mut bytes = 0;
-    while let Some(chunk) = next(&mut chunks).await? {
-        bytes += chunk.content.len() as u64;
+    while let Some(piece) = next_piece(&mut pieces).await? {
+        bytes += piece.content.len() as u64;
         if bytes > import.body_bytes() {
             break;
         }
-        writer.write(&chunk.content).await.map_err(not_accepted)?;
+        writer.write(&piece.content).await.map_err(not_accepted)?;
     }
     if bytes != import.body_bytes() {
         return Err(Status::invalid_argument(format!(

@@ -51,6 +51,16 @@ pub(crate) enum WireError {
     InvalidProvenance(String),
 }
 
+/// A node has not confirmed an outcome.
+struct NotRecorded {
+    /// Another node that it takes for the leader.
+    leader: Option<NodeId>,
+}
+
+impl NotRecorded {
+    const WITHOUT_HINT: Self = Self { leader: None };
+}
+
 /// Records an outcome with the leader of its partition, however often that changes. The caller sets
 /// the deadline. Recording an outcome twice is harmless.
 ///
@@ -70,7 +80,7 @@ pub(crate) async fn forward(
         for node in candidates {
             match record_at(context, node, partition, outcome, &wire).await {
                 Ok(()) => return Ok(()),
-                Err(leader) => hint = leader,
+                Err(NotRecorded { leader }) => hint = leader,
             }
             if hint.is_some() {
                 break;
@@ -110,24 +120,21 @@ fn wanted_voters(context: &Context, partition: PartitionId) -> Vec<NodeId> {
 }
 
 /// Tries to record an outcome at one node, which may be this one.
-///
-/// # Errors
-/// The current leader, if it is known.
 async fn record_at(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
     outcome: &AttemptOutcome,
     wire: &pb::Outcome,
-) -> Result<(), Option<NodeId>> {
+) -> Result<(), NotRecorded> {
     if node == context.node {
-        let here = context.spool.get(partition).ok_or(None)?;
+        let here = context.spool.get(partition).ok_or(NotRecorded::WITHOUT_HINT)?;
         return match here.record(outcome.clone(), RECORD_TIMEOUT).await {
             Ok(()) => Ok(()),
             Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
-                Err(leader.filter(|n| *n != context.node))
+                Err(NotRecorded { leader: leader.filter(|leader| *leader != context.node) })
             }
-            Err(_) => Err(None),
+            Err(_) => Err(NotRecorded::WITHOUT_HINT),
         };
     }
 
@@ -139,15 +146,15 @@ async fn record_at(
     let call = context
         .dialer
         .call(node, RECORD_TIMEOUT, |mut client| async move { client.record(request).await });
-    match call.await.map_err(|_| None)?.result {
+    match call.await.map_err(|_| NotRecorded::WITHOUT_HINT)?.result {
         Some(pb::record_reply::Result::Done(_)) => {
             metrics::counter!("ppsw_forwarded_outcomes_total").increment(1);
             Ok(())
         }
         Some(pb::record_reply::Result::NotLeader(leader)) if leader != 0 && leader != node => {
-            Err(Some(leader))
+            Err(NotRecorded { leader: Some(leader) })
         }
-        _ => Err(None),
+        _ => Err(NotRecorded::WITHOUT_HINT),
     }
 }
 

@@ -4,6 +4,7 @@
 //! order, and then spawns the server and the background tasks. Most other methods only delegate.
 
 mod help_desk;
+mod start;
 mod substitutes;
 
 use std::{
@@ -107,7 +108,7 @@ impl Plane {
         let identity = Identity::load(&options.data)?;
         let book = AddressBook::load(&options.data)?;
         let store = VersionStore::open(&options.data)?;
-        let ran = active::load_or_none(&options.data);
+        let last_version = active::load_or_none(&options.data);
         let server_tls = dial::server_tls(&identity)?;
         let dialer = Arc::new(PeerDialer::new(&identity));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
@@ -115,14 +116,9 @@ impl Plane {
 
         let disk_of_checkpoints = Arc::clone(&disk);
         let log = open_log(&options, disk).await?;
-        let carried = log.groups();
-        if book.started && carried.is_empty() {
-            return Err(PlaneError::LogLost(format!(
-                "the log in {} is gone, but node {} had replicas in it. With an empty log it could vote twice and \
-                 lose mail. Mount the disk if it is only missing, or else run `ppswd rejoin`",
-                options.data.join("log").display(),
-                identity.node,
-            )));
+        let logged_groups = log.groups();
+        if book.started && logged_groups.is_empty() {
+            return Err(start::log_lost(&options, identity.node));
         }
 
         let node = identity.node;
@@ -132,14 +128,14 @@ impl Plane {
         // Bind before any group runs, because a node that others cannot reach must not lead.
         let mut listener = serve::listen(options.listen)?;
         let machine = Arc::new(ControlMachine::default());
-        let (stranger, strangers) = mpsc::channel(STRANGERS_MAX);
+        let (stranger_sender, strangers) = mpsc::channel(STRANGERS_MAX);
         let state = watch::Sender::default();
         let guard = Guard {
             cluster: identity.cluster.clone(),
             state: state.subscribe(),
             replica: machine.watch(),
             revoked: book.revoked.clone(),
-            strangers: stranger,
+            strangers: stranger_sender,
         };
         let guard = Arc::new(guard);
         let waiting =
@@ -151,7 +147,7 @@ impl Plane {
         let members = book.members.iter().filter(|member| !known.has_left(member.id));
         dialer.update(members.map(|m| (m.id, m.control.clone())).collect());
         let partitions: Vec<PartitionId> =
-            carried.into_iter().filter(|id| *id != CONTROL_GROUP).collect();
+            logged_groups.into_iter().filter(|id| *id != CONTROL_GROUP).collect();
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let own = pb::Member { http, ..member(node, options.listen.to_string()) };
         let recalled = Arc::new(recall(&control, &book, own, &partitions).await);
@@ -169,15 +165,7 @@ impl Plane {
             },
         );
         // Partitions start at once, so that they have a majority before the control group answers.
-        for id in partitions {
-            let partition = match spool.open(id).await {
-                // The agent tries again, and `status` shows the entry.
-                Err(LogError::AwaitsEntry(_)) => continue,
-                opened => opened?,
-            };
-            // A partition accepts no new mail until it is known that its home is still a member.
-            partition.set_open(NodeId::from(id) == node && !book.drained);
-        }
+        start::open_partitions(&spool, partitions, node, &book).await?;
         if book.drained {
             hooks.set_draining(true);
         }
@@ -195,7 +183,7 @@ impl Plane {
             condition: Mutex::default(),
             census: Mutex::default(),
             remembered: Mutex::default(),
-            carried: Arc::default(),
+            tunnel_counter: Arc::default(),
             hooks,
             dialer,
             groups,
@@ -211,7 +199,7 @@ impl Plane {
             started,
             drain_progress: watch::Sender::default(),
             store,
-            has_run_version: ran.is_some(),
+            has_run_version: last_version.is_some(),
             obstacles: Mutex::default(),
             kept: Mutex::default(),
             kept_changed: Notify::new(),
@@ -220,16 +208,13 @@ impl Plane {
             closed: CancellationToken::new(),
         });
 
-        let served = tokio::spawn(serve::run(Arc::clone(&context), guard, listener));
-        if founder && let Err(error) = context.control.initialise(&[node]).await {
-            return Err(match context.groups.log().failure() {
-                Some(failure) => PlaneError::Log(failure),
-                None => PlaneError::Refused(format!("the control group cannot start: {error}")),
-            });
+        let server = tokio::spawn(serve::run(Arc::clone(&context), guard, listener));
+        if founder {
+            start::initialise_control(&context).await?;
         }
 
-        let mut tasks = spawn_tasks(&context, book, ran, strangers);
-        tasks.push(served);
+        let mut tasks = spawn_tasks(&context, book, last_version, strangers);
+        tasks.push(server);
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -300,7 +285,7 @@ impl Plane {
             return Vec::new();
         }
         let others = self.sharing().into_iter().filter(|node| *node != self.context.node);
-        let tell = others.map(|node| {
+        let calls = others.map(|node| {
             let update = update.clone();
             async move {
                 let call = self.context.dialer.call(
@@ -312,7 +297,7 @@ impl Plane {
                 Some(node)
             }
         });
-        join_all(tell).await.into_iter().flatten().collect()
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Asks another node for everything that it knows about a topic of shared state. The caller
@@ -691,18 +676,22 @@ impl Plane {
     }
 }
 
-/// Starts the background tasks. `ran` is the version that the node ran before it stopped.
+fn peer_error(status: tonic::Status) -> PlaneError {
+    PlaneError::Peer(status.to_string())
+}
+
+/// Starts the background tasks. `last_version` is what the node ran before it stopped.
 fn spawn_tasks(
     context: &Arc<Context>,
     book: AddressBook,
-    ran: Option<RunningVersion>,
+    last_version: Option<RunningVersion>,
     strangers: mpsc::Receiver<Peer>,
 ) -> Vec<JoinHandle<()>> {
     vec![
         tokio::spawn(Agent::new(Arc::clone(context), book).run()),
         tokio::spawn(health::run(Arc::clone(context))),
         tokio::spawn(census::run(Arc::clone(context))),
-        tokio::spawn(follow::run(Arc::clone(context), ran)),
+        tokio::spawn(follow::run(Arc::clone(context), last_version)),
         tokio::spawn(clocks::run(Arc::clone(context))),
         tokio::spawn(checkup::run(Arc::clone(context))),
         tokio::spawn(fold::run(Arc::clone(context))),
@@ -714,10 +703,6 @@ fn spawn_tasks(
         tokio::spawn(rescue::run(Arc::clone(context))),
         tokio::spawn(search::run(Arc::clone(context))),
     ]
-}
-
-fn peer_error(status: tonic::Status) -> PlaneError {
-    PlaneError::Peer(status.to_string())
 }
 
 /// Refuses to start at a new address while the node still runs at its old one. This must precede

@@ -93,19 +93,13 @@ pub async fn recover(
         )));
     }
 
-    // Find the partitions that can be carried over, because this node has a replica of them.
-    let carried: BTreeSet<PartitionId> = groups
-        .iter()
-        .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
-        .filter(|(_, group)| !group.voters.is_empty())
-        .map(|(id, _)| *id)
-        .collect();
+    let surviving = surviving_partitions(&state, &groups);
     let mut recovered = Recovered {
         node,
         cluster: identity.cluster.clone(),
-        kept: carried.iter().copied().collect(),
-        missing: state.partitions.keys().copied().filter(|id| !carried.contains(id)).collect(),
-        outdated: carried.iter().copied().filter(|id| !votes(&groups, *id, node)).collect(),
+        kept: surviving.iter().copied().collect(),
+        missing: state.partitions.keys().copied().filter(|id| !surviving.contains(id)).collect(),
+        outdated: surviving.iter().copied().filter(|id| !is_voter(&groups, *id, node)).collect(),
         can_admit: identity.ca_key.is_some(),
         ..Recovered::default()
     };
@@ -116,33 +110,49 @@ pub async fn recover(
 
     // Check that the other nodes are really lost. Recovering while a group still has a majority
     // would split the cluster in two.
-    let addresses = book.members.iter().map(|member| (member.id, member.control.clone()));
-    let known = state.members.values().map(|member| (member.id, member.control.clone()));
-    let dialer = PeerDialer::new(&identity);
-    // The addresses in the book are newer, so they come last and win.
-    dialer.update(known.chain(addresses).filter(|(id, _)| *id != node).collect());
+    let dialer = dialer_for_others(&identity, &book, &state);
     let answering = answering(&dialer).await?;
     refuse_majority(node, &state, &groups, &answering)?;
     recovered.lost = others.into_iter().collect();
     recovered.answering = answering.into_iter().collect();
 
-    go_on_alone(&log, &state, &book, node, carried).await?;
+    go_on_alone(&log, &state, &book, node, surviving).await?;
     Ok(recovered)
 }
 
+/// Returns the partitions that can go on, because this node has a replica of them.
+fn surviving_partitions(state: &State, groups: &Dormants) -> BTreeSet<PartitionId> {
+    groups
+        .iter()
+        .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
+        .filter(|(_, group)| !group.voters.is_empty())
+        .map(|(id, _)| *id)
+        .collect()
+}
+
+/// Returns a dialer that knows the addresses of all members but this node.
+fn dialer_for_others(identity: &Identity, book: &AddressBook, state: &State) -> PeerDialer {
+    let in_book = book.members.iter().map(|member| (member.id, member.control.clone()));
+    let in_log = state.members.values().map(|member| (member.id, member.control.clone()));
+    let dialer = PeerDialer::new(identity);
+    // The addresses in the book are newer, so they come last and win.
+    dialer.update(in_log.chain(in_book).filter(|(id, _)| *id != identity.node).collect());
+    dialer
+}
+
 /// Makes `node` the only voter of the control group, of its home partition, and of the partitions
-/// in `carried`.
+/// in `surviving`.
 async fn go_on_alone(
     log: &Log,
     state: &State,
     book: &AddressBook,
     node: NodeId,
-    carried: BTreeSet<PartitionId>,
+    surviving: BTreeSet<PartitionId>,
 ) -> Result<(), PlaneError> {
     // Without its home partition, a node accepts no mail.
     let home = PartitionId::try_from(node).unwrap_or(PartitionId::MAX);
     let mut partitions = BTreeMap::new();
-    for id in carried.into_iter().chain([home]) {
+    for id in surviving.into_iter().chain([home]) {
         let known_term = state.lineage(id).terms().last().map_or(0, |last| last.term);
         partitions.insert(id, dormant::continued(log, id, known_term)?);
     }
@@ -191,7 +201,7 @@ fn read(options: Options) -> Result<OpenedLog, LogError> {
 }
 
 /// Whether `node` is a voter of `group`, according to the log.
-fn votes(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
+fn is_voter(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
     groups.get(&group).is_some_and(|group| group.voters.iter().any(|set| set.contains(&node)))
 }
 

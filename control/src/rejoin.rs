@@ -49,16 +49,16 @@ const WITHOUT_MAJORITY: &str = "Start the other nodes. If most nodes are lost, d
                                 one with the newest data instead";
 
 /// Name of the file with the new key, until the new identity is complete.
-const KEY: &str = "rejoining-key.pem";
+const PENDING_KEY_FILE: &str = "rejoining-key.pem";
 
 /// Name of the new identity, until the old data is renamed.
-const NEXT: &str = "identity.next";
+const NEXT_IDENTITY_DIR: &str = "identity.next";
 
 /// Suffix of quarantined data, before the old number.
 const ASIDE: &str = ".aside-";
 
 /// Data that is renamed, in this order. The identity is last, because the others belong to it.
-const MOVED: [&str; 3] = ["log", "sled", "identity"];
+const QUARANTINED_DIRS: [&str; 3] = ["log", "sled", "identity"];
 
 /// The quarantined logs in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,9 +103,9 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     }
     let application = Application::new(data, listen)?;
     // If the time runs out, the error is the last reason that any member has given.
-    let mut not_now = None;
-    let asked = application.ask(|why| not_now = why.or_else(|| not_now.take()));
-    let reply = timeout(limits::JOIN_TIMEOUT, asked).await.map_err(|_| match not_now {
+    let mut last_reason = None;
+    let asked = application.ask(|why| last_reason = why.or_else(|| last_reason.take()));
+    let reply = timeout(limits::JOIN_TIMEOUT, asked).await.map_err(|_| match last_reason {
         Some(why) => PlaneError::Refused(why),
         None => PlaneError::Peer(format!(
             "no node with a majority has answered within {:?}. {WITHOUT_MAJORITY}",
@@ -170,7 +170,7 @@ fn replace_identity(
         key,
         ca_key: old.ca_key.or(Some(reply.ca_key)).filter(|key| !key.is_empty()),
     };
-    identity.store_as(&data.join(NEXT), data, &AddressBook::new(members))?;
+    identity.store_as(&data.join(NEXT_IDENTITY_DIR), data, &AddressBook::new(members))?;
     finish_rejoin(data)?;
     Ok(reply.node)
 }
@@ -180,13 +180,13 @@ fn replace_identity(
 /// # Errors
 /// If a file cannot be read or renamed.
 pub fn finish_rejoin(data: &Path) -> Result<Option<NodeId>, PlaneError> {
-    let next = data.join(NEXT);
+    let next = data.join(NEXT_IDENTITY_DIR);
     if !files::exists(&next) {
         return Ok(None);
     }
     if files::exists(&identity::dir(data)) {
         let old = Identity::load(data)?.node;
-        for name in MOVED {
+        for name in QUARANTINED_DIRS {
             let path = data.join(name);
             if files::exists(&path) {
                 move_aside(&path, &format!("{name}{ASIDE}"), old)?;
@@ -194,7 +194,7 @@ pub fn finish_rejoin(data: &Path) -> Result<Option<NodeId>, PlaneError> {
         }
     }
     files::rename(&next, &identity::dir(data))?;
-    files::remove(&data.join(KEY))?;
+    files::remove(&data.join(PENDING_KEY_FILE))?;
     Ok(Some(Identity::load(data)?.node))
 }
 
@@ -234,7 +234,7 @@ impl Application {
         require_peers(data)?;
         let old = Identity::load(data)?;
         let book = AddressBook::load(data)?;
-        let key = identity::pending_key(&data.join(KEY))?;
+        let key = identity::pending_key(&data.join(PENDING_KEY_FILE))?;
         let request = RejoinRequest { csr: pki::request(&key)?, control: listen.to_string() };
         let dialer = Arc::new(PeerDialer::new(&old));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
@@ -244,8 +244,8 @@ impl Application {
     /// Asks the members in turn until one agrees. After a power cut, the others may be starting as
     /// well, and this node's log may be needed until they run.
     ///
-    /// `not_now` is called after each unsuccessful round, with the reason if a member gave one.
-    async fn ask(&self, mut not_now: impl FnMut(Option<String>)) -> Result<EnrolReply, PlaneError> {
+    /// `on_wait` is called after each unsuccessful round, with the reason if a member gave one.
+    async fn ask(&self, mut on_wait: impl FnMut(Option<String>)) -> Result<EnrolReply, PlaneError> {
         // The last answer of each member is kept, so that only changes are logged.
         let mut answers = BTreeMap::new();
         loop {
@@ -266,7 +266,7 @@ impl Application {
                     tracing::info!(node, reason = answer, "rejoin: trying again");
                 }
             }
-            not_now(reason);
+            on_wait(reason);
             sleep(RETRY).await;
         }
     }
@@ -316,7 +316,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (data, disk) = (dir.path().join("data"), dir.path().join("disk"));
         identity(1).store(&data, &AddressBook::new(Vec::new())).unwrap();
-        identity(4).store_as(&data.join(NEXT), &data, &AddressBook::new(Vec::new())).unwrap();
+        identity(4)
+            .store_as(&data.join(NEXT_IDENTITY_DIR), &data, &AddressBook::new(Vec::new()))
+            .unwrap();
         std::fs::create_dir_all(disk.join("lost+found")).unwrap();
         std::fs::write(disk.join("old"), "x").unwrap();
         std::os::unix::fs::symlink(&disk, data.join("log")).unwrap();
@@ -330,7 +332,7 @@ mod tests {
     #[allow(clippy::disallowed_methods, reason = "a test")]
     fn interrupted_rejoin_can_be_completed() {
         let book = AddressBook::new(Vec::new());
-        for done in 0..=MOVED.len() {
+        for done in 0..=QUARANTINED_DIRS.len() {
             let dir = tempfile::tempdir().unwrap();
             let data = dir.path();
             identity(1).store(data, &book).unwrap();
@@ -339,8 +341,8 @@ mod tests {
                 std::fs::write(data.join(name).join("old"), "x").unwrap();
             }
             assert_eq!(finish_rejoin(data).unwrap(), None, "nothing was begun");
-            identity(4).store_as(&data.join(NEXT), data, &book).unwrap();
-            for name in &MOVED[..done] {
+            identity(4).store_as(&data.join(NEXT_IDENTITY_DIR), data, &book).unwrap();
+            for name in &QUARANTINED_DIRS[..done] {
                 files::rename(&data.join(name), &data.join(format!("{name}.aside-1"))).unwrap();
             }
             assert_eq!(finish_rejoin(data).unwrap(), Some(4), "after {done} moves");

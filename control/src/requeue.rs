@@ -31,8 +31,11 @@ const CONCURRENT_MAX: usize = 16;
 const BATCH_MAX: usize = 1_000;
 
 /// How long to wait for a partition without a leader, or a cluster that has just started.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long to wait, after the cluster has answered, for the reading task to report damage.
+const READER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The way into the queue of a cluster.
 #[tonic::async_trait]
@@ -108,8 +111,13 @@ impl Tally {
         self.was_added.len() - self.added()
     }
 
-    fn count(&mut self, id: MessageId, was_added: bool) {
-        *self.was_added.entry(id).or_default() |= was_added;
+    /// Counts a message as known, unless this run has added it from another log.
+    fn count_known(&mut self, id: MessageId) {
+        self.was_added.entry(id).or_insert(false);
+    }
+
+    fn count_added(&mut self, id: MessageId) {
+        self.was_added.insert(id, true);
     }
 
     /// Adds all messages that the cluster does not have yet, and counts them. `report` is called
@@ -140,7 +148,7 @@ impl Tally {
             let (known, new): (Vec<Salvaged>, Vec<Salvaged>) =
                 batch.into_iter().partition(|it| ids.contains(&it.message.id.to_string()));
             for salvaged in &known {
-                self.count(salvaged.message.id, false);
+                self.count_known(salvaged.message.id);
             }
 
             let sent = stream::iter(new).map(|salvaged| async move {
@@ -152,8 +160,8 @@ impl Tally {
             let mut sent = sent.buffer_unordered(CONCURRENT_MAX);
             while let Some((id, result)) = sent.next().await {
                 match result {
-                    Ok(ImportResult::Added) => self.count(id, true),
-                    Ok(ImportResult::Known) => self.count(id, false),
+                    Ok(ImportResult::Added) => self.count_added(id),
+                    Ok(ImportResult::Known) => self.count_known(id),
                     Ok(ImportResult::Damaged(damage)) => report(&damage),
                     Err(status) => {
                         self.refused += 1;
@@ -209,7 +217,7 @@ impl History {
         let read = spawn_blocking(move || history.read(partition, &salvaged, &pieces));
         let answer = to.import(partition, ReceiverStream::new(received)).await;
         // After damage the stream ends too early, and the cluster refuses the message.
-        if let Ok(Ok(Err(damage))) = tokio::time::timeout(PAUSE, read).await {
+        if let Ok(Ok(Err(damage))) = tokio::time::timeout(READER_TIMEOUT, read).await {
             return Ok(ImportResult::Damaged(damage));
         }
         // The reply has the message's new id, or none if it was imported before.
@@ -253,10 +261,10 @@ where
             Err(status) => status,
         };
         let waited = SystemClock.instant().saturating_duration_since(begun);
-        if status.code() != Code::Unavailable || waited > TIMEOUT {
+        if status.code() != Code::Unavailable || waited > RETRY_TIMEOUT {
             return Err(status);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 

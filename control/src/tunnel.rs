@@ -49,7 +49,7 @@ pub(crate) async fn open(
     limit: Duration,
 ) -> io::Result<DuplexStream> {
     let first = pb::ReachPiece { to: to.to_string(), ..pb::ReachPiece::default() };
-    let (stream, _) = begin(context, node, first, limit).await?;
+    let (stream, _) = open_tunnel(context, node, first, limit).await?;
     Ok(stream)
 }
 
@@ -65,12 +65,12 @@ pub(crate) async fn open_outward(
 ) -> io::Result<(DuplexStream, String)> {
     let first =
         pb::ReachPiece { to: to.to_string(), egress: Some(egress), ..pb::ReachPiece::default() };
-    begin(context, &node.to_string(), first, CONNECT_TIMEOUT + SECOND_CONNECT_TIMEOUT).await
+    open_tunnel(context, &node.to_string(), first, CONNECT_TIMEOUT + SECOND_CONNECT_TIMEOUT).await
 }
 
 /// Opens a tunnel to the target in `first`, and waits up to `limit` until it is connected. Returns
 /// the caller's end and the name to greet with, which is empty unless the tunnel is outward.
-async fn begin(
+async fn open_tunnel(
     context: &Context,
     node: &str,
     first: pb::ReachPiece,
@@ -80,7 +80,7 @@ async fn begin(
     let (caller_end, tunnel_end) = tokio::io::duplex(BUFFER_BYTES);
     let (reader, writer) = tokio::io::split(tunnel_end);
     let is_outward = first.egress.is_some();
-    let pieces = stream::iter([first]).chain(pieces(reader));
+    let pieces = stream::iter([first]).chain(read_pieces(reader));
 
     let answer = async {
         let mut pieces = client.reach(pieces).await?.into_inner();
@@ -90,7 +90,7 @@ async fn begin(
     let answer = timeout(limit, answer).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
     let (pieces, helo_name) = answer.map_err(|status| to_io_error(node, &status))?;
-    tokio::spawn(copy(pieces, writer));
+    tokio::spawn(write_pieces(pieces, writer));
     Ok((caller_end, helo_name))
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn run_program(
 }
 
 /// Returns the number of a node. If a replacement has the name of a lost machine, the newer wins.
-fn find(context: &Context, name: &str) -> Option<NodeId> {
+fn find_node(context: &Context, name: &str) -> Option<NodeId> {
     let state = context.last_state();
     let named = state.members.values().filter(|member| {
         member.name == name || member.host_name == name || member.id.to_string() == name
@@ -121,12 +121,12 @@ fn find(context: &Context, name: &str) -> Option<NodeId> {
 
 /// Whether a name means this node.
 pub(crate) fn is_here(context: &Context, name: &str) -> bool {
-    find(context, name) == Some(context.node)
+    find_node(context, name) == Some(context.node)
 }
 
 /// Opens a connection of its own, because mail must not delay what nodes tell each other.
 fn client(context: &Context, name: &str) -> Result<NodeClient<Channel>, TunnelError> {
-    let node = find(context, name).ok_or_else(|| TunnelError::UnknownNode(name.to_owned()))?;
+    let node = find_node(context, name).ok_or_else(|| TunnelError::UnknownNode(name.to_owned()))?;
     context.dialer.transfer(node).ok_or_else(|| TunnelError::UnknownAddress(name.to_owned()))
 }
 
@@ -167,17 +167,17 @@ pub(crate) async fn serve(
     };
 
     // A drain waits for outward connections, which it counts by these clones.
-    let counted = if egress.is_some() { Some(Arc::clone(&context.carried)) } else { None };
+    let counted = if egress.is_some() { Some(Arc::clone(&context.tunnel_counter)) } else { None };
     let (server, first) = connect(context, egress.as_ref(), to).await.map_err(to_status)?;
     // Commands are small and wait for their replies.
     server.set_nodelay(true).map_err(|error| Status::unavailable(error.to_string()))?;
 
     let (reader, writer) = server.into_split();
     tokio::spawn(async move {
-        copy(pieces, writer).await;
+        write_pieces(pieces, writer).await;
         drop(counted);
     });
-    Ok(stream::iter(first).chain(self::pieces(reader)).map(Ok).boxed())
+    Ok(stream::iter(first).chain(read_pieces(reader)).map(Ok).boxed())
 }
 
 /// Connects to a local server, or with `egress` to a remote one. In that case, it also returns the
@@ -208,14 +208,16 @@ async fn connect(
 }
 
 /// Turns a reader into a stream of pieces. A read error looks like a normal end to the other side.
-fn pieces(reader: impl AsyncRead + Send + 'static) -> impl Stream<Item = pb::ReachPiece> + Send {
+fn read_pieces(
+    reader: impl AsyncRead + Send + 'static,
+) -> impl Stream<Item = pb::ReachPiece> + Send {
     let read = ReaderStream::with_capacity(reader, BUFFER_BYTES);
     let read = read.take_while(|read| ready(read.is_ok())).filter_map(|read| ready(read.ok()));
     read.map(|content| pb::ReachPiece { content, ..pb::ReachPiece::default() })
 }
 
 /// Writes the content of the incoming pieces, and shuts the writer down when they end.
-async fn copy(mut pieces: Streaming<pb::ReachPiece>, mut writer: impl AsyncWrite + Unpin) {
+async fn write_pieces(mut pieces: Streaming<pb::ReachPiece>, mut writer: impl AsyncWrite + Unpin) {
     while let Ok(Some(piece)) = pieces.message().await {
         if writer.write_all(&piece.content).await.is_err() {
             return;

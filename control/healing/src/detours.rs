@@ -74,7 +74,7 @@ struct Detour<T> {
     /// The last message that has taken the detour.
     last: Carried<T>,
     /// When that message was accepted.
-    used: Instant,
+    last_used: Instant,
     /// How many checks or refusals in a row have pointed to a fault of this node.
     evidence: u32,
     /// The peer has failed the last check.
@@ -100,12 +100,18 @@ struct RestKey {
     domain: Option<String>,
 }
 
+#[derive(Clone, Debug)]
+struct Rest {
+    until: Instant,
+    /// What the peer has met at the server.
+    cause: PathOutcome,
+}
+
 /// The detours of a node. `T` is the caller's description of how to connect to a server.
 #[derive(Debug)]
 pub struct Detours<T> {
     detours: BTreeMap<Ends, Detour<T>>,
-    /// The end of each rest, and the outcome that has caused it.
-    rests: Cache<RestKey, (Instant, PathOutcome)>,
+    rests: Cache<RestKey, Rest>,
 }
 
 impl<T> Default for Detours<T> {
@@ -116,7 +122,7 @@ impl<T> Default for Detours<T> {
 
 impl<T> Detour<T> {
     fn is_current(&self, now: Instant) -> bool {
-        now < self.used + CURRENT_FOR
+        now < self.last_used + CURRENT_FOR
     }
 
     fn is_check_due(&self, now: Instant) -> bool {
@@ -152,10 +158,7 @@ impl<T: Clone> Detours<T> {
     /// that a path works. Returns whether the detour is new.
     pub fn carried(&mut self, ends: Ends, mut last: Carried<T>, now: Instant) -> bool {
         if self.detours.len() >= SERVERS_MAX && !self.detours.contains_key(&ends) {
-            let oldest = self.detours.iter().min_by_key(|(_, detour)| detour.used);
-            if let Some((&oldest, _)) = oldest {
-                self.detours.remove(&oldest);
-            }
+            self.forget_oldest();
         }
 
         let known = self.detours.remove(&ends).filter(|detour| detour.avoids(last.obstacle, now));
@@ -170,9 +173,16 @@ impl<T: Clone> Detours<T> {
         let refusals = u32::from(last.obstacle == Obstacle::Blocked);
         let evidence = known.as_ref().map_or(0, |known| known.evidence).saturating_add(refusals);
         let next_check = known.as_ref().map_or(now, |known| known.next_check);
-        let detour = Detour { last, used: now, evidence, has_peer_failed: false, next_check };
+        let detour = Detour { last, last_used: now, evidence, has_peer_failed: false, next_check };
         self.detours.insert(ends, detour);
         known.is_none()
+    }
+
+    fn forget_oldest(&mut self) {
+        let oldest = self.detours.iter().min_by_key(|(_, detour)| detour.last_used);
+        if let Some((&oldest, _)) = oldest {
+            self.detours.remove(&oldest);
+        }
     }
 
     /// Notes that a server has spoken to this node. Returns whether that ends a detour.
@@ -194,22 +204,22 @@ impl<T: Clone> Detours<T> {
     }
 
     /// Returns the detours that an operator has named, each with the time that it has left. Unless
-    /// `keeps` is set, forgets them and ends all rests.
+    /// `only_lists` is set, forgets them and ends all rests.
     pub fn list_or_clear_hints(
         &mut self,
         is_named: impl Fn(Ends, &Carried<T>) -> bool,
-        keeps: bool,
+        only_lists: bool,
         now: Instant,
     ) -> Vec<(Ends, Carried<T>, Duration)> {
         let mut found = Vec::new();
         self.detours.retain(|ends, detour| {
             let is_named = is_named(*ends, &detour.last);
             if is_named && detour.is_current(now) {
-                found.push((*ends, detour.last.clone(), detour.used + CURRENT_FOR - now));
+                found.push((*ends, detour.last.clone(), detour.last_used + CURRENT_FOR - now));
             }
-            keeps || !is_named
+            only_lists || !is_named
         });
-        if !keeps {
+        if !only_lists {
             self.rests = lru_cache(SERVERS_MAX as u64);
         }
         found
@@ -227,7 +237,8 @@ impl<T: Clone> Detours<T> {
         let is_blocked =
             matches!(outcome, PathOutcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
         let domain = if is_blocked { Some(domain.to_owned()) } else { None };
-        self.rests.insert(RestKey { peer, server: to, domain }, (now + REST, outcome));
+        let rest = Rest { until: now + REST, cause: outcome };
+        self.rests.insert(RestKey { peer, server: to, domain }, rest);
     }
 
     /// Returns the outcome because of which a peer rests at a server, if it still does.
@@ -242,9 +253,8 @@ impl<T: Clone> Detours<T> {
         let for_server = self.rests.get(&RestKey { peer, server: to, domain: None });
         let for_domain =
             self.rests.get(&RestKey { peer, server: to, domain: Some(domain.to_owned()) });
-        let (_, outcome) =
-            for_server.into_iter().chain(for_domain).find(|(until, _)| now < *until)?;
-        Some(outcome)
+        let rest = for_server.into_iter().chain(for_domain).find(|rest| now < rest.until)?;
+        Some(rest.cause)
     }
 
     /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
@@ -292,16 +302,22 @@ impl<T: Clone> Detours<T> {
         }
         detour.evidence = detour.evidence.saturating_add(1);
 
-        // The peer has just reached the server, which ends a rest for being unable to.
         let (_, server) = ends;
-        let key = RestKey { peer: detour.last.through, server, domain: None };
-        let has_rested = match self.rests.get(&key) {
-            Some((_, PathOutcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })) => {
+        let peer = detour.last.through;
+        let has_rested = self.end_rest_for_unreachable(peer, server);
+        had_peer_failed || has_rested
+    }
+
+    /// Ends a rest that began because the peer could not reach the server. Returns whether there
+    /// was one.
+    fn end_rest_for_unreachable(&self, peer: NodeId, server: SocketAddr) -> bool {
+        let key = RestKey { peer, server, domain: None };
+        match self.rests.get(&key).map(|rest| rest.cause) {
+            Some(PathOutcome::Declined { obstacle: Some(Obstacle::Unreachable), .. }) => {
                 self.rests.remove(&key).is_some()
             }
             _ => false,
-        };
-        had_peer_failed || has_rested
+        }
     }
 
     /// Whether there is enough evidence that an obstacle is this node's own fault.
@@ -354,7 +370,7 @@ impl<T: Clone> Detours<T> {
     pub fn report(&self, now: Instant) -> Vec<pb::Detour> {
         let mut current: Vec<_> =
             self.detours.iter().filter(|(_, it)| it.is_current(now)).collect();
-        current.sort_by_key(|(_, detour)| Reverse(detour.used));
+        current.sort_by_key(|(_, detour)| Reverse(detour.last_used));
         let reported = current.into_iter().take(REPORTED_MAX).map(|((_, to), detour)| pb::Detour {
             address: to.to_string(),
             host: detour.last.host.clone(),

@@ -17,7 +17,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control::{CheckupReply, FaultKind, NodeFault, SelfCheck};
 
 /// How long a fault must last. The nodes notice common trouble up to one round of checks apart.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FAULT_DURATION_MIN: Duration = Duration::from_secs(10);
 
 /// Rounds in a row that must agree, because a single answer may be lost or out of date.
 const ROUNDS_MIN: u32 = 3;
@@ -46,8 +46,8 @@ struct Streak {
 }
 
 impl Streak {
-    /// Adds a round, and returns whether the condition has held for `time`.
-    fn lasts(&mut self, holds: bool, time: Duration, now: Instant) -> bool {
+    /// Adds a round. Returns whether the condition has held for `time` and [`ROUNDS_MIN`] rounds.
+    fn add_round(&mut self, holds: bool, time: Duration, now: Instant) -> bool {
         if !holds {
             *self = Self::default();
             return false;
@@ -91,7 +91,7 @@ pub struct Fitness {
     /// How long the node's mail has been stuck.
     stuck: Streak,
     /// How long the node has been unfit while a peer could take its place.
-    outdone: Streak,
+    replaceable: Streak,
     /// How long no peer has been able to take its place.
     needed: Streak,
     /// How often in a row the node had to stand aside again soon after its return.
@@ -105,9 +105,10 @@ impl Fitness {
     pub fn update(&mut self, round: Round<'_>, now: Instant) {
         let Round { own, peers, is_mail_stuck, may_act } = round;
         let has_substitute = peers.values().any(|peer| peer.ready && is_fit(&peer.checks));
-        let is_stuck = self.stuck.lasts(is_mail_stuck, PATIENCE, now);
-        let is_outdone = self.outdone.lasts(has_substitute && !is_fit(own), Duration::ZERO, now);
-        let is_needed = self.needed.lasts(!has_substitute, Duration::ZERO, now);
+        let is_stuck = self.stuck.add_round(is_mail_stuck, FAULT_DURATION_MIN, now);
+        let is_replaceable =
+            self.replaceable.add_round(has_substitute && !is_fit(own), Duration::ZERO, now);
+        let is_needed = self.needed.add_round(!has_substitute, Duration::ZERO, now);
         let failed = own.iter().find(|check| stops_all_mail(check));
 
         if let Some(aside) = &mut self.aside {
@@ -120,7 +121,7 @@ impl Fitness {
             }
         } else if let Some(check) = failed
             && is_stuck
-            && is_outdone
+            && is_replaceable
             && may_act
         {
             self.stand_aside(check, now);
@@ -132,6 +133,7 @@ impl Fitness {
     fn stand_aside(&mut self, failed: &SelfCheck, now: Instant) {
         let is_relapse = self.returned.is_some_and(|at| now < at + RELAPSE_TIME);
         self.relapses = if is_relapse { RELAPSES_MAX.min(self.relapses + 1) } else { 0 };
+        // 30 s at first, 1 min after one relapse, and so on up to 16 min.
         let wait = RECOVERY * (1 << self.relapses);
         self.aside = Some(Aside { cause: problem(failed), wait, returns_at: None });
     }
@@ -157,11 +159,12 @@ impl Fitness {
         for check in own.iter().filter(|check| !check.passed) {
             let passing = peers.iter().filter(|(_, peer)| passes(&peer.checks, check));
             let passing: BTreeSet<NodeId> = passing.map(|(node, _)| *node).collect();
+            // Two peers outvote this node. A single one might be the node that is wrong.
             let is_confirmed = passing.len() >= 2 || (!passing.is_empty() && is_conclusive(check));
 
             let key = (check.kind(), check.subject.clone());
             let mut streak = before.remove(&key).unwrap_or_default();
-            let is_lasting = streak.lasts(is_confirmed, PATIENCE, now);
+            let is_lasting = streak.add_round(is_confirmed, FAULT_DURATION_MIN, now);
             self.differing.insert(key, streak);
 
             let explains_absence =

@@ -25,7 +25,7 @@ use crate::{
 const STATE_RETRY: Duration = Duration::from_millis(100);
 
 /// Time between two tries while there is no leader.
-const RETRY: Duration = Duration::from_millis(100);
+const LEADER_RETRY: Duration = Duration::from_millis(100);
 
 /// Why a command failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -47,19 +47,19 @@ struct Applied {
 }
 
 /// The result of proposing a command to one node.
-enum Proposal {
+enum ProposalResult {
     Done(Result<Applied, CommandError>),
-    /// Nothing was written. Another node may be the leader.
-    Again {
+    /// The node does not lead or does not answer. `leader` is its hint at whom to ask next.
+    Retry {
         leader: Option<NodeId>,
         why: String,
     },
 }
 
-impl Proposal {
+impl ProposalResult {
     /// Asks for another try, without a hint at the leader.
     const fn retry(why: String) -> Self {
-        Self::Again { leader: None, why }
+        Self::Retry { leader: None, why }
     }
 }
 
@@ -112,7 +112,7 @@ impl Context {
 
     /// Proposes a command until some node accepts it as the leader, or the time is up.
     async fn submit(&self, change: Change) -> Result<Applied, CommandError> {
-        let mut last = String::from("no leader is known");
+        let mut last_failure = String::from("no leader is known");
         let tries = async {
             let mut hint = None;
             loop {
@@ -122,18 +122,18 @@ impl Context {
                     None => self.propose_anywhere(&change).await,
                 };
                 match tried {
-                    Proposal::Done(result) => return result,
-                    Proposal::Again { leader, why } => {
+                    ProposalResult::Done(result) => return result,
+                    ProposalResult::Retry { leader, why } => {
                         hint = leader;
-                        last = why;
+                        last_failure = why;
                     }
                 }
-                sleep(RETRY).await;
+                sleep(LEADER_RETRY).await;
             }
         };
 
         let done = timeout(limits::COMMAND_TIMEOUT, tries).await;
-        match done.unwrap_or_else(|_| Err(CommandError::NoMajority(last))) {
+        match done.unwrap_or_else(|_| Err(CommandError::NoMajority(last_failure))) {
             Err(CommandError::NoMajority(why)) => {
                 Err(CommandError::NoMajority(self.why_no_majority(&why).await))
             }
@@ -181,15 +181,15 @@ impl Context {
         pb::ProposeReply { result: Some(result), revision }
     }
 
-    async fn propose_here(&self, change: &Change) -> Proposal {
+    async fn propose_here(&self, change: &Change) -> ProposalResult {
         let command = state::command(change.clone());
         let reply = self.propose_if_leader(command, limits::COMMAND_TIMEOUT).await;
         read_reply(self.node, reply)
     }
 
-    async fn propose_there(&self, leader: NodeId, change: &Change) -> Proposal {
+    async fn propose_there(&self, leader: NodeId, change: &Change) -> ProposalResult {
         let Some(mut client) = self.dialer.node(leader) else {
-            return Proposal::retry(format!("the address of node {leader} is not known"));
+            return ProposalResult::retry(format!("the address of node {leader} is not known"));
         };
         let deadline_ms = u32::try_from(limits::COMMAND_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         let command = state::command(change.clone());
@@ -198,42 +198,42 @@ impl Context {
             Ok(reply) => read_reply(leader, reply.into_inner()),
             // A command can be repeated safely.
             Err(status) if status.code() == Code::Unavailable => {
-                Proposal::retry(format!("node {leader} does not answer"))
+                ProposalResult::retry(format!("node {leader} does not answer"))
             }
             Err(status) => {
                 let why = format!("node {leader}: {}", status.message());
-                Proposal::Done(Err(CommandError::NoMajority(why)))
+                ProposalResult::Done(Err(CommandError::NoMajority(why)))
             }
         }
     }
 
     /// Asks all nodes for the leader. This node may have no vote, or an election may be running.
-    async fn propose_anywhere(&self, change: &Change) -> Proposal {
-        let mut last = Proposal::retry("no leader is known".to_owned());
+    async fn propose_anywhere(&self, change: &Change) -> ProposalResult {
+        let mut result = ProposalResult::retry("no leader is known".to_owned());
         for node in self.dialer.known().into_iter().filter(|node| *node != self.node) {
-            last = self.propose_there(node, change).await;
-            if !matches!(last, Proposal::Again { leader: None, .. }) {
+            result = self.propose_there(node, change).await;
+            if !matches!(result, ProposalResult::Retry { leader: None, .. }) {
                 break;
             }
         }
-        last
+        result
     }
 }
 
 /// Interprets the answer of a node that was expected to lead.
-fn read_reply(asked: NodeId, reply: pb::ProposeReply) -> Proposal {
+fn read_reply(asked: NodeId, reply: pb::ProposeReply) -> ProposalResult {
     use pb::propose_reply::Result as Wire;
     let pb::ProposeReply { result, revision } = reply;
     match result {
-        Some(Wire::Done(value)) => Proposal::Done(Ok(Applied { value, revision })),
-        Some(Wire::Refused(why)) => Proposal::Done(Err(CommandError::Refused(why))),
-        Some(Wire::NotLeader(other)) => Proposal::Again {
+        Some(Wire::Done(value)) => ProposalResult::Done(Ok(Applied { value, revision })),
+        Some(Wire::Refused(why)) => ProposalResult::Done(Err(CommandError::Refused(why))),
+        Some(Wire::NotLeader(other)) => ProposalResult::Retry {
             // 0 means that the node knows no leader.
             leader: if other == 0 || other == asked { None } else { Some(other) },
             why: format!("node {asked} does not lead the control group"),
         },
-        Some(Wire::Unknown(why)) => Proposal::Done(Err(CommandError::NoMajority(why))),
-        None => Proposal::Done(Err(CommandError::NoMajority(format!(
+        Some(Wire::Unknown(why)) => ProposalResult::Done(Err(CommandError::NoMajority(why))),
+        None => ProposalResult::Done(Err(CommandError::NoMajority(format!(
             "node {asked} gave an answer that this version does not know"
         )))),
     }

@@ -75,20 +75,28 @@ impl Condition {
 
     /// Stores the results of a round.
     pub(crate) fn record(&mut self, own: Vec<pb::SelfCheck>, peers: Checkups) {
-        // A doubt ends when this node's result for the check changes. But it stays while a peer is
-        // silent, because that may be the peer whose result has raised it.
+        self.update_resolver_doubts(&own, &peers);
+        self.update_withholding(&peers);
+        self.own = own;
+        self.peers = peers;
+    }
+
+    /// A doubt ends when this node's result for the check changes. But it stays while a peer is
+    /// silent, because that may be the peer whose result has raised it.
+    fn update_resolver_doubts(&mut self, own: &[pb::SelfCheck], peers: &Checkups) {
         self.doubts.retain(|check| !self.misses.is_empty() && own.contains(check));
-        for check in peers.values().flat_map(|peer| falls_short(&own, &peer.checks)) {
+        for check in peers.values().flat_map(|peer| falls_short(own, &peer.checks)) {
             if check.kind() == FaultKind::Resolver && !self.doubts.contains(check) {
                 self.doubts.push(check.clone());
             }
         }
+    }
 
+    /// Notes which peers refuse to lend their addresses. For a silent one, its last answer counts.
+    fn update_withholding(&mut self, peers: &Checkups) {
         self.withholding.retain(|node| !peers.contains_key(node));
         let withholding = peers.iter().filter(|(_, answer)| answer.withholds_address);
         self.withholding.extend(withholding.map(|(node, _)| *node));
-        self.own = own;
-        self.peers = peers;
     }
 
     fn lends(&self, peer: NodeId) -> bool {

@@ -64,7 +64,7 @@ const DIVERGED: Advice = Advice {
     next_step: "Run `ppswctl status`, which says whether the kept copy still has mail.",
     runbook: "PpswLogsDiverged",
 };
-const OLDER: Advice = Advice {
+const OLDER_VERSION: Advice = Advice {
     next_step: "Finish the upgrade. Until then, test that node with a message.",
     runbook: "PpswNoMail",
 };
@@ -76,7 +76,16 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let has_no_spare = problems.is_empty() && survival.nodes == 0;
     problems.extend(silent_nodes(facts, has_no_spare));
 
-    problems.extend(facts.members().filter_map(|(member, node)| absence(facts, member, node)));
+    problems.extend(
+        facts.members().filter_map(|(member, node)| why_out_of_service(facts, member, node)),
+    );
+    problems.extend(leaderless_groups(facts));
+    problems
+}
+
+/// Finds the groups without a leader: first the partitions, then the control group.
+fn leaderless_groups(facts: &Facts<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
     for group in &facts.status.partitions {
         let Some(why) = no_leader(group, facts.status) else { continue };
         if lacks_majority(facts, group) {
@@ -174,7 +183,11 @@ fn lacks_majority(facts: &Facts<'_>, group: &pb::GroupStatus) -> bool {
 }
 
 /// Explains why a node that is not down takes no mail.
-fn absence(facts: &Facts<'_>, member: &pb::Member, node: &pb::NodeStatus) -> Option<Problem> {
+fn why_out_of_service(
+    facts: &Facts<'_>,
+    member: &pb::Member,
+    node: &pb::NodeStatus,
+) -> Option<Problem> {
     let name = facts.name(member.id);
     if node.removal.is_some() {
         return Some(REMOVING.warning(format!("{name} is being removed")));
@@ -221,7 +234,7 @@ pub(super) fn faults(facts: &Facts<'_>) -> Vec<Problem> {
         }
         if report.flow.is_none() && !member.witness {
             let text = format!("{name} runs an older version, which does not report on its mail");
-            problems.push(OLDER.warning(text));
+            problems.push(OLDER_VERSION.warning(text));
         }
     }
     problems

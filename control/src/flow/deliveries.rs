@@ -111,9 +111,7 @@ impl<'a> Hop<'a> {
     fn problem(&self) -> Option<Problem> {
         let name = self.name;
         let since = self.facts.time(self.failed.first.0);
-        // A node of 0.5.0 does not say whether its mail waits or bounces, and names no messages.
-        let bounces = self.bounced.has_several(Kind::Message)
-            || (self.waiting.is_empty() && self.bounced.spread(Kind::Message) > 0);
+        let bounces = self.is_bouncing();
         let advice = if !bounces {
             self.advice_for_waiting()
         } else if self.is_down() {
@@ -122,8 +120,8 @@ impl<'a> Hop<'a> {
             unless_softened(self.facts, MAYBE_JUNK)
         };
 
-        let why = if bounces || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
-        let why = &why.detail;
+        let cited = if bounces || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
+        let why = &cited.detail;
         if self.is_down() {
             let text = format!("No mail has been delivered to {name} since {since}: {why}");
             return Some(advice.critical(text));
@@ -132,13 +130,24 @@ impl<'a> Hop<'a> {
             let text = format!("the latest mail for {name} has all failed since {since}: {why}");
             return Some(advice.warning(text));
         }
+        self.stuck_mail()
+    }
 
+    /// Whether several messages have bounced, or one has and none waits. The failures from a node
+    /// of 0.5.0 may be either, and never count here because they name no messages.
+    fn is_bouncing(&self) -> bool {
+        self.bounced.has_several(Kind::Message)
+            || (self.waiting.is_empty() && self.bounced.spread(Kind::Message) > 0)
+    }
+
+    /// Warns about all mail that waits for the hop, including that from before its last success.
+    fn stuck_mail(&self) -> Option<Problem> {
         let waiting = &self.step.waiting;
         let is_stuck = self.takes_nothing() || self.takes_only_some();
         if !is_stuck || waiting.is_empty() {
             return None;
         }
-        let waited = describe_wait(self.facts, waiting, name);
+        let waited = describe_wait(self.facts, waiting, self.name);
         Some(self.advice_for_waiting().warning(format!("{waited}: {}", waiting.detail)))
     }
 

@@ -54,7 +54,26 @@ struct Failing<'a> {
     is_waiting: bool,
 }
 
+/// Orders failures by their chance of changing the verdict. Earlier fields matter more.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_outage: bool,
+    has_stopped_working: bool,
+    senders: usize,
+    failures: u64,
+}
+
 impl Failing<'_> {
+    fn rank(&self, step: FlowStep) -> Rank {
+        let recent = self.failures.after(self.succeeded);
+        Rank {
+            is_outage: recent.are_outage(step),
+            has_stopped_working: self.succeeded.is_some() && !recent.is_empty(),
+            senders: recent.spread(Kind::Sender),
+            failures: self.failures.count,
+        }
+    }
+
     fn report(&self, step: FlowStep, now: UnixMs) -> pb::StepReport {
         let is_conclusive = self.failures.after(self.succeeded).are_outage(step);
         let streak = self.failures.to_report(step, now);
@@ -211,8 +230,7 @@ impl FlowRecords {
         }
 
         for (step, mut entries) in failing {
-            entries
-                .sort_by_cached_key(|entry| Reverse(weight(step, entry.succeeded, entry.failures)));
+            entries.sort_by_cached_key(|entry| Reverse(entry.rank(step)));
             for entry in entries.iter().take(FAILING_REPORTED_MAX) {
                 all.push(entry.report(step, now));
             }
@@ -253,13 +271,6 @@ impl FlowRecords {
             }
         });
     }
-}
-
-/// Ranks failures by their chance of changing the verdict.
-fn weight(step: FlowStep, succeeded: Option<UnixMs>, failures: &Failures) -> impl Ord + use<> {
-    let recent = failures.after(succeeded);
-    let has_worked = succeeded.is_some() && !recent.is_empty();
-    (recent.are_outage(step), has_worked, recent.spread(Kind::Sender), failures.count)
 }
 
 fn forget_older_half(records: &mut BTreeMap<String, Record>) {

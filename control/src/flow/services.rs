@@ -3,7 +3,7 @@
 //! There are two sorts of steps here. Filters, the resolver and table sources are *causes*: they
 //! say what is broken. Failed logins, deferrals and refusals are *effects*, which clients see.
 //!
-//! Each step is judged by the method of [`Finding`] that is named after it. A problem is critical
+//! Each step is judged by the [`StepAssessment`] method named after it. A problem is critical
 //! only if it stops mail or logins on every node that has tried. Otherwise it is a warning, whose
 //! text continues the sentence "Mail is flowing, but".
 
@@ -25,7 +25,7 @@ const RESOLVER: Advice = Advice {
     next_step: "Repair the name servers that `dns` in ppswd.toml or /etc/resolv.conf names.",
     runbook: "PpswLookupsFailing",
 };
-const REFUSING: Advice = Advice {
+const DEFERRING: Advice = Advice {
     next_step: "Run `ppswctl log --rejected --limit 20` to see the reason. Check the service that a rule asks, or roll back a recent push.",
     runbook: "PpswNoMail",
 };
@@ -47,16 +47,17 @@ pub(super) fn problems(facts: &Facts<'_>, steps: &Steps<'_>) -> Vec<Problem> {
     let mut causes = Vec::new();
     let mut effects = Vec::new();
     for (&(kind, name), step) in steps {
-        let finding = Finding { facts, steps, kind, name, step, failures: step.failures() };
-        let is_broken = !finding.broken_nodes().is_empty();
+        let assessment =
+            StepAssessment { facts, steps, kind, name, step, failures: step.failures() };
+        let is_broken = !assessment.broken_nodes().is_empty();
         match kind {
-            FlowStep::RequiredFilter if is_broken => causes.push(finding.required_filter()),
-            FlowStep::OptionalFilter if is_broken => causes.push(finding.optional_filter()),
-            FlowStep::Resolver if is_broken => causes.extend(finding.resolver()),
-            FlowStep::TableSource if is_broken => causes.push(finding.table_source()),
-            FlowStep::Login => effects.extend(finding.login()),
-            FlowStep::Accept => effects.extend(finding.deferrals()),
-            FlowStep::PassRules => effects.extend(finding.refusals()),
+            FlowStep::RequiredFilter if is_broken => causes.push(assessment.required_filter()),
+            FlowStep::OptionalFilter if is_broken => causes.push(assessment.optional_filter()),
+            FlowStep::Resolver if is_broken => causes.extend(assessment.resolver()),
+            FlowStep::TableSource if is_broken => causes.push(assessment.table_source()),
+            FlowStep::Login => effects.extend(assessment.login()),
+            FlowStep::Accept => effects.extend(assessment.deferrals()),
+            FlowStep::PassRules => effects.extend(assessment.refusals()),
             _ => {}
         }
     }
@@ -65,7 +66,7 @@ pub(super) fn problems(facts: &Facts<'_>, steps: &Steps<'_>) -> Vec<Problem> {
 }
 
 /// One step, with everything that is needed to judge it.
-struct Finding<'a> {
+struct StepAssessment<'a> {
     facts: &'a Facts<'a>,
     /// All steps, from which the effect of this one on mail is read.
     steps: &'a Steps<'a>,
@@ -77,7 +78,7 @@ struct Finding<'a> {
     failures: Failures,
 }
 
-impl Finding<'_> {
+impl StepAssessment<'_> {
     /// Whether failures are widely spread, have lasted for some time, and still go on.
     fn is_outage(&self, failures: &Failures) -> bool {
         let is_current = self.facts.are_current(failures) || self.kind == FlowStep::TableSource;
@@ -101,14 +102,14 @@ impl Finding<'_> {
 
     /// Names the nodes on which the step fails, for a sentence with a negation.
     fn failing_nodes_text(&self) -> String {
-        if self.is_on_every_node() {
+        if self.fails_on_every_node() {
             return "any node".to_owned();
         }
         self.facts.names(&Vec::from_iter(self.step.by_node.keys().copied()))
     }
 
     /// Whether the step fails on all nodes that are ready for mail.
-    fn is_on_every_node(&self) -> bool {
+    fn fails_on_every_node(&self) -> bool {
         let mut serving =
             self.facts.relays().filter(|it| it.not_ready.is_empty() && it.flow.is_some());
         serving.all(|report| self.step.by_node.contains_key(&report.node))
@@ -140,7 +141,7 @@ impl Finding<'_> {
     fn required_filter(&self) -> Problem {
         let name = self.name;
         let since = self.began_text();
-        if !self.is_on_every_node() {
+        if !self.fails_on_every_node() {
             let place = self.failing_nodes_text();
             return FILTER.warning(format!("{name} has not answered on {place} since {since}"));
         }
@@ -162,7 +163,7 @@ impl Finding<'_> {
 
     /// A node whose resolver fails alone uses those of its peers, and reports a fault.
     fn resolver(&self) -> Option<Problem> {
-        if !self.is_on_every_node() {
+        if !self.fails_on_every_node() {
             return None;
         }
         if let Some(effect) = self.refused_mail() {
@@ -230,7 +231,7 @@ impl Finding<'_> {
         let reply = &self.failures.detail;
         if self.is_outage(&self.failures) {
             let text = format!("No {mail} is accepted since {since}: it is deferred with {reply}");
-            return Some(REFUSING.critical(text));
+            return Some(DEFERRING.critical(text));
         }
 
         // No node accepts the mail, but the evidence is too weak or too old for an outage.
@@ -239,7 +240,7 @@ impl Finding<'_> {
         if is_spread && self.facts.have_lasted(&self.failures, LASTING) {
             let text =
                 format!("no {mail} has been accepted since {since}: it was deferred with {reply}");
-            return Some(REFUSING.warning(text));
+            return Some(DEFERRING.warning(text));
         }
 
         // What remains is an outage of single nodes.
@@ -247,7 +248,7 @@ impl Finding<'_> {
         let reply = &self.step.by_node.get(nodes.first()?)?.detail;
         let place = self.facts.names(&nodes);
         let since = self.began_text();
-        Some(REFUSING.warning(format!(
+        Some(DEFERRING.warning(format!(
             "all {mail} has been deferred on {place} since {since}, with {reply}"
         )))
     }

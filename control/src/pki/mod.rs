@@ -172,7 +172,7 @@ impl Authority {
     pub fn load(certificates: &str, key: &str, cluster: &str) -> Result<Self, PkiError> {
         let key = KeyPair::from_pem(key)?;
         for certificate in split(certificates) {
-            if read(&certificate, |ca| has_key(ca, &key))? {
+            if inspect_first(&certificate, |ca| has_key(ca, &key))? {
                 let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
                 return Ok(Self { certificate, issuer, cluster: cluster.to_owned() });
             }
@@ -233,7 +233,7 @@ impl Authority {
     ) -> Result<String, PkiError> {
         let role = Role::parse_operator(&wanted.role).map_err(PkiError::Unfit)?;
         let request = parse_request(csr)?;
-        let mut params = params(role.as_str(), &self.cluster, &wanted.name, now);
+        let mut params = base_params(role.as_str(), &self.cluster, &wanted.name, now);
         let serial_number = DnType::CustomDnType(SERIAL_NUMBER.to_vec());
         params.distinguished_name.push(serial_number, wanted.created_ms.to_string());
         if wanted.expires_ms > 0 {
@@ -251,7 +251,7 @@ impl Authority {
     pub fn sign_node(&self, csr: &str, node: NodeId, now: UnixMs) -> Result<String, PkiError> {
         let request = parse_request(csr)?;
         let name = format!("node-{node}");
-        let mut params = params(Role::Node.as_str(), &self.cluster, &name, now);
+        let mut params = base_params(Role::Node.as_str(), &self.cluster, &name, now);
         params.subject_alt_names =
             CertificateParams::new([server_name(node, &self.cluster)])?.subject_alt_names;
         params.extended_key_usages =
@@ -313,9 +313,7 @@ pub fn server_name(node: NodeId, cluster: &str) -> String {
 /// # Errors
 /// If the text is not a PEM certificate.
 pub fn fingerprint(pem: &str) -> Result<String, PkiError> {
-    let (_, pem) =
-        x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| no_certificate())?;
-    Ok(fingerprint_der(&pem.contents))
+    Ok(fingerprint_der(&first_der(pem)?))
 }
 
 /// Whether a PEM text contains the certificate with this fingerprint.
@@ -334,7 +332,7 @@ pub(crate) fn split(pem: &str) -> Vec<String> {
 /// # Errors
 /// If it is malformed or has none.
 pub(crate) fn ca_name(pem: &str) -> Result<String, PkiError> {
-    read(pem, |ca| common_name(ca.subject()))?.ok_or_else(no_certificate)
+    inspect_first(pem, |ca| common_name(ca.subject()))?.ok_or_else(no_certificate)
 }
 
 /// Returns when the first certificate of a PEM text expires.
@@ -342,7 +340,7 @@ pub(crate) fn ca_name(pem: &str) -> Result<String, PkiError> {
 /// # Errors
 /// If it is malformed.
 pub(crate) fn expires(pem: &str) -> Result<UnixMs, PkiError> {
-    read(pem, |certificate| milliseconds(certificate.validity().not_after.timestamp()))
+    inspect_first(pem, |certificate| milliseconds(certificate.validity().not_after.timestamp()))
 }
 
 /// Returns from when the first certificate of a PEM text is valid.
@@ -350,7 +348,7 @@ pub(crate) fn expires(pem: &str) -> Result<UnixMs, PkiError> {
 /// # Errors
 /// If it is malformed.
 pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
-    read(pem, |certificate| milliseconds(certificate.validity().not_before.timestamp()))
+    inspect_first(pem, |certificate| milliseconds(certificate.validity().not_before.timestamp()))
 }
 
 /// Whether a node has to renew its certificate, because it ends soon, because it was made while the
@@ -359,13 +357,15 @@ pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
 /// # Errors
 /// If the certificate is malformed.
 pub(crate) fn is_due(pem: &str, ca: Option<&str>, now: UnixMs) -> Result<bool, PkiError> {
-    read(pem, |certificate| {
+    inspect_first(pem, |certificate| {
         let validity = certificate.validity();
         let from = validity.not_before.timestamp();
         let to = validity.not_after.timestamp();
         let now = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let foreign = ca.is_some_and(|ca| common_name(certificate.issuer()).as_deref() != Some(ca));
-        foreign || now < from || to.saturating_sub(now) < to.saturating_sub(from) / RENEWAL_PART
+        let lifetime = to.saturating_sub(from);
+        let ends_soon = to.saturating_sub(now) < lifetime / RENEWAL_PART;
+        foreign || now < from || ends_soon
     })
 }
 
@@ -415,9 +415,7 @@ fn has_key(certificate: &X509Certificate<'_>, key: &KeyPair) -> bool {
 /// # Errors
 /// As [`peer`].
 pub(crate) fn peer_pem(pem: &str) -> Result<Peer, PkiError> {
-    let (_, pem) =
-        x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| no_certificate())?;
-    peer(&pem.contents)
+    peer(&first_der(pem)?)
 }
 
 /// Describes the certificate of an operator for the control group.
@@ -433,12 +431,17 @@ pub(crate) fn credential(peer: &Peer) -> pb::Credential {
 }
 
 /// Reads something from the first certificate of a PEM text.
-fn read<T>(pem: &str, get: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, PkiError> {
-    let (_, pem) =
-        x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| no_certificate())?;
-    let (_, certificate) =
-        X509Certificate::from_der(&pem.contents).map_err(|_| no_certificate())?;
+fn inspect_first<T>(pem: &str, get: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, PkiError> {
+    let der = first_der(pem)?;
+    let (_, certificate) = X509Certificate::from_der(&der).map_err(|_| no_certificate())?;
     Ok(get(&certificate))
+}
+
+/// Decodes the first block of a PEM text.
+fn first_der(pem: &str) -> Result<Vec<u8>, PkiError> {
+    let (_, block) =
+        x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|_| no_certificate())?;
+    Ok(block.contents)
 }
 
 fn no_certificate() -> PkiError {
@@ -475,8 +478,8 @@ fn parse_request(csr: &str) -> Result<CertificateSigningRequestParams, PkiError>
 }
 
 fn ca_params(cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
-    let mut params = params("ca", cluster, name, now);
-    let (year, month, day) = date(now, CA_YEARS);
+    let mut params = base_params("ca", cluster, name, now);
+    let (year, month, day) = date_after_years(now, CA_YEARS);
     params.not_after = rcgen::date_time_ymd(year, month, day);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -484,7 +487,7 @@ fn ca_params(cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
 }
 
 /// Returns the parameters from which all certificates start: subject, key usage and validity.
-fn params(role: &str, cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
+fn base_params(role: &str, cluster: &str, name: &str, now: UnixMs) -> CertificateParams {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, role);
     subject.push(DnType::OrganizationalUnitName, cluster);
@@ -496,15 +499,15 @@ fn params(role: &str, cluster: &str, name: &str, now: UnixMs) -> CertificatePara
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
 
     let backdate = u64::try_from(CERTIFICATE_BACKDATE.as_millis()).unwrap_or(0);
-    let (year, month, day) = date(UnixMs(now.0.saturating_sub(backdate)), 0);
+    let (year, month, day) = date_after_years(UnixMs(now.0.saturating_sub(backdate)), 0);
     params.not_before = rcgen::date_time_ymd(year, month, day);
-    let (year, month, day) = date(now, CERTIFICATE_YEARS);
+    let (year, month, day) = date_after_years(now, CERTIFICATE_YEARS);
     params.not_after = rcgen::date_time_ymd(year, month, day);
     params
 }
 
 /// Returns the year, month and day (UTC) some years after `now`.
-fn date(now: UnixMs, years: i16) -> (i32, u8, u8) {
+fn date_after_years(now: UnixMs, years: i16) -> (i32, u8, u8) {
     let at = i64::try_from(now.0)
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
@@ -598,6 +601,6 @@ mod tests {
 
     #[test]
     fn dates_are_moved_by_years() {
-        assert_eq!(date(UnixMs(0), 10), (1980, 1, 1));
+        assert_eq!(date_after_years(UnixMs(0), 10), (1980, 1, 1));
     }
 }

@@ -55,7 +55,7 @@ const CHECKPOINT_ENTRIES: u64 = 512;
 pub(crate) struct Agent {
     context: Arc<Context>,
     /// The running change of each group, at most one at a time.
-    changing: HashMap<PartitionId, JoinHandle<()>>,
+    group_tasks: HashMap<PartitionId, JoinHandle<()>>,
     /// The task that announces this node's addresses.
     announcing: Option<JoinHandle<()>>,
     /// When this node last announced its name.
@@ -63,7 +63,7 @@ pub(crate) struct Agent {
     /// The task that hands over what this node leads.
     drain: Option<JoinHandle<()>>,
     /// Whether the node was last told to drain.
-    reported_drained: bool,
+    was_told_to_drain: bool,
     /// The addresses and other facts that the node keeps on disk for its next start.
     book: AddressBook,
     /// When the address book was last stored.
@@ -87,11 +87,11 @@ impl Agent {
             last_request,
             state_request: None,
             context,
-            changing: HashMap::new(),
+            group_tasks: HashMap::new(),
             announcing: None,
             name_announced: None,
             drain: None,
-            reported_drained: book.drained,
+            was_told_to_drain: book.drained,
             book,
             book_stored: None,
             replayed: false,
@@ -120,7 +120,7 @@ impl Agent {
         if let Some(request) = &self.state_request {
             request.abort();
         }
-        for task in self.changing.into_values().chain(self.announcing).chain(self.drain) {
+        for task in self.group_tasks.into_values().chain(self.announcing).chain(self.drain) {
             task.abort();
         }
     }
@@ -128,7 +128,7 @@ impl Agent {
     /// Runs one round.
     async fn step(&mut self) {
         self.round = self.round.wrapping_add(1);
-        self.changing.retain(|_, task| !task.is_finished());
+        self.group_tasks.retain(|_, task| !task.is_finished());
         self.replace_diverged();
         self.follow_state().await;
         self.open_damaged().await;
@@ -152,17 +152,16 @@ impl Agent {
     fn replace_diverged(&mut self) {
         let partitions = self.context.spool.partitions().into_iter().map(|it| it.group());
         for group in partitions.chain(self.context.groups.get(CONTROL_GROUP)) {
-            if group.has_diverged() && !self.changing.contains_key(&group.id()) {
+            if group.has_diverged() && !self.group_tasks.contains_key(&group.id()) {
                 let id = group.id();
                 let task = tokio::spawn(rescue::start_afresh(Arc::clone(&self.context), group));
-                self.changing.insert(id, task);
+                self.group_tasks.insert(id, task);
             }
         }
     }
 
-    /// Updates the state that this node uses. It comes from the node's own replica if that has
-    /// replayed its log and has a vote, and otherwise from another node.
-    async fn follow_state(&mut self) {
+    /// Notes when this node's replica of the control group has caught up with its own log.
+    fn track_replay(&mut self) {
         let status = self.context.control.status();
         if self.replay_target.is_none() && status.leader.is_some() {
             self.replay_target = status.last_index;
@@ -170,7 +169,12 @@ impl Agent {
         let has_reached_target =
             self.replay_target.is_some() && status.applied_index >= self.replay_target;
         self.replayed |= self.context.control.leads() || has_reached_target;
+    }
 
+    /// Updates the state that this node uses. It comes from the node's own replica if that has
+    /// replayed its log and has a vote, and otherwise from another node.
+    async fn follow_state(&mut self) {
+        self.track_replay();
         let fresh = if self.replayed && self.context.has_control_vote() {
             let own = self.context.machine.watch().borrow().clone();
             // A voter is not told when it loses its vote. Its replica then just stops changing.
@@ -267,24 +271,20 @@ impl Agent {
         let drained = state.drained(self.context.node);
         // A node that was already drained when it started has no sessions to wait for.
         let notice =
-            if self.reported_drained { Duration::ZERO } else { self.context.options.drain_notice };
-        if !drained && self.reported_drained {
+            if self.was_told_to_drain { Duration::ZERO } else { self.context.options.drain_notice };
+        if !drained && self.was_told_to_drain {
             self.context.spool.reset_outage();
             self.context.hooks.set_draining(false);
         }
 
-        let leads_nothing = drained
+        let must_not_lead = drained
             || self.context.wrong_clock().is_some()
             || self.context.stands_aside(self.context.node);
-        if (drained != self.reported_drained || !leads_nothing)
-            && let Some(task) = self.drain.take()
-        {
-            task.abort();
-            self.context.drain_progress.send_replace(pb::DrainProgress::default());
-            self.context.spool.partitions().iter().for_each(|partition| partition.resume());
+        if drained != self.was_told_to_drain || !must_not_lead {
+            self.abort_handovers();
         }
-        self.reported_drained = drained;
-        if leads_nothing && self.drain.is_none() {
+        self.was_told_to_drain = drained;
+        if must_not_lead && self.drain.is_none() {
             let context = Arc::clone(&self.context);
             let task = if drained {
                 tokio::spawn(drain::run(context, notice))
@@ -298,6 +298,14 @@ impl Agent {
         metrics::gauge!("ppsw_drained").set(u8::from(drained));
         metrics::gauge!("ppsw_witness").set(u8::from(self.context.is_witness()));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);
+    }
+
+    /// Stops the task that hands over this node's groups, if there is one, and resumes deliveries.
+    fn abort_handovers(&mut self) {
+        let Some(task) = self.drain.take() else { return };
+        task.abort();
+        self.context.drain_progress.send_replace(pb::DrainProgress::default());
+        self.context.spool.partitions().iter().for_each(|partition| partition.resume());
     }
 
     /// Tells the control group this node's addresses, name and site, if they have changed.
@@ -348,7 +356,7 @@ impl Agent {
     /// Tries again to start the replicas that lacked an entry. Like all replicas in the log, they
     /// must run even if the state is unknown or no longer wants them.
     async fn open_damaged(&self) {
-        for id in self.unstarted().into_iter().filter(|id| !self.changing.contains_key(id)) {
+        for id in self.unstarted().into_iter().filter(|id| !self.group_tasks.contains_key(id)) {
             match self.context.spool.open(id).await {
                 Ok(partition) => partition.set_open(false),
                 // The repair has logged what the replica waits for.
@@ -370,7 +378,10 @@ impl Agent {
         let node = self.context.node;
         let unstarted = self.unstarted();
         for (id, voters) in &state.partitions {
-            if !voters.contains(&node) || self.changing.contains_key(id) || unstarted.contains(id) {
+            if !voters.contains(&node)
+                || self.group_tasks.contains_key(id)
+                || unstarted.contains(id)
+            {
                 continue;
             }
             let partition = match self.context.spool.open(*id).await {
@@ -405,7 +416,7 @@ impl Agent {
     /// and changes the group's own voters.
     fn reconcile_control(&mut self, state: &Arc<State>) {
         let context = &self.context;
-        if !context.control.leads() || self.changing.contains_key(&CONTROL_GROUP) {
+        if !context.control.leads() || self.group_tasks.contains_key(&CONTROL_GROUP) {
             return;
         }
         let wanted = state.layout().control_voters();
@@ -425,17 +436,13 @@ impl Agent {
                 return found_cluster(&context).await;
             }
             for (partition, voters) in misplaced {
-                tracing::info!(partition, ?voters, "partition gets new voters");
-                let place = pb::Place { partition, voters };
-                if let Err(error) = context.command(Change::Place(place)).await {
-                    tracing::warn!(partition, %error, "cannot change the placement of a partition");
-                }
+                place_partition(&context, partition, voters).await;
             }
             if has_wrong_voters {
                 reconcile_control_voters(&context, &wanted, round).await;
             }
         });
-        self.changing.insert(CONTROL_GROUP, task);
+        self.group_tasks.insert(CONTROL_GROUP, task);
     }
 
     /// Starts a task for each replica that has to be removed, or whose partition this node leads.
@@ -444,7 +451,7 @@ impl Agent {
         let drained = state.drained(node) || self.context.wrong_clock().is_some();
         for partition in self.context.spool.partitions() {
             let id = partition.id();
-            if self.changing.contains_key(&id) {
+            if self.group_tasks.contains_key(&id) {
                 continue;
             }
             let context = Arc::clone(&self.context);
@@ -470,7 +477,7 @@ impl Agent {
             } else {
                 continue;
             };
-            self.changing.insert(id, task);
+            self.group_tasks.insert(id, task);
         }
     }
 
@@ -484,6 +491,15 @@ impl Agent {
         {
             tracing::warn!(%error, "cannot truncate the log of the control group");
         }
+    }
+}
+
+/// Records in the control group which voters a partition should have.
+async fn place_partition(context: &Context, partition: PartitionId, voters: Vec<NodeId>) {
+    tracing::info!(partition, ?voters, "partition gets new voters");
+    let place = pb::Place { partition, voters };
+    if let Err(error) = context.command(Change::Place(place)).await {
+        tracing::warn!(partition, %error, "cannot change the placement of a partition");
     }
 }
 

@@ -39,10 +39,10 @@ const TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often conditions are checked.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a drained node checks that it still leads nothing.
-const WATCH: Duration = Duration::from_millis(200);
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why this node still leads a group.
 #[derive(Debug, thiserror::Error)]
@@ -73,29 +73,30 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
     let mut is_reported_safe = false;
     loop {
         let partitions = context.led();
-        let control = context.control.leads();
-        if partitions.is_empty() && !control && has_attempts(&context) {
+        let leads_control = context.control.leads();
+        let is_handed_over = partitions.is_empty() && !leads_control;
+        if is_handed_over && has_attempts(&context) {
             // Everything is handed over, but a stop would still cut off deliveries.
             is_reported_safe = false;
             context.drain_progress.send_replace(pending_handovers(&context));
-            sleep(WATCH).await;
+            sleep(WATCH_INTERVAL).await;
             continue;
         }
-        if partitions.is_empty() && !control {
+        if is_handed_over {
             if !is_reported_safe {
                 tracing::info!("drain: complete, this node leads nothing");
                 context.drain_progress.send_replace(progress(Phase::Safe));
             }
             is_reported_safe = true;
-            sleep(WATCH).await;
+            sleep(WATCH_INTERVAL).await;
             continue;
         }
         is_reported_safe = false;
         if context.is_witness() {
             // A witness has its own task for handovers, whether it is drained or not.
             context.drain_progress.send_replace(pending_handovers(&context));
-            sleep(WATCH).await;
-        } else if let Err(errors) = hand_over_all(&context, &partitions, control).await {
+            sleep(WATCH_INTERVAL).await;
+        } else if let Err(errors) = hand_over_all(&context, &partitions, leads_control).await {
             let texts: Vec<String> = errors.iter().map(HandoverError::to_string).collect();
             let trouble = texts.join("; ");
             tracing::warn!(trouble, "drain: some partitions were not handed over, trying again");
@@ -155,7 +156,7 @@ pub(crate) async fn hand_over(
     to: NodeId,
 ) -> Result<(), ChangeError> {
     // Delivery also resumes if this future is dropped, which is harmless if another node leads.
-    let resume = Resume(partition);
+    let resume = ResumeOnDrop(partition);
     partition.quiesce();
     let id = partition.id();
     if !poll_until(ATTEMPTS_TIMEOUT, || context.hooks.attempts_before_handover(id) == 0).await {
@@ -167,18 +168,18 @@ pub(crate) async fn hand_over(
             "partition handed over while delivery attempts are running"
         );
     }
-    let given = partition.hand_over(to, HANDOVER_TIMEOUT).await;
+    let result = partition.hand_over(to, HANDOVER_TIMEOUT).await;
     drop(resume);
-    if given.is_ok() {
+    if result.is_ok() {
         tracing::info!(partition = id, to, "partition handed over");
     }
-    given
+    result
 }
 
 /// Resumes the deliveries of a partition when it is dropped.
-struct Resume<'a>(&'a Partition);
+struct ResumeOnDrop<'a>(&'a Partition);
 
-impl Drop for Resume<'_> {
+impl Drop for ResumeOnDrop<'_> {
     fn drop(&mut self) {
         self.0.resume();
     }
@@ -188,13 +189,13 @@ impl Drop for Resume<'_> {
 async fn end_transactions(context: &Context) {
     let ended = poll_until(TRANSACTIONS_TIMEOUT, || {
         // Cutting off a peer's delivery after its final dot would cause a duplicate.
-        // Each such connection holds a clone of `carried`, besides the one in the context.
-        let carried = Arc::strong_count(&context.carried) - 1;
-        let open_transactions = (context.hooks.open_transactions() + carried) as u64;
-        context.drain_progress.send_if_modified(|now| {
+        // Each such connection holds a clone of the counter, besides the one in the context.
+        let tunnels = Arc::strong_count(&context.tunnel_counter) - 1;
+        let open_transactions = (context.hooks.open_transactions() + tunnels) as u64;
+        context.drain_progress.send_if_modified(|published| {
             let next = pb::DrainProgress { open_transactions, ..progress(Phase::Sessions) };
-            let changed = *now != next;
-            *now = next;
+            let changed = *published != next;
+            *published = next;
             changed
         });
         open_transactions == 0
@@ -207,25 +208,26 @@ async fn end_transactions(context: &Context) {
     }
 }
 
-/// Hands over partitions, and the control group if `control` is set, while publishing the progress.
+/// Hands over partitions, and the control group if this node leads it. Publishes the progress.
 async fn hand_over_all(
     context: &Context,
     partitions: &[Partition],
-    control: bool,
+    leads_control: bool,
 ) -> Result<(), Vec<HandoverError>> {
     // This never ends by itself. It is dropped when the work is done.
     let publish_progress = async {
         loop {
-            context.drain_progress.send_modify(|now| {
-                let trouble = std::mem::take(&mut now.trouble);
-                *now = pb::DrainProgress { trouble, ..pending_handovers(context) };
+            context.drain_progress.send_modify(|published| {
+                let trouble = std::mem::take(&mut published.trouble);
+                *published = pb::DrainProgress { trouble, ..pending_handovers(context) };
             });
-            sleep(WATCH).await;
+            sleep(WATCH_INTERVAL).await;
         }
     };
     let work = async {
         let partitions = join_all(partitions.iter().map(|p| hand_over_one(context, p)));
-        let control = async { if control { hand_over_control(context).await } else { Ok(()) } };
+        let control =
+            async { if leads_control { hand_over_control(context).await } else { Ok(()) } };
         let (partitions, control) = futures::future::join(partitions, control).await;
         let errors: Vec<HandoverError> =
             partitions.into_iter().chain([control]).filter_map(Result::err).collect();
@@ -313,7 +315,7 @@ fn pending_handovers(context: &Context) -> pb::DrainProgress {
 async fn poll_until(max_wait: Duration, mut done: impl FnMut() -> bool) -> bool {
     let poll = async {
         while !done() {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(max_wait, poll).await.is_ok()

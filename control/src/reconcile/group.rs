@@ -59,7 +59,7 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
     };
     let mut view = context.state.subscribe();
     tokio::select! {
-        () = apply(group, step) => {}
+        () = apply_voter_step(group, step) => {}
         // A node may cease to be wanted while it is being added. It may then drop its replica, and
         // would hold up the group until the timeout. If the change was already proposed, the next
         // round sees its result.
@@ -119,7 +119,7 @@ async fn finish_change(group: &Group, joint: &[Vec<NodeId>], voters: &[NodeId]) 
 }
 
 /// Adds or removes one voter.
-async fn apply(group: &Group, step: Step) {
+async fn apply_voter_step(group: &Group, step: Step) {
     let changed = match step {
         Step::Add(node) => group.add_voter(node, CHANGE_TIMEOUT).await,
         Step::AddAbsent(node) => group.add_absent_voter(node, CHANGE_TIMEOUT).await,
@@ -148,7 +148,7 @@ pub(crate) async fn reconcile(
         return;
     }
     if let Some(stray) = status.learners.iter().find(|node| !wanted.contains(node)) {
-        return apply(&group, Step::Remove(*stray)).await;
+        return apply_voter_step(&group, Step::Remove(*stray)).await;
     }
     if context.is_witness() {
         // A witness has its own task for handovers.
@@ -159,13 +159,7 @@ pub(crate) async fn reconcile(
     let to = if wanted.contains(&context.node) {
         home_that_can_lead(&context, &partition, &state).await
     } else {
-        let status = group.status();
-        let successors = placement::successors(&wanted, &status.voters, |node| {
-            status.matched.get(&node).copied().flatten()
-        });
-        successors
-            .into_iter()
-            .find(|node| !state.is_witness(*node) && group.transfer_is_possible(*node))
+        wanted_successor(&group, &wanted, &state)
     };
     if let Some(to) = to
         && let Err(error) = drain::hand_over(&context, &partition, to).await
@@ -174,6 +168,17 @@ pub(crate) async fn reconcile(
         // The partition stays marked as being changed, which delays the next try.
         sleep(limits::HANDOVER_RETRY).await;
     }
+}
+
+/// Returns the best of the wanted voters that can take over a group at once.
+fn wanted_successor(group: &Group, wanted: &[NodeId], state: &State) -> Option<NodeId> {
+    let status = group.status();
+    let successors = placement::successors(wanted, &status.voters, |node| {
+        status.matched.get(&node).copied().flatten()
+    });
+    successors
+        .into_iter()
+        .find(|node| !state.is_witness(*node) && group.transfer_is_possible(*node))
 }
 
 /// Returns the home node of a partition that this node leads, if the home node can take it back.

@@ -61,10 +61,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         }
         if !context.control.leads() {
             monitor = HealthMonitor::default();
-            // Only the leader reports these gauges.
-            update_gauges(&State::default(), &Reports::default());
-            metrics::gauge!("ppsw_survivable_node_losses").set(f64::NAN);
-            metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
+            clear_leader_gauges();
             // Without a leader, the verdict matters most, so then every voter gives its own.
             leaderless_rounds = if context.control.is_led() { 0 } else { leaderless_rounds + 1 };
             if leaderless_rounds == 0 || !is_voter(&context) {
@@ -92,19 +89,7 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
         context.emit(event);
     }
 
-    for node in overview::removable_nodes(state, &reports) {
-        tracing::info!(node, "node has no replicas left, completing its removal");
-        changes.push(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: now.0 }));
-    }
-    for partition in overview::removable_partitions(state, &reports) {
-        tracing::info!(partition, "partition is empty and has no home, retiring it");
-        changes.push(Change::RetirePartition(pb::RetirePartition { partition }));
-    }
-    if let Some(feature_level) = overview::common_level(state, &reports) {
-        tracing::info!(feature_level, "every node supports newer features, enabling them");
-        changes
-            .push(Change::Configure(pb::Configure { feature_level, ..pb::Configure::default() }));
-    }
+    changes.extend(housekeeping(state, &reports, now));
     for change in changes {
         if let Err(error) = context.command(change).await {
             tracing::warn!(%error, "cannot update the members");
@@ -118,6 +103,32 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
         let survival = Survival::of(&judge_flow(context).await);
         metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
     }
+}
+
+/// Returns the commands that complete removals, retire partitions and enable newer features.
+fn housekeeping(state: &State, reports: &Reports, now: UnixMs) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for node in overview::removable_nodes(state, reports) {
+        tracing::info!(node, "node has no replicas left, completing its removal");
+        changes.push(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: now.0 }));
+    }
+    for partition in overview::removable_partitions(state, reports) {
+        tracing::info!(partition, "partition is empty and has no home, retiring it");
+        changes.push(Change::RetirePartition(pb::RetirePartition { partition }));
+    }
+    if let Some(feature_level) = overview::common_level(state, reports) {
+        tracing::info!(feature_level, "every node supports newer features, enabling them");
+        let configure = pb::Configure { feature_level, ..pb::Configure::default() };
+        changes.push(Change::Configure(configure));
+    }
+    changes
+}
+
+/// Resets the gauges that only the leader reports.
+fn clear_leader_gauges() {
+    update_gauges(&State::default(), &Reports::default());
+    metrics::gauge!("ppsw_survivable_node_losses").set(f64::NAN);
+    metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
 }
 
 fn is_voter(context: &Context) -> bool {
@@ -165,7 +176,7 @@ struct MemberHealth {
     /// Misses since the last answer.
     misses: u32,
     /// The node was reported as unreachable.
-    reported: bool,
+    is_reported_unreachable: bool,
 }
 
 impl HealthMonitor {
@@ -184,7 +195,7 @@ impl HealthMonitor {
                 at: now,
                 answers: 0,
                 misses: 0,
-                reported: false,
+                is_reported_unreachable: false,
             });
             let away = state.away.contains_key(node);
             if reports.contains_key(node) {
@@ -213,12 +224,12 @@ impl HealthMonitor {
         let mut events = Vec::new();
         for (node, health) in &mut self.members {
             let started = state.members.get(node).is_some_and(|member| member.started);
-            if !health.reported && started && health.misses >= UNREACHABLE_MISSES {
+            if !health.is_reported_unreachable && started && health.misses >= UNREACHABLE_MISSES {
                 events.push(EventKind::NodeUnreachable.of(*node));
-                health.reported = true;
-            } else if health.reported && health.misses == 0 {
+                health.is_reported_unreachable = true;
+            } else if health.is_reported_unreachable && health.misses == 0 {
                 events.push(EventKind::NodeBack.of(*node));
-                health.reported = false;
+                health.is_reported_unreachable = false;
             }
         }
         events

@@ -88,9 +88,9 @@ pub fn read(
     let pem = separated(&String::from_utf8_lossy(chain));
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let ders = ders.map_err(|_| UnusableCertificate::NoCertificate)?;
-    let own = ders.first().ok_or(UnusableCertificate::NoCertificate)?;
+    let leaf = ders.first().ok_or(UnusableCertificate::NoCertificate)?;
     let (_, fields) =
-        X509Certificate::from_der(own).map_err(|_| UnusableCertificate::NoCertificate)?;
+        X509Certificate::from_der(leaf).map_err(|_| UnusableCertificate::NoCertificate)?;
     let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
 
     certified(&chain, key)?;
@@ -98,13 +98,7 @@ pub fn read(
         return Err(UnusableCertificate::UnsupportedKey);
     }
 
-    let parsed = ParsedCertificate::try_from(own).map_err(UnusableCertificate::Unusable)?;
-    for name in names {
-        let server = ServerName::try_from(name.as_str());
-        if !server.is_ok_and(|server| verify_server_name(&parsed, &server).is_ok()) {
-            return Err(UnusableCertificate::OtherName(name.clone()));
-        }
-    }
+    check_names(leaf, names)?;
     if let Ok(Some(usages)) = fields.extended_key_usage()
         && !usages.value.server_auth
         && !usages.value.any
@@ -128,6 +122,18 @@ pub fn read(
         key_sha256,
         ..pb::IssuedCertificate::default()
     })
+}
+
+/// Checks that a server's certificate is valid for each of these host names.
+fn check_names(leaf: &CertificateDer<'_>, names: &[String]) -> Result<(), UnusableCertificate> {
+    let parsed = ParsedCertificate::try_from(leaf).map_err(UnusableCertificate::Unusable)?;
+    for name in names {
+        let server = ServerName::try_from(name.as_str());
+        if !server.is_ok_and(|server| verify_server_name(&parsed, &server).is_ok()) {
+            return Err(UnusableCertificate::OtherName(name.clone()));
+        }
+    }
+    Ok(())
 }
 
 fn seconds_to_ms(seconds: i64) -> u64 {

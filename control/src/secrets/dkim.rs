@@ -156,12 +156,12 @@ pub(crate) fn new_rsa() -> Result<NewKey, KeyError> {
     let pair = RsaKeyPair::generate(RSA_SIZE).map_err(KeyError::rsa_generation)?;
     let der = pair.as_der().map_err(KeyError::rsa_generation)?;
     let key = rsa::PrivateKey::from_pkcs8_der(der.as_ref()).map_err(KeyError::rsa_generation)?;
-    rsa_key(&key)
+    encode_rsa(&key)
 }
 
 pub(crate) fn new_ed25519() -> Result<NewKey, KeyError> {
     let der = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(|_| KeyError::Random)?;
-    ed25519_key(der.as_ref())
+    encode_ed25519(der.as_ref())
 }
 
 /// Reads an existing key in PEM form.
@@ -173,13 +173,13 @@ pub(crate) fn import(pem: &str) -> Result<NewKey, KeyError> {
         _ => None,
     };
     match rsa {
-        Some(rsa) => rsa_key(&rsa),
-        None => ed25519_key(der.secret_der()).map_err(|_| KeyError::NotAKey),
+        Some(rsa) => encode_rsa(&rsa),
+        None => encode_ed25519(der.secret_der()).map_err(|_| KeyError::NotAKey),
     }
 }
 
 /// Encodes an RSA key and its DNS record, and checks that nodes can sign with the key.
-fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, KeyError> {
+fn encode_rsa(key: &rsa::PrivateKey) -> Result<NewKey, KeyError> {
     let private = key.to_pkcs8_der().map_err(KeyError::rsa_encoding)?;
     let public = key.to_public_key().to_public_key_der().map_err(KeyError::rsa_encoding)?;
     parse(RSA, private.as_bytes())?;
@@ -195,8 +195,8 @@ fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, KeyError> {
     })
 }
 
-fn ed25519_key(der: &[u8]) -> Result<NewKey, KeyError> {
-    let key = ed25519(der)?;
+fn encode_ed25519(der: &[u8]) -> Result<NewKey, KeyError> {
+    let key = parse_ed25519(der)?;
     let public = BASE64_STANDARD.encode(key.public_key());
     let private = Zeroizing::new(der.to_vec());
     Ok(NewKey { algorithm: ED25519, private, value: format!("v=DKIM1; k=ed25519; p={public}") })
@@ -204,13 +204,13 @@ fn ed25519_key(der: &[u8]) -> Result<NewKey, KeyError> {
 
 fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, KeyError> {
     match algorithm {
-        RSA => rsa(der),
-        ED25519 => ed25519(der).map(PrivateKey::Ed25519),
+        RSA => parse_rsa(der),
+        ED25519 => parse_ed25519(der).map(PrivateKey::Ed25519),
         _ => Err(KeyError::UnknownAlgorithm(algorithm.to_owned())),
     }
 }
 
-fn rsa(der: &[u8]) -> Result<PrivateKey, KeyError> {
+fn parse_rsa(der: &[u8]) -> Result<PrivateKey, KeyError> {
     if let Ok(key) = RsaKeyPair::from_pkcs8(der) {
         return Ok(PrivateKey::Rsa(key));
     }
@@ -225,7 +225,7 @@ fn is_short(key: &rsa::PrivateKey) -> bool {
 }
 
 /// Reads an Ed25519 key in PKCS #8. The public half is optional, because OpenSSL leaves it out.
-fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, KeyError> {
+fn parse_ed25519(der: &[u8]) -> Result<Ed25519KeyPair, KeyError> {
     Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(KeyError::InvalidEd25519)
 }
 

@@ -19,6 +19,9 @@ use crate::{error::PlaneError, pki::PkiError};
 /// Format of an encrypted secret: this byte, the nonce, and the output of AES-256-GCM.
 const FORMAT: u8 = 1;
 
+/// The length of a key for AES-256.
+const KEY_BYTES: usize = 32;
+
 /// Why a secret cannot be encrypted or decrypted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VaultError {
@@ -54,7 +57,8 @@ impl From<VaultError> for String {
 /// Encrypts secrets with a key that every member derives from the CA's key.
 pub(crate) struct Vault {
     key: LessSafeKey,
-    bytes: Zeroizing<[u8; 32]>,
+    /// A copy of `key` that can be read, so that another vault can encrypt it.
+    bytes: Zeroizing<[u8; KEY_BYTES]>,
 }
 
 /// The use of a secret. It can only be decrypted for the same one.
@@ -131,14 +135,14 @@ impl Vault {
         let secret = PrivateKeyDer::from_pem_slice(ca_key.as_bytes()).ok()?;
         let salt = Salt::new(HKDF_SHA256, b"ppswitch vault 1");
         let info = [b"https domain passwords of cluster ".as_slice(), cluster.as_bytes()];
-        let key = salt.extract(secret.secret_der());
-        let key = key.expand(&info, &AES_256_GCM).ok()?;
-        let mut bytes = Zeroizing::new([0; 32]);
-        key.fill(&mut *bytes).ok()?;
+        let extracted = salt.extract(secret.secret_der());
+        let expanded = extracted.expand(&info, &AES_256_GCM).ok()?;
+        let mut bytes = Zeroizing::new([0; KEY_BYTES]);
+        expanded.fill(&mut *bytes).ok()?;
         Self::from_bytes(bytes)
     }
 
-    fn from_bytes(bytes: Zeroizing<[u8; 32]>) -> Option<Self> {
+    fn from_bytes(bytes: Zeroizing<[u8; KEY_BYTES]>) -> Option<Self> {
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*bytes).ok()?);
         Some(Self { key, bytes })
     }
@@ -150,7 +154,8 @@ impl Vault {
 
     /// Decrypts a vault from [`Vault::encrypt_vault`].
     pub(crate) fn decrypt_vault(&self, encrypted: &[u8]) -> Result<Self, VaultError> {
-        let bytes = <[u8; 32]>::try_from(&**self.decrypt(Purpose::Vault, encrypted)?);
+        let bytes =
+            <[u8; KEY_BYTES]>::try_from(self.decrypt(Purpose::Vault, encrypted)?.as_slice());
         let vault = bytes.ok().and_then(|bytes| Self::from_bytes(Zeroizing::new(bytes)));
         vault.ok_or_else(|| Purpose::Vault.unreadable("it is not valid"))
     }

@@ -108,7 +108,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::OperateRequest>,
     ) -> Result<Response<Self::OperateStream>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let role = peer(&request)?.role;
         let pages = self.operate_as(by, role, request.into_inner())?;
         Ok(Response::new(pages.map(Ok).boxed()))
@@ -120,7 +120,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::CatRequest>,
     ) -> Result<Response<Self::CatStream>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let request = pb::CatRequest { replicas: Vec::new(), ..request.into_inner() };
         // Logged, because an operator reads other people's mail.
         tracing::info!(by, id = request.id, "operator reads a message");
@@ -131,7 +131,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::AddStandingRequest>,
     ) -> Result<Response<pb::StandingRule>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         if let Some(order) = &request.get_ref().order {
             access::authorise_action(peer(&request)?.role, &QueueAction::new(order)?)?;
         }
@@ -149,7 +149,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::CancelStandingRequest>,
     ) -> Result<Response<pb::CancelStandingReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let rules = standing::cancel(&self.0, &by, request.into_inner()).await?;
         Ok(Response::new(pb::CancelStandingReply { rules }))
     }
@@ -158,7 +158,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::LockUserRequest>,
     ) -> Result<Response<pb::LockUserReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         users::lock(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -166,7 +166,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::UnlockUserRequest>,
     ) -> Result<Response<pb::UserLock>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         users::unlock(&self.0, &by, request.into_inner().user).await.map(Response::new)
     }
 
@@ -191,7 +191,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::ChangeUserRequest>,
     ) -> Result<Response<pb::ChangeUserReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         Ok(Response::new(self.0.hooks.change_user(by, request.into_inner()).await?))
     }
 
@@ -232,7 +232,7 @@ impl Admin for Service {
         request: Request<pb::ForgetClientsRequest>,
     ) -> Result<Response<pb::ForgetClientsReply>, Status> {
         let forgotten = self.0.hooks.forget_clients(&request.get_ref().network)?;
-        tracing::info!(network = forgotten.network, by = caller(&request), "reputation reset");
+        tracing::info!(network = forgotten.network, by = caller_name(&request), "reputation reset");
         Ok(Response::new(forgotten))
     }
 
@@ -241,12 +241,8 @@ impl Admin for Service {
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
         let request = request.into_inner();
-        let asking = destination::everywhere(
-            &self.0,
-            request,
-            DestinationAction::Show,
-            limits::QUEUE_TIMEOUT,
-        );
+        let action = DestinationAction::Show;
+        let asking = destination::everywhere(&self.0, request, action, limits::QUEUE_TIMEOUT);
         Ok(Response::new(asking.await))
     }
 
@@ -256,16 +252,12 @@ impl Admin for Service {
     ) -> Result<Response<pb::DestinationReply>, Status> {
         tracing::info!(
             name = request.get_ref().name,
-            by = caller(&request),
+            by = caller_name(&request),
             "destination forgotten"
         );
         let request = request.into_inner();
-        let asking = destination::everywhere(
-            &self.0,
-            request,
-            DestinationAction::Forget,
-            limits::QUEUE_TIMEOUT,
-        );
+        let action = DestinationAction::Forget;
+        let asking = destination::everywhere(&self.0, request, action, limits::QUEUE_TIMEOUT);
         Ok(Response::new(asking.await))
     }
 
@@ -273,7 +265,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::AddDkimRequest>,
     ) -> Result<Response<pb::DkimReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         dkim::add(&self.0, request.into_inner(), by).await.map(Response::new)
     }
 
@@ -288,7 +280,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RemoveDkimRequest>,
     ) -> Result<Response<pb::DkimReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         dkim::remove(&self.0, request.into_inner(), &by).await.map(Response::new)
     }
 
@@ -296,7 +288,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::SetCertificateRequest>,
     ) -> Result<Response<pb::CertificatesReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         certificates::set(&self.0, request.into_inner(), by).await.map(Response::new)
     }
 
@@ -304,7 +296,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::OrderCertificateRequest>,
     ) -> Result<Response<pb::CertificatesReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         certificates::order(&self.0, request.into_inner(), by).await.map(Response::new)
     }
 
@@ -319,7 +311,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RemoveCertificateRequest>,
     ) -> Result<Response<pb::CertificatesReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         certificates::remove(&self.0, request.into_inner(), &by).await.map(Response::new)
     }
 
@@ -327,7 +319,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RotateSecretRequest>,
     ) -> Result<Response<pb::RotateSecretReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         tracing::info!(by, "new SRS secret");
         let mut secret = secrets::add_path_secret(&self.0, by).await?;
         secret.sealed.clear();
@@ -353,7 +345,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::RemoveNodeReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         membership::remove(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -361,7 +353,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::SetPlacementRequest>,
     ) -> Result<Response<pb::SetPlacementReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let pb::SetPlacementRequest { voters, replace_after_ms } = request.into_inner();
         tracing::info!(voters, replace_after_ms, by, "placement settings changed");
         let configure = pb::Configure { voters, replace_after_ms, ..pb::Configure::default() };
@@ -374,7 +366,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::MakeTokenRequest>,
     ) -> Result<Response<pb::MakeTokenReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let asked = Duration::from_millis(request.into_inner().lifetime_ms);
         let lifetime = if asked.is_zero() { TOKEN_LIFETIME } else { asked };
         if lifetime > TOKEN_LIFETIME_MAX {
@@ -424,7 +416,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RouteRequest>,
     ) -> Result<Response<pb::RouteReply>, Status> {
-        let role = request.extensions().get::<Peer>().map(|peer| peer.role);
+        let role = caller_role(&request);
         explain::route(&self.0, role, request.into_inner()).await.map(Response::new)
     }
 
@@ -434,7 +426,7 @@ impl Admin for Service {
         &self,
         request: Request<Streaming<pb::SessionInput>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let role = request.extensions().get::<Peer>().map(|peer| peer.role);
+        let role = caller_role(&request);
         explain::session(&self.0, role, request.into_inner()).await.map(Response::new)
     }
 
@@ -456,7 +448,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::SetHttpsRequest>,
     ) -> Result<Response<pb::SetHttpsReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         domains::set(&self.0, request.into_inner(), by).await.map(Response::new)
     }
 
@@ -464,7 +456,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::UnsetHttpsRequest>,
     ) -> Result<Response<pb::UnsetHttpsReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         domains::unset(&self.0, request.into_inner().domain, &by).await?;
         Ok(Response::new(pb::UnsetHttpsReply {}))
     }
@@ -473,7 +465,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::FetchDomainRequest>,
     ) -> Result<Response<pb::FetchDomainReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let pb::FetchDomainRequest { domain, force } = request.into_inner();
         tracing::info!(domain, by, force, "fetch of a domain requested");
         Ok(Response::new(self.0.hooks.fetch_domain(&domain, force).await?))
@@ -483,7 +475,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::CheckDomainRequest>,
     ) -> Result<Response<pb::CheckDomainReply>, Status> {
-        let role = request.extensions().get::<Peer>().map(|peer| peer.role);
+        let role = caller_role(&request);
         let pb::CheckDomainRequest { domain, mail } = request.into_inner();
         if mail && role != Some(pki::Role::Admin) {
             return Err(Status::permission_denied("--mail needs admin credentials"));
@@ -509,7 +501,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::PushRequest>,
     ) -> Result<Response<pb::ActivateReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         tables::push(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -517,7 +509,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RollbackRequest>,
     ) -> Result<Response<pb::ActivateReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         tables::roll_back(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -525,7 +517,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::ChangeRequest>,
     ) -> Result<Response<pb::ActivateReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         tables::change(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -550,7 +542,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        tables::backup(&self.0, &caller(&request)).await.map(Response::new)
+        tables::backup(&self.0, &caller_name(&request)).await.map(Response::new)
     }
 
     async fn backup_stored(
@@ -564,7 +556,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::ActivateReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         tables::restore(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -606,7 +598,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::TraceRequest>,
     ) -> Result<Response<Self::TraceStream>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let request = request.into_inner();
         let nodes = self.nodes(request.node)?;
         // Logged, because an operator sees who writes to whom.
@@ -638,7 +630,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::FindImportedRequest>,
     ) -> Result<Response<pb::FindImportedReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let request = request.into_inner();
         tracing::info!(by, cluster = request.cluster, "operator adds messages of another cluster");
         import::find(&self.0, request).await.map(Response::new)
@@ -674,7 +666,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::CreateCredentialRequest>,
     ) -> Result<Response<pb::CreateCredentialReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         credentials::create(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
@@ -690,7 +682,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RevokeCredentialRequest>,
     ) -> Result<Response<pb::RevokeCredentialReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         credentials::revoke(&self.0, by, request.into_inner()).await?;
         Ok(Response::new(pb::RevokeCredentialReply {}))
     }
@@ -699,7 +691,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RotateCaRequest>,
     ) -> Result<Response<pb::RotateCaReply>, Status> {
-        let authority = credentials::rotate_ca(&self.0, caller(&request)).await?;
+        let authority = credentials::rotate_ca(&self.0, caller_name(&request)).await?;
         Ok(Response::new(pb::RotateCaReply { authority }))
     }
 
@@ -707,7 +699,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::RetireCaRequest>,
     ) -> Result<Response<pb::RetireCaReply>, Status> {
-        let by = caller(&request);
+        let by = caller_name(&request);
         let authority = credentials::retire_ca(&self.0, &by, request.into_inner().force).await?;
         Ok(Response::new(pb::RetireCaReply { authority }))
     }
@@ -788,8 +780,12 @@ pub(super) fn queue_of(
 }
 
 /// Returns the name in the caller's certificate.
-fn caller<T>(request: &Request<T>) -> String {
+fn caller_name<T>(request: &Request<T>) -> String {
     request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default()
+}
+
+fn caller_role<T>(request: &Request<T>) -> Option<pki::Role> {
+    request.extensions().get::<Peer>().map(|peer| peer.role)
 }
 
 fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {

@@ -28,11 +28,11 @@ use crate::{
 };
 
 /// Groups that a node counts at the same time, in a few megabytes.
-const COUNTED_MAX: usize = 20_000;
+const GROUPS_COUNTED_MAX: usize = 20_000;
 
 /// A node reports more groups than are shown, because the counts of all nodes are added up.
-const REPORTED_MAX: usize = 1_000;
-const SHOWN_MAX: usize = 50;
+const GROUPS_REPORTED_MAX: usize = 1_000;
+const GROUPS_SHOWN_MAX: usize = 50;
 
 /// The most messages on one page of the list.
 const LISTED_MAX: usize = 100;
@@ -44,10 +44,17 @@ const RECIPIENTS_LISTED_MAX: usize = 5;
 const EXAMPLE_BYTES_MAX: usize = 300;
 
 /// The condition that selects a group, and its value.
-type Key = (Condition, String);
+type GroupKey = (Condition, String);
 
-/// Counted groups, each with the arrival time of its oldest message and a `T` about that message.
-type Groups<T> = Tally<Key, Option<(u64, T)>>;
+/// Counted groups, each with its oldest message.
+type Groups<T> = Tally<GroupKey, Option<Oldest<T>>>;
+
+/// The oldest message of a group.
+struct Oldest<T> {
+    received_ms: u64,
+    /// During a search, where the message is. While answers are merged, why it waits.
+    detail: T,
+}
 
 /// Asks the leaders of all partitions, and adds up their answers.
 pub(super) async fn everywhere(
@@ -84,7 +91,7 @@ pub(super) async fn everywhere(
             });
         }
     }
-    all.groups = largest_groups(&groups, SHOWN_MAX, |_, why| why.clone());
+    all.groups = largest_groups(&groups, GROUPS_SHOWN_MAX, |_, why| why.clone());
     keep_first(&mut all.items, &request);
     Ok(all)
 }
@@ -99,7 +106,7 @@ impl Question for pb::BrowseRequest {
             after: parse_cursor(&self)?,
             limit: page_size(&self),
             reply: pb::BrowseReply::default(),
-            groups: Groups::new(COUNTED_MAX),
+            groups: Groups::new(GROUPS_COUNTED_MAX),
             listed: BTreeSet::new(),
             selection: self.remember_as.map(|_| Selection::default()),
         };
@@ -227,7 +234,7 @@ impl Search {
     }
 
     /// Returns the group of the recipient with this number.
-    fn key_of(&self, message: &QueuedMessage, number: u32) -> Option<Key> {
+    fn key_of(&self, message: &QueuedMessage, number: u32) -> Option<GroupKey> {
         let envelope = &message.envelope;
         let recipient = message.recipients.get(number as usize)?;
         let domain = AddrSpec::new(&recipient.recipient.address).domain();
@@ -238,7 +245,7 @@ impl Search {
     /// Counts messages once in each group to which one of their recipients belongs.
     fn add_groups(
         &mut self,
-        mut keys: Vec<Key>,
+        mut keys: Vec<GroupKey>,
         messages: u64,
         received: UnixMs,
         first: (MessageId, PartitionId),
@@ -264,10 +271,11 @@ impl Search {
 
     /// Reads the few messages that are shown. Those that have left meanwhile are missing.
     fn finish(mut self, context: &Context) -> pb::BrowseReply {
-        self.reply.groups = largest_groups(&self.groups, REPORTED_MAX, |key, (id, partition)| {
-            let message = context.spool.get(*partition).and_then(|it| it.get(*id));
-            message.and_then(|message| self.explain(&message, key)).unwrap_or_default()
-        });
+        self.reply.groups =
+            largest_groups(&self.groups, GROUPS_REPORTED_MAX, |key, (id, partition)| {
+                let message = context.spool.get(*partition).and_then(|it| it.get(*id));
+                message.and_then(|message| self.explain(&message, key)).unwrap_or_default()
+            });
         for (id, partition) in self.listed {
             let Some(message) = context.spool.get(partition).and_then(|it| it.get(id)) else {
                 continue;
@@ -279,7 +287,7 @@ impl Search {
     }
 
     /// Says why the first recipient of a message in a group waits.
-    fn explain(&self, message: &QueuedMessage, key: &Key) -> Option<String> {
+    fn explain(&self, message: &QueuedMessage, key: &GroupKey) -> Option<String> {
         let mut numbers = self.filter.open_recipients(message)?.into_iter();
         let number = numbers.find(|number| self.key_of(message, *number).as_ref() == Some(key))?;
         let recipient = message.recipients.get(number as usize)?;
@@ -330,7 +338,7 @@ fn group_key(
     user: &str,
     domain: &str,
     cause: Cause,
-) -> Option<Key> {
+) -> Option<GroupKey> {
     Some(match grouping {
         Grouping::None => return None,
         Grouping::Destination => (Condition::Domain, canonical(domain).into_owned()),
@@ -342,9 +350,9 @@ fn group_key(
     })
 }
 
-fn keep_older<T>(oldest: &mut Option<(u64, T)>, received_ms: u64, about: T) {
-    if oldest.as_ref().is_none_or(|(known_ms, _)| received_ms < *known_ms) {
-        *oldest = Some((received_ms, about));
+fn keep_older<T>(oldest: &mut Option<Oldest<T>>, received_ms: u64, detail: T) {
+    if oldest.as_ref().is_none_or(|known| received_ms < known.received_ms) {
+        *oldest = Some(Oldest { received_ms, detail });
     }
 }
 
@@ -352,18 +360,18 @@ fn keep_older<T>(oldest: &mut Option<(u64, T)>, received_ms: u64, about: T) {
 fn largest_groups<T>(
     groups: &Groups<T>,
     limit: usize,
-    why: impl Fn(&Key, &T) -> String,
+    why: impl Fn(&GroupKey, &T) -> String,
 ) -> Vec<pb::QueueGroup> {
     let mut largest = Vec::new();
     for (key, messages, oldest) in groups.top(limit) {
-        let Some((oldest_ms, about)) = oldest else { continue };
+        let Some(oldest) = oldest else { continue };
         let (condition, value) = key;
         largest.push(pb::QueueGroup {
             condition: (*condition).into(),
             value: value.clone(),
             messages,
-            oldest_ms: *oldest_ms,
-            why: why(key, about),
+            oldest_ms: oldest.received_ms,
+            why: why(key, &oldest.detail),
         });
     }
     largest

@@ -104,11 +104,7 @@ pub(super) async fn order(
         KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
 
         // Repeating the same order keeps its progress.
-        let is_same = old
-            .settings
-            .as_ref()
-            .is_some_and(|old| old.names == settings.names && old.directory == settings.directory);
-        let is_repeated = wanted_key.is_empty() && is_same;
+        let is_repeated = wanted_key.is_empty() && is_same_order(&old, &settings);
         let issued = old.issued && is_repeated;
         let order_url = if is_repeated { old.order_url } else { String::new() };
         if !issued {
@@ -145,6 +141,12 @@ fn existing_or_new_key(
     vault.decrypt_text(purpose, sealed).map_err(Status::internal)
 }
 
+/// Whether an earlier order has asked the same CA for the same names.
+fn is_same_order(previous: &pb::AcmeRenewal, settings: &pb::AcmeSettings) -> bool {
+    let Some(other) = &previous.settings else { return false };
+    other.names == settings.names && other.directory == settings.directory
+}
+
 fn uses_same_account(renewal: &pb::AcmeRenewal, settings: &pb::AcmeSettings) -> bool {
     let Some(other) = &renewal.settings else { return false };
     other.directory == settings.directory && other.binding_id == settings.binding_id
@@ -161,6 +163,7 @@ fn acme_account(
     let purpose = Purpose::AcmeAccount(&settings.directory);
     let mut account = pb::AcmeRenewal::default();
     if !settings.binding_id.is_empty() {
+        // Accept standard base64 too, by converting it to base64url without padding.
         let text = binding_key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
         let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty());
         let key = key.ok_or_else(|| {

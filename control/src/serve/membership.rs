@@ -131,17 +131,7 @@ pub(super) async fn remove(
     }
 
     if !state.removals.contains_key(&node) {
-        let checked = check_with_retries(context, |state, status| {
-            removal_is_safe(node, force, state, status)
-        });
-        checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
-        if force && state.has_started(node) && reach::is_running(&context.dialer, node).await {
-            return Err(Status::failed_precondition(format!(
-                "node {node} answers other nodes, and --force is for one that never comes back: repair its connection to \
-                 node {}, or stop it",
-                context.node
-            )));
-        }
+        check_removal(context, &state, node, force).await?;
     }
 
     let mut given_up = String::new();
@@ -163,6 +153,26 @@ pub(super) async fn remove(
     context.command_and_wait(Change::StartRemoval(removal)).await?;
     let rebuilt = if force { rebuild_all(context, node).await? } else { Vec::new() };
     Ok(pb::RemoveNodeReply { rebuilt, given_up })
+}
+
+/// Checks that the cluster can do without a node, and with `force` also that it is really gone.
+async fn check_removal(
+    context: &Context,
+    state: &State,
+    node: NodeId,
+    force: bool,
+) -> Result<(), Status> {
+    let checked =
+        check_with_retries(context, |state, status| removal_is_safe(node, force, state, status));
+    checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
+    if force && state.has_started(node) && reach::is_running(&context.dialer, node).await {
+        return Err(Status::failed_precondition(format!(
+            "node {node} answers other nodes, and --force is for one that never comes back: repair its connection to \
+             node {}, or stop it",
+            context.node
+        )));
+    }
+    Ok(())
 }
 
 /// Runs a check on a fresh survey of the cluster, and retries briefly if the obstacle may pass.

@@ -180,7 +180,7 @@ impl Node for Service {
         &self,
         request: Request<pb::SignRequest>,
     ) -> Result<Response<pb::SignReply>, Status> {
-        let node = request.extensions().get::<Peer>().and_then(|peer| peer.node);
+        let node = calling_node(&request);
         let key = request.peer_certs().and_then(|chain| pki::key_hash(chain.first()?).ok());
         let caller = node.zip(key).map(|(node, key_hash)| Caller { node, key_hash });
         issue::here(&self.0, request.get_ref(), caller).map(Response::new)
@@ -234,7 +234,7 @@ impl Node for Service {
         &self,
         request: Request<pb::RejoinRequest>,
     ) -> Result<Response<pb::EnrolReply>, Status> {
-        let caller = request.extensions().get::<Peer>().and_then(|peer| peer.node);
+        let caller = calling_node(&request);
         let old = caller.ok_or_else(|| Status::unauthenticated("only a node can rejoin"))?;
         let pb::RejoinRequest { csr, control } = request.into_inner();
         join::readmit(&self.0, old, csr, control).await.map(Response::new)
@@ -377,6 +377,11 @@ impl Node for Service {
         let head = import::head(&mut chunks).await?;
         import::here(&self.0, head, chunks).await.map(Response::new)
     }
+}
+
+/// Returns the node number in the caller's certificate.
+fn calling_node<T>(request: &Request<T>) -> Option<ppsw_base::NodeId> {
+    request.extensions().get::<Peer>().and_then(|peer| peer.node)
 }
 
 /// Returns the time that the caller allows, up to that of a command.

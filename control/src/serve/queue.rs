@@ -154,7 +154,14 @@ pub(crate) async fn pages_here(
             ..describe(partition, &message)
         });
 
-    Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {
+    Ok(paginate(items.fuse().boxed()))
+}
+
+/// Collects items into pages of about [`PAGE_BYTES`]. The stream must be fused.
+fn paginate(
+    items: stream::BoxStream<'static, pb::QueueItem>,
+) -> impl Stream<Item = pb::QueuePage> + Send {
+    stream::unfold(items, |mut items| async move {
         let mut page = pb::QueuePage::default();
         let mut bytes = 0;
         while bytes < PAGE_BYTES
@@ -164,7 +171,7 @@ pub(crate) async fn pages_here(
             page.items.push(item);
         }
         if page.items.is_empty() { None } else { Some((page, items)) }
-    }))
+    })
 }
 
 /// Summarises the matching messages that this node reports.
@@ -306,25 +313,30 @@ impl Summary {
         if let Some((_, messages)) = self.ages.range_mut(..=age).next_back() {
             *messages += 1;
         }
+        self.add_recipients(message, held);
+    }
 
+    /// Counts the open recipients of a message, and the message as deferred if one of them is.
+    fn add_recipients(&mut self, message: &QueuedMessage, held: bool) {
+        let received_ms = message.envelope.received.0;
         let is_bounce = message.envelope.sender.is_empty();
         let mut is_deferred = false;
-        for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
+        for entry in message.recipients.iter().filter(|entry| entry.is_open()) {
             self.total.recipients += 1;
-            let address = &attempt.recipient.address;
+            let address = &entry.recipient.address;
             let mut part = pb::DomainSummary {
                 domain: AddrSpec::new(address).canonical_domain().into_owned(),
                 recipients: 1,
                 oldest_ms: received_ms,
                 ..Default::default()
             };
-            if attempt.state == RecipientState::Deferred {
+            if entry.state == RecipientState::Deferred {
                 is_deferred = true;
                 part.deferred = 1;
                 part.bounces = u64::from(is_bounce);
                 part.next_retry_ms =
-                    if held { 0 } else { attempt.next_due.max(message.not_before).0 };
-                part.last_error = public_error(attempt.reason, &attempt.last_error, address);
+                    if held { 0 } else { entry.next_due.max(message.not_before).0 };
+                part.last_error = public_error(entry.reason, &entry.last_error, address);
                 part.last_error_recipients = u64::from(!is_bounce);
             }
             self.add_domain(part);

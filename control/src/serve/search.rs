@@ -15,7 +15,7 @@ use super::pages;
 use crate::{context::Context, limits};
 
 /// Default number of messages.
-const MESSAGES: u32 = 1_000;
+const MESSAGES_DEFAULT: u32 = 1_000;
 
 /// Most messages in one answer, and in a list of ids. Their lines take some 20 MB.
 const MESSAGES_MAX: u32 = 10_000;
@@ -55,8 +55,8 @@ pub(crate) async fn everywhere(
 
     // First round: ask the logs for the ids of matching messages.
     let state = context.state();
-    let both = query.recipient.is_some() && is_about_arrival(&query);
-    let limit = if both { CANDIDATES_MAX } else { query.limit };
+    let must_match_both = query.recipient.is_some() && is_about_arrival(&query);
+    let limit = if must_match_both { CANDIDATES_MAX } else { query.limit };
     let logs = pb::MailLogQuery { log: true, limit, ..query.clone() };
     let mut found = Matches::default();
     found.add_all(ask(context, &clients, &logs)?).await;
@@ -68,11 +68,7 @@ pub(crate) async fn everywhere(
     let history = !query.not_accepted
         && (!found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms));
     if query.rejected {
-        for node in &found.silent {
-            found.problems.insert(format!(
-                "node {node} does not answer, so the mail that it has rejected is missing"
-            ));
-        }
+        found.note_missing_rejections();
     }
     if history {
         let histories = pb::MailLogQuery { log: false, history, rejected: false, ..logs };
@@ -85,7 +81,7 @@ pub(crate) async fn everywhere(
     let is_old = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
     let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
     silent.retain(|node| is_old || !is_replaced(*node, &state.partitions, &answered));
-    let (ids, more) = found.newest(both, query.limit as usize);
+    let (ids, more) = found.newest(must_match_both, query.limit as usize);
     let first = pb::MailLogPage {
         more,
         problems: found.problems.into_iter().collect(),
@@ -97,13 +93,17 @@ pub(crate) async fn everywhere(
     let lines = if ids.is_empty() {
         stream::empty().boxed()
     } else {
-        let pb::MailLogQuery { quick, party, recipient, .. } = query;
-        let read = pb::MailLogQuery { ids, log: true, history, read: true, ..Default::default() };
-        // A quick search leaves out lines of large messages, but not those about these addresses.
-        let read = if quick { pb::MailLogQuery { quick, party, recipient, ..read } } else { read };
-        ask(context, &clients, &read)?.boxed()
+        ask(context, &clients, &query_for_lines(query, ids, history))?.boxed()
     };
     Ok(stream::once(async move { first }).chain(stream::iter(found.rejected)).chain(lines).boxed())
+}
+
+/// Returns the query for the lines of these messages. With `history`, the histories are read too.
+fn query_for_lines(search: pb::MailLogQuery, ids: Vec<String>, history: bool) -> pb::MailLogQuery {
+    let pb::MailLogQuery { quick, party, recipient, .. } = search;
+    let read = pb::MailLogQuery { ids, log: true, history, read: true, ..Default::default() };
+    // A quick search leaves out lines of large messages, but not those about these addresses.
+    if quick { pb::MailLogQuery { quick, party, recipient, ..read } } else { read }
 }
 
 /// Checks a query, and adds the defaults.
@@ -125,7 +125,7 @@ fn checked(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
         return Err(Status::invalid_argument("expected --since before --until"));
     }
 
-    let limit = if query.limit == 0 { MESSAGES } else { query.limit.min(MESSAGES_MAX) };
+    let limit = if query.limit == 0 { MESSAGES_DEFAULT } else { query.limit.min(MESSAGES_MAX) };
     // Ids tell the time of reception, so earlier logs need not be read.
     let since_ms = query.since_ms.max(first.unwrap_or(0));
     Ok(pb::MailLogQuery { limit, since_ms, ..query })
@@ -189,10 +189,19 @@ impl Matches {
         }
     }
 
-    /// Returns the newest messages, and whether there are more. With `both`, a message counts only
-    /// if its arrival and a recipient match.
-    fn newest(&self, both: bool, limit: usize) -> (Vec<String>, bool) {
-        let ids: BTreeSet<&String> = if both {
+    /// Adds a problem for each silent node, because only its own log has what it has rejected.
+    fn note_missing_rejections(&mut self) {
+        for node in &self.silent {
+            self.problems.insert(format!(
+                "node {node} does not answer, so the mail that it has rejected is missing"
+            ));
+        }
+    }
+
+    /// Returns the newest messages, and whether there are more. With `must_match_both`, a message
+    /// counts only if its arrival and a recipient match.
+    fn newest(&self, must_match_both: bool, limit: usize) -> (Vec<String>, bool) {
+        let ids: BTreeSet<&String> = if must_match_both {
             self.arrived.intersection(&self.addressed).collect()
         } else {
             self.arrived.union(&self.addressed).collect()
@@ -248,7 +257,7 @@ mod tests {
         let ids = vec!["1vN3kq-000001-02".to_owned(), "1vN3kp-000001-02".to_owned()];
         let second = ids[1].parse::<MessageId>().unwrap().second;
         let query = checked(pb::MailLogQuery { ids, ..Default::default() }).unwrap();
-        assert_eq!((query.since_ms, query.limit), (second * 1000, MESSAGES));
+        assert_eq!((query.since_ms, query.limit), (second * 1000, MESSAGES_DEFAULT));
         for (wrong, expected) in [
             (pb::MailLogQuery { ids: vec!["x".into()], ..Default::default() }, "not `x`"),
             (pb::MailLogQuery { since_ms: 2, until_ms: 1, ..Default::default() }, "before --until"),

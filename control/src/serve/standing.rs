@@ -48,13 +48,7 @@ pub(super) async fn add(
     if soft_bounce {
         context.state().require_level(REHEARSAL_LEVEL).map_err(Status::failed_precondition)?;
     }
-    let longest = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
-    if duration_ms == 0 || duration_ms > longest {
-        return Err(Status::invalid_argument(format!(
-            "expected a duration of up to {} days",
-            LIFETIME_MAX.as_secs() / 86_400
-        )));
-    }
+    check_duration(duration_ms)?;
 
     let order = match order {
         Some(order) => {
@@ -96,6 +90,17 @@ pub(super) async fn add(
         obeying::confirm(context, &mut rule).await;
     }
     Ok(rule)
+}
+
+fn check_duration(duration_ms: u64) -> Result<(), Status> {
+    let longest = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
+    if duration_ms == 0 || duration_ms > longest {
+        return Err(Status::invalid_argument(format!(
+            "expected a duration of up to {} days",
+            LIFETIME_MAX.as_secs() / 86_400
+        )));
+    }
+    Ok(())
 }
 
 fn parse_destination(destination: &str) -> Result<String, Status> {
@@ -197,24 +202,27 @@ pub(super) async fn cancel(
              and push the policy first",
         ));
     }
-    if rules.is_empty() && request.soft_bounce {
-        return Err(Status::not_found("soft bounce is not on, so there is nothing to end"));
-    }
-    if rules.is_empty() && !request.personality.is_empty() {
-        return Err(Status::not_found(
-            "there is nothing to clear: `ppswctl shed list` shows what is shed",
-        ));
-    }
     if rules.is_empty() {
-        return Err(Status::not_found(format!(
-            "{destination} is not suspended: `ppswctl queue rules` shows what is"
-        )));
+        return Err(nothing_to_cancel(&request, &destination));
     }
 
     let ids: Vec<u64> = rules.iter().map(|rule| rule.id).collect();
     tracing::info!(?ids, by, "standing rules cancelled");
     context.command_and_wait(Change::CancelStanding(pb::CancelStanding { ids })).await?;
     Ok(rules)
+}
+
+/// Says that no rule matches, in the terms of the command that the operator has used.
+fn nothing_to_cancel(request: &pb::CancelStandingRequest, destination: &str) -> Status {
+    if request.soft_bounce {
+        Status::not_found("soft bounce is not on, so there is nothing to end")
+    } else if !request.personality.is_empty() {
+        Status::not_found("there is nothing to clear: `ppswctl shed list` shows what is shed")
+    } else {
+        Status::not_found(format!(
+            "{destination} is not suspended: `ppswctl queue rules` shows what is"
+        ))
+    }
 }
 
 /// Whether a request names a rule by its number, by its personality, or as soft bounce.

@@ -165,28 +165,33 @@ fn activation_reply(
         VersionError::Changed(why) => VersionError::refused(why),
         other => other,
     });
-    let (result, answer) = match done {
+    let (metric_label, answer) = match done {
         Ok(ActivationOutcome::Activated(activated)) => ("done", Ok(Wire::Activated(activated))),
         Ok(ActivationOutcome::Unchanged(active)) => ("unchanged", Ok(Wire::Unchanged(active))),
         Ok(ActivationOutcome::Unconfirmed(revived)) => {
             return Ok(pb::ActivateReply { result: Some(Wire::Unconfirmed(revived)) });
         }
         Err(VersionError::Refused { lines, forcible }) => {
-            // Only the number of reasons, because viewers may see events, but no tables.
-            let text = format!("reasons: {}", lines.len());
-            let verb = kind.to_owned();
-            context.emit(pb::Event {
-                verb,
-                by,
-                text,
-                ..events::EventKind::VersionRefused.of(context.node)
-            });
+            emit_refusal(context, kind, by, lines.len());
             ("refused", Ok(Wire::Refused(pb::Refusal { lines, forcible, open_relay })))
         }
         Err(error) => ("failed", Err(status(error))),
     };
-    metrics::counter!("ppsw_tables_pushes_total", "kind" => kind, "result" => result).increment(1);
+    metrics::counter!("ppsw_tables_pushes_total", "kind" => kind, "result" => metric_label)
+        .increment(1);
     answer.map(|result| pb::ActivateReply { result: Some(result) })
+}
+
+/// Publishes only the number of reasons, because viewers may see events, but no tables.
+fn emit_refusal(context: &Context, kind: &str, by: String, reasons: usize) {
+    let text = format!("reasons: {reasons}");
+    let verb = kind.to_owned();
+    context.emit(pb::Event {
+        verb,
+        by,
+        text,
+        ..events::EventKind::VersionRefused.of(context.node)
+    });
 }
 
 /// Compares two versions, or a version with a directory.

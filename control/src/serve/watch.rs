@@ -116,14 +116,7 @@ pub(super) async fn events_everywhere(
     // Merge the first pages, which have the past events.
     let firsts = join_all(streams.iter_mut().map(|pages| pages.next())).await;
     let mut past: Vec<pb::EventsPage> = firsts.into_iter().flatten().collect();
-    let mut events: Vec<pb::Event> =
-        past.iter_mut().flat_map(|page| std::mem::take(&mut page.events)).collect();
-    events.retain(|event| about == 0 || event.node == about);
-    events.sort_by_key(|event| event.time_ms);
-    if request.since_ms == 0 {
-        let last = usize::try_from(request.last).unwrap_or(usize::MAX);
-        events.drain(..events.len().saturating_sub(last));
-    }
+    let events = take_past_events(&mut past, &request);
     let first = pb::EventsPage { node: context.node, events, ..pb::EventsPage::default() };
     let silent = past.into_iter().filter(|page| !page.trouble.is_empty());
     let known = stream::iter([first].into_iter().chain(silent).collect::<Vec<_>>());
@@ -134,6 +127,19 @@ pub(super) async fn events_everywhere(
     });
     let live = live.take_until(sleep(time)).take_until(context.stop.clone().cancelled_owned());
     Ok(known.chain(live).boxed())
+}
+
+/// Moves the events out of these pages, and returns those that were requested, oldest first.
+fn take_past_events(pages: &mut [pb::EventsPage], request: &pb::EventsRequest) -> Vec<pb::Event> {
+    let mut events: Vec<pb::Event> =
+        pages.iter_mut().flat_map(|page| std::mem::take(&mut page.events)).collect();
+    events.retain(|event| request.node == 0 || event.node == request.node);
+    events.sort_by_key(|event| event.time_ms);
+    if request.since_ms == 0 {
+        let last = usize::try_from(request.last).unwrap_or(usize::MAX);
+        events.drain(..events.len().saturating_sub(last));
+    }
+    events
 }
 
 /// Streams the events of another node, except those that every node reports.
@@ -196,7 +202,7 @@ struct RemoteStream<P, Ask> {
     /// flow-control window of the connection that Raft uses.
     pages: Option<(Streaming<P>, NodeClient<Channel>)>,
     /// The operator knows that the node sends nothing.
-    is_reported: bool,
+    is_failure_reported: bool,
     /// The time of the newest item that has been received.
     newest: Option<u64>,
 }
@@ -213,14 +219,15 @@ where
     Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked + Send + 'static,
     Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
-    let begin = RemoteStream { context, node, ask, pages: None, is_reported: false, newest: None };
+    let begin =
+        RemoteStream { context, node, ask, pages: None, is_failure_reported: false, newest: None };
     stream::unfold(begin, |mut remote| async move {
         loop {
             match remote.next().await {
                 Ok(page) => return Some((page, remote)),
-                Err(_) if remote.is_reported => sleep(RETRY).await,
+                Err(_) if remote.is_failure_reported => sleep(RETRY).await,
                 Err(why) => {
-                    remote.is_reported = true;
+                    remote.is_failure_reported = true;
                     let page = P::trouble(remote.node, why.to_string());
                     return Some((page, remote));
                 }
@@ -247,7 +254,7 @@ where
         match pages.message().await {
             Ok(Some(page)) => {
                 self.pages = Some((pages, client));
-                self.is_reported = false;
+                self.is_failure_reported = false;
                 self.newest = page.newest().max(self.newest);
                 Ok(page)
             }
@@ -256,12 +263,13 @@ where
         }
     }
 
-    /// Sends the request.
+    /// Asks for what follows the newest item. After a failure without any item, it asks for what
+    /// happens from now on.
     fn send_request(&self) -> Result<(Asked, NodeClient<Channel>), WatchError> {
         let client = self.context.dialer.transfer(self.node);
         let client = client.ok_or(WatchError::UnknownAddress)?;
         let newest = match self.newest {
-            None if self.is_reported => Some(self.context.now().0),
+            None if self.is_failure_reported => Some(self.context.now().0),
             newest => newest,
         };
         Ok(((self.ask)(client.clone(), newest), client))

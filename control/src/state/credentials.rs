@@ -288,16 +288,7 @@ impl State {
             return Err(Refusal::CaNotAdopted { nodes: missing.join(", ") });
         }
 
-        // Find the names that have a valid credential from the old CA, but none from the new one.
-        let (of_new, of_old): (Vec<_>, Vec<_>) = self
-            .list_credentials(retire.at_ms)
-            .into_iter()
-            .filter(|known| known.state == "valid")
-            .partition(|known| known.authority == new.name);
-        let replaced: BTreeSet<String> = of_new.into_iter().map(|known| known.name).collect();
-        let mut ending: Vec<String> = of_old.into_iter().map(|known| known.name).collect();
-        ending.retain(|name| !replaced.contains(name));
-        ending.dedup();
+        let ending = self.names_only_of_old_ca(new, retire.at_ms);
         if !ending.is_empty() && !retire.force {
             return Err(Refusal::CredentialsNeedOldCa { names: ending.join(", ") });
         }
@@ -306,6 +297,20 @@ impl State {
         let new = pb::Authority { sealed_key: Default::default(), ..new.clone() };
         self.authorities = Arc::new(vec![new]);
         Ok(())
+    }
+
+    /// Returns the names that have a valid credential from the old CA, but none from the `new` one.
+    fn names_only_of_old_ca(&self, new: &pb::Authority, now_ms: u64) -> Vec<String> {
+        let (of_new, of_old): (Vec<_>, Vec<_>) = self
+            .list_credentials(now_ms)
+            .into_iter()
+            .filter(|known| known.state == "valid")
+            .partition(|known| known.authority == new.name);
+        let replaced: BTreeSet<String> = of_new.into_iter().map(|known| known.name).collect();
+        let mut names: Vec<String> = of_old.into_iter().map(|known| known.name).collect();
+        names.retain(|name| !replaced.contains(name));
+        names.dedup();
+        names
     }
 }
 

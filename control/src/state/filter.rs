@@ -48,9 +48,9 @@ pub(crate) struct Filter {
     state: Option<StateCondition>,
     cause: Option<Cause>,
     /// Latest time of reception.
-    before: Option<UnixMs>,
+    received_until: Option<UnixMs>,
     /// Earliest time of reception.
-    after: Option<UnixMs>,
+    received_from: Option<UnixMs>,
     ids: BTreeSet<MessageId>,
     /// Only these recipients can match.
     within: Option<Arc<Selection>>,
@@ -111,8 +111,8 @@ impl Filter {
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
             cause,
-            before: time_ago(now, filter.older_than_ms).into_iter().chain(until).min(),
-            after: time_ago(now, filter.younger_than_ms),
+            received_until: time_ago(now, filter.older_than_ms).into_iter().chain(until).min(),
+            received_from: time_ago(now, filter.younger_than_ms),
             ids: ids.collect::<Result<_, Status>>()?,
             within: None,
             locks: Locks::default(),
@@ -142,8 +142,8 @@ impl Filter {
     pub(crate) fn is_about_classes(&self) -> bool {
         self.recipient.is_none()
             && self.client.is_none()
-            && self.before.is_none()
-            && self.after.is_none()
+            && self.received_until.is_none()
+            && self.received_from.is_none()
             && self.ids.is_empty()
             && self.within.is_none()
     }
@@ -178,11 +178,7 @@ impl Filter {
 
     /// Checks the conditions for the sender and the login. `user` is empty if there was no login.
     fn matches_sender(&self, sender: &str, user: &str) -> bool {
-        // `*` means any user, and not mail without one.
-        let has_user = self
-            .user
-            .as_ref()
-            .is_none_or(|p| user.is_empty() == (p.text() == Pattern::NOBODY) && p.matches(user));
+        let has_user = self.user.as_ref().is_none_or(|pattern| matches_user(pattern, user));
         has_user && self.sender.as_ref().is_none_or(|p| p.matches(sender))
     }
 
@@ -198,8 +194,8 @@ impl Filter {
         has_id
             && self.matches_sender(&envelope.sender, &envelope.origin.authenticated)
             && self.client.as_ref().is_none_or(|client| client.matches(&envelope.origin))
-            && self.before.is_none_or(|at| envelope.received <= at)
-            && self.after.is_none_or(|at| envelope.received >= at)
+            && self.received_until.is_none_or(|at| envelope.received <= at)
+            && self.received_from.is_none_or(|at| envelope.received >= at)
             && self.matches_state(message)
             && self.matches_any_recipient(message)
     }
@@ -256,15 +252,19 @@ impl Filter {
         Cause::of(message, recipient, lock.is_some())
     }
 
-    fn matches_recipient(&self, message: &QueuedMessage, attempt: &RecipientEntry) -> bool {
-        let address = &attempt.recipient.address;
+    fn matches_recipient(&self, message: &QueuedMessage, entry: &RecipientEntry) -> bool {
+        let address = &entry.recipient.address;
         self.recipient.as_ref().is_none_or(|p| p.matches(address))
-            && self.within.as_ref().is_none_or(|found| found.has(message.id, attempt))
+            && self.within.as_ref().is_none_or(|found| found.has(message.id, entry))
             && self.domain.as_ref().is_none_or(|p| p.matches(AddrSpec::new(address).domain()))
-            && self
-                .cause
-                .is_none_or(|cause| attempt.is_open() && self.cause(message, attempt) == cause)
+            && self.cause.is_none_or(|cause| entry.is_open() && self.cause(message, entry) == cause)
     }
+}
+
+/// Matches a login. Mail without one matches only [`Pattern::NOBODY`], and not even `*`.
+fn matches_user(pattern: &Pattern, user: &str) -> bool {
+    let wants_no_login = pattern.text() == Pattern::NOBODY;
+    user.is_empty() == wants_no_login && pattern.matches(user)
 }
 
 fn stored_pattern(text: Option<String>) -> Option<Pattern> {

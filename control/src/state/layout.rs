@@ -116,14 +116,23 @@ impl<'a> Layout<'a> {
     /// voters than the others, it is that of the home node, which then accepts mail without them.
     #[must_use]
     pub fn partition_voters(&self, home: NodeId, count: usize) -> Vec<NodeId> {
+        let others = self.candidates_besides(home);
+        let first = self.present.get(&home).copied();
+        let present = self.spread_over_sites(first.into_iter().collect(), others, count);
+        self.fill_with_away(present, count)
+    }
+
+    /// Returns the other present nodes, in the order in which the partition of `home` prefers them.
+    /// With the sites {1, 2, 3} and {4, 5, 6}, the order for node 2 is 3, 1, 5, 6, 4.
+    fn candidates_besides(&self, home: NodeId) -> Vec<NodeId> {
         let home_site = self.site(home);
         // The position of the home node within its site. The ring of each site begins there.
-        let rank =
+        let home_position =
             self.sites.get(home_site).map_or(0, |nodes| nodes.partition_point(|node| *node < home));
 
         let mut candidates = Vec::new();
         for (site, nodes) in self.sites() {
-            let (before, from) = nodes.split_at(rank % nodes.len());
+            let (before, from) = nodes.split_at(home_position % nodes.len());
             let ring = from.iter().chain(before).filter(|node| self.present.contains(node));
             for (position, &node) in ring.enumerate() {
                 candidates.push(Candidate {
@@ -138,9 +147,7 @@ impl<'a> Layout<'a> {
 
         let others =
             candidates.into_iter().map(|candidate| candidate.node).filter(|node| *node != home);
-        let first = self.present.get(&home).copied();
-        let present = self.spread_over_sites(first.into_iter().collect(), others.collect(), count);
-        self.fill_with_away(present, count)
+        others.collect()
     }
 
     /// Returns the wanted voters of the control group: the oldest present nodes of each site.

@@ -30,7 +30,7 @@ impl State {
     /// Whether a node should have replicas: it has started, answers, and is not leaving.
     #[must_use]
     pub fn is_present(&self, node: NodeId) -> bool {
-        self.members.get(&node).is_some_and(|member| member.started)
+        self.has_started(node)
             && !self.removals.contains_key(&node)
             && !self.away.contains_key(&node)
     }

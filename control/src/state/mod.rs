@@ -249,7 +249,7 @@ impl State {
     /// Dispatches a command. The arms with `return` are those whose reply can carry a value.
     fn change(&mut self, change: Option<Change>) -> Reply {
         let applied = match change {
-            Some(Change::Found(found)) => self.found(found),
+            Some(Change::Found(found)) => self.found_cluster(found),
             Some(Change::Admit(admit)) => return self.admit(admit),
             Some(Change::Readmit(readmit)) => return self.readmit(readmit),
             Some(Change::Activate(activate)) => return self.activate(activate),
@@ -390,7 +390,7 @@ impl State {
     }
 
     /// Founds the cluster with its first member.
-    fn found(&mut self, found: pb::Found) -> Result<(), Refusal> {
+    fn found_cluster(&mut self, found: pb::Found) -> Result<(), Refusal> {
         let Some(first) = found.first else {
             return Err(Refusal::Malformed("a founding command without a member"));
         };
@@ -444,8 +444,9 @@ impl State {
 
     /// Sets the wanted voters of a partition. They must include a home node that is present.
     fn place(&mut self, place: pb::Place) -> Result<(), Refusal> {
-        if let Some(stranger) = place.voters.iter().find(|node| !self.members.contains_key(node)) {
-            return Err(Refusal::UnknownNode(*stranger));
+        if let Some(non_member) = place.voters.iter().find(|node| !self.members.contains_key(node))
+        {
+            return Err(Refusal::UnknownNode(*non_member));
         }
         let home = NodeId::from(place.partition);
         let omits_home = self.is_present(home) && !place.voters.contains(&home);

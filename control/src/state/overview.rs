@@ -124,34 +124,35 @@ fn node_status(
     reports: &Reports,
     probes: &Probes,
 ) -> pb::NodeStatus {
-    let report = reports.get(&member.id).cloned();
-    let drain = state.drains.get(&member.id).cloned();
-    let removal = state.removals.get(&member.id).cloned();
-    let phase = report.as_ref().and_then(|r| r.drain.as_ref()).map(pb::DrainProgress::phase);
-    let label = if removal.is_some() {
+    pb::NodeStatus {
+        member: Some(member.clone()),
+        state: state_label(member, state, reports).to_owned(),
+        drain: state.drains.get(&member.id).cloned(),
+        report: reports.get(&member.id).cloned(),
+        removal: state.removals.get(&member.id).cloned(),
+        away: state.away.get(&member.id).copied(),
+        groups: groups_on(member.id, state, reports),
+        probe: probes.get(&member.id).cloned(),
+        obstacle: String::new(),
+    }
+}
+
+/// Returns the word that describes a node to operators.
+fn state_label(member: &pb::Member, state: &State, reports: &Reports) -> &'static str {
+    let report = reports.get(&member.id);
+    let phase = report.and_then(|report| report.drain.as_ref()).map(pb::DrainProgress::phase);
+    if state.removals.contains_key(&member.id) {
         "removing"
     } else if !member.started {
         "joined"
     } else if report.is_none() {
         "down"
-    } else if drain.is_none() {
+    } else if !state.drains.contains_key(&member.id) {
         "up"
     } else if phase == Some(Phase::Safe) {
         "drained"
     } else {
         "draining"
-    };
-
-    pb::NodeStatus {
-        member: Some(member.clone()),
-        state: label.to_owned(),
-        drain,
-        report,
-        removal,
-        away: state.away.get(&member.id).copied(),
-        groups: groups_on(member.id, state, reports),
-        probe: probes.get(&member.id).cloned(),
-        obstacle: String::new(),
     }
 }
 

@@ -184,8 +184,8 @@ impl Rule {
             // Skip the recipients that already have the new address.
             let to = comparable(to);
             recipients.retain(|number| {
-                let attempt = message.recipients.get(*number as usize);
-                attempt.is_some_and(|attempt| comparable(&attempt.recipient.address) != to)
+                let entry = message.recipients.get(*number as usize);
+                entry.is_some_and(|entry| comparable(&entry.recipient.address) != to)
             });
         }
 
@@ -203,25 +203,30 @@ fn suspension_prefix(rule: u64) -> String {
 /// Caches what was compiled from the last state.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache {
-    last: Mutex<Option<(Rules, Arc<ActiveRules>)>>,
+    last: Mutex<Option<CachedRules>>,
 }
 
-type Rules = Arc<BTreeMap<u64, pb::StandingRule>>;
+#[derive(Debug)]
+struct CachedRules {
+    source: Arc<BTreeMap<u64, pb::StandingRule>>,
+    compiled: Arc<ActiveRules>,
+}
 
 impl RuleCache {
     pub(crate) fn compile(&self, state: &State) -> Arc<ActiveRules> {
         let rules = &state.standing;
         let locks = &state.locks;
         let mut last = self.last.locked();
-        if let Some((known, active_rules)) = last.as_ref()
-            && (Arc::ptr_eq(known, rules) || known == rules)
-            && active_rules.locks == *locks
+        if let Some(CachedRules { source, compiled }) = last.as_ref()
+            && (Arc::ptr_eq(source, rules) || source == rules)
+            && compiled.locks == *locks
         {
-            return Arc::clone(active_rules);
+            return Arc::clone(compiled);
         }
         let active_rules = ActiveRules::new(rules.values().cloned()).with_locks(locks.clone());
         let active_rules = Arc::new(active_rules);
-        *last = Some((Arc::clone(rules), Arc::clone(&active_rules)));
+        *last =
+            Some(CachedRules { source: Arc::clone(rules), compiled: Arc::clone(&active_rules) });
         active_rules
     }
 }

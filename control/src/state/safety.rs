@@ -47,10 +47,10 @@ pub(crate) fn removal_is_safe(
     status: &pb::StatusReply,
 ) -> Result<(), UnsafeStop> {
     let answers = answering(status).contains(&node);
-    removal_makes_sense(node, force, answers, state)?;
+    check_removal_preconditions(node, force, answers, state)?;
     if force {
         // Only the control group matters, because partitions can be rebuilt.
-        return have_majorities(node, status.control.iter(), status);
+        return check_majorities_without(node, status.control.iter(), status);
     }
 
     let survival = Survival::of(status);
@@ -86,7 +86,7 @@ pub(crate) fn entries_that_depend_on(node: NodeId, status: &pb::StatusReply) -> 
 }
 
 /// Checks the conditions for a removal that do not depend on the voters of groups.
-fn removal_makes_sense(
+fn check_removal_preconditions(
     node: NodeId,
     force: bool,
     answers: bool,
@@ -135,11 +135,11 @@ fn removal_makes_sense(
 /// Whether a node that has lost its log can get a new number. If one of its groups has no majority
 /// without it, that log may hold the last copy of a message.
 pub(crate) fn rejoin_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<(), UnsafeStop> {
-    have_majorities(node, groups(status), status)
+    check_majorities_without(node, groups(status), status)
 }
 
 /// Checks that the groups in which a lost node votes can commit its removal.
-fn have_majorities<'a>(
+fn check_majorities_without<'a>(
     lost: NodeId,
     groups: impl Iterator<Item = &'a pb::GroupStatus>,
     status: &pb::StatusReply,

@@ -187,12 +187,20 @@ impl Versions {
             id: change.id,
             ..pb::Activation::default()
         };
-        if let Some(relist) = &change.relist {
-            self.relist(relist);
-            return Ok(self.record(activation));
+        match &change.relist {
+            Some(relist) => self.relist(relist),
+            None => self.store_changes(paths, source, &credit),
         }
+        Ok(self.record(activation))
+    }
 
-        // Without a listing, the state names each changed table. An empty hash undoes a change.
+    /// Names each changed table in the state, for lack of a listing. An empty hash undoes a change.
+    fn store_changes(
+        &mut self,
+        paths: Vec<pb::PathChange>,
+        source: pb::Source,
+        credit: &pb::Credit,
+    ) {
         for change in paths {
             if change.sha256.is_empty() {
                 self.changes.remove(&change.path);
@@ -209,7 +217,6 @@ impl Versions {
             };
             self.changes.insert(change.path, changed);
         }
-        Ok(self.record(activation))
     }
 
     /// Switches to a new listing, which names all changed tables.

@@ -52,7 +52,7 @@ pub(crate) async fn backup(
         version: limits::BACKUP_VERSION,
         cluster: state.cluster.clone(),
         created_ms: context.now().0,
-        secrets: Some(convert(state.stored_secrets(), |purpose, sealed| {
+        secrets: Some(convert_secrets(state.stored_secrets(), |purpose, sealed| {
             Ok(vault.decrypt(purpose, sealed)?.to_vec())
         })?),
         locks: state.locks.to_proto(),
@@ -110,7 +110,7 @@ fn encode(file: pb::BackupFile) -> Bytes {
 }
 
 /// Decrypts or encrypts each secret.
-fn convert(
+fn convert_secrets(
     mut secrets: pb::StoredSecrets,
     convert: impl Fn(Purpose<'_>, &[u8]) -> Result<Vec<u8>, VaultError>,
 ) -> Result<pb::StoredSecrets, VersionError> {
@@ -144,19 +144,13 @@ pub(crate) async fn restore(
     request: pb::RestoreRequest,
 ) -> Result<ActivationOutcome, VersionError> {
     let backup = request.backup.unwrap_or_default();
-    if backup.version != limits::BACKUP_VERSION {
-        let found = backup.version;
-        let known = limits::BACKUP_VERSION;
-        let why =
-            format!("the backup has format {found}, this node reads {known}: use a newer ppswd");
-        return Err(VersionError::refused(why));
-    }
+    check_format(&backup)?;
 
     let reason = format!("restored from a backup of the cluster {}", backup.cluster);
     let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
     let vault = context.vault().map_err(VersionError::refused)?;
     let secrets = backup.secrets.unwrap_or_default();
-    let secrets = convert(secrets, |purpose, plain| vault.encrypt(purpose, plain))?;
+    let secrets = convert_secrets(secrets, |purpose, plain| vault.encrypt(purpose, plain))?;
     let level = needed_level(&secrets);
     let command =
         pb::Restore { secrets: Some(secrets), locks: backup.locks, ..pb::Restore::default() };
@@ -185,6 +179,16 @@ pub(crate) async fn restore(
     Err(activate::gave_up())
 }
 
+fn check_format(backup: &pb::BackupContent) -> Result<(), VersionError> {
+    let found = backup.version;
+    let known = limits::BACKUP_VERSION;
+    if found == known {
+        return Ok(());
+    }
+    let why = format!("the backup has format {found}, this node reads {known}: use a newer ppswd");
+    Err(VersionError::refused(why))
+}
+
 /// Returns the feature level at which all nodes can store and use these secrets.
 fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
     let mut level = BACKUP_LEVEL;
@@ -206,7 +210,7 @@ fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
 async fn check_unused(context: &Arc<Context>, state: &Arc<State>) -> Result<(), VersionError> {
     let mut tables = 0;
     if state.versions.any() {
-        tables = ActiveFiles::of(context, Arc::clone(state)).await?.separate().len();
+        tables = ActiveFiles::of(context, Arc::clone(state)).await?.separate_tables().len();
     }
     let own = [
         ("DKIM keys", state.dkim_keys.len()),
@@ -272,15 +276,15 @@ async fn try_restore(
         table.entries = compiled.entries_of(&table.path);
     }
     let encoded = listing.encode();
-    let listing = BlobHash::of(&encoded);
+    let listing_hash = BlobHash::of(&encoded);
     files::store(context, vec![encoded]).await?;
 
     let entries = compiled.entries();
     let version = VersionChoice::Push(manifest.version(file_set.manifest, entries));
-    let relist = Some(state.relist(listing));
+    let relist = Some(state.relist(listing_hash));
     // Pushed files that a changed table hides are not compiled, but a reset needs them.
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
-    let blobs: Vec<BlobHash> = hidden.chain([listing]).collect();
+    let blobs: Vec<BlobHash> = hidden.chain([listing_hash]).collect();
     let assessed = Assessed::new(context, state, &file_set, &blobs, async { Ok(()) }).await?;
     let done = assessed
         .activate(context, state, version, credit, |activate| {

@@ -148,9 +148,10 @@ impl Blobs {
         for name in files::names(&self.inner.dir, "")? {
             let path = self.inner.dir.join(&name);
             let Ok(hash) = name.parse::<BlobHash>() else { continue };
-            let idle = files::modified(&path).map(|at| now.0.saturating_sub(at.0));
-            let idle = idle.is_some_and(|ms| Duration::from_millis(ms) > limits::BLOB_IDLE_MAX);
-            if idle && !keep.contains(&hash) {
+            let idle_ms = files::modified(&path).map(|at| now.0.saturating_sub(at.0));
+            let is_idle =
+                idle_ms.is_some_and(|ms| Duration::from_millis(ms) > limits::BLOB_IDLE_MAX);
+            if is_idle && !keep.contains(&hash) {
                 tracing::info!(blob = %hash, "unused blob removed");
                 files::remove(&path)?;
             } else {
@@ -234,6 +235,11 @@ impl Chunks {
                 return Some(pb::BlobChunk { data, ..pb::BlobChunk::default() });
             }
         }
+        self.begin_next_blob()
+    }
+
+    /// Returns the first chunk of the next readable blob. Only that chunk has the hash and length.
+    fn begin_next_blob(&mut self) -> Option<pb::BlobChunk> {
         loop {
             let hash = self.waiting.pop_front()?;
             let Ok((mut file, bytes)) = files::open(&self.blobs.path(&hash)) else { continue };

@@ -177,7 +177,7 @@ fn effective_changes<'a>(
     new: &'a NewContents,
 ) -> BTreeMap<&'a str, Option<&'a Bytes>> {
     let mut contents = BTreeMap::new();
-    let mut separate = files.separate();
+    let mut separate = files.separate_tables();
     for file in &new.files {
         let path = file.path.as_str();
         let content = file.content.as_ref();

@@ -58,17 +58,17 @@ pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), Ve
 }
 
 /// Makes one try at an edit, and returns false if another change was faster. An edit that does not
-/// fit into the journal replaces whole files, and holds the lock `turn` meanwhile.
+/// fit into the journal replaces whole files, and holds `replacement_lock` meanwhile.
 pub(super) async fn try_edit(
     context: &Arc<Context>,
     files: &ActiveFiles,
     edit: &pb::Edit,
-    turn: Option<&Mutex<()>>,
+    replacement_lock: Option<&Mutex<()>>,
 ) -> Result<bool, VersionError> {
     if files.state.require_level(JOURNAL_LEVEL).is_ok() && files.state.journal.has_room(edit) {
         return append(context, files, edit).await;
     }
-    let _one_at_a_time = OptionFuture::from(turn.map(Mutex::lock)).await;
+    let _one_at_a_time = OptionFuture::from(replacement_lock.map(Mutex::lock)).await;
     replace_files(context, files, edit).await
 }
 
@@ -76,22 +76,22 @@ pub(super) async fn try_edit(
 async fn check_conflicts(
     context: &Arc<Context>,
     seen: &Arc<State>,
-    now: &ActiveFiles,
+    current: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<(), VersionError> {
     let last = seen.journal.last;
-    let journal = &now.state.journal;
+    let journal = &current.state.journal;
     // If the journal still has all changes since `seen`, single entries can be compared. Otherwise,
     // any change of the table counts as a conflict.
     let journal_knows =
-        seen.versions.generation == now.state.versions.generation && journal.folded <= last;
+        seen.versions.generation == current.state.versions.generation && journal.folded <= last;
     for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {
         let path = &table.path;
         let conflicts = if journal_knows {
             journal.conflicts(last, table)
         } else {
             let before = ActiveFiles::of(context, Arc::clone(seen)).await?;
-            before.hash(context, path).await? != now.hash(context, path).await?
+            before.hash(context, path).await? != current.hash(context, path).await?
         };
         if conflicts {
             return Err(VersionError::Changed(format!("{path} was changed meanwhile")));
@@ -100,7 +100,8 @@ async fn check_conflicts(
     Ok(())
 }
 
-/// Adds an edit to the journal. Returns false if another change was faster.
+/// Checks the edited tables, records the users who come or go, and adds the edit to the journal.
+/// Returns false if another change was faster.
 async fn append(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -128,7 +129,15 @@ async fn append(
     {
         people::record(context, after, about_people, credit, Cause::Change).await?;
     }
+    commit_to_journal(context, files, edit).await
+}
 
+/// Submits a checked edit, and waits until it is used. Returns false if it was not stored.
+async fn commit_to_journal(
+    context: &Context,
+    files: &ActiveFiles,
+    edit: &pb::Edit,
+) -> Result<bool, VersionError> {
     let generation = files.state.versions.generation;
     let seen = files.state.journal.last;
     let command = Change::EditTables(pb::EditTables { edit: Some(edit.clone()), generation, seen });

@@ -47,7 +47,7 @@ impl ActiveFiles {
             .ok_or_else(|| VersionError::refused(Refusal::NothingPushed))?;
         let (manifest, _) = prepare::manifest(context, manifest_hash, None).await?;
         let listing = match versions.listing {
-            Some(hash) => listing(context, hash).await?,
+            Some(hash) => load_listing(context, hash).await?,
             // Until there is a listing, the state itself names the replaced tables.
             None => Arc::new(Listing(versions.changes.clone())),
         };
@@ -86,7 +86,7 @@ impl ActiveFiles {
     }
 
     /// Returns the tables that a push does not replace.
-    pub(crate) fn separate(&self) -> BTreeSet<&str> {
+    pub(crate) fn separate_tables(&self) -> BTreeSet<&str> {
         self.listing.0.keys().map(String::as_str).chain(self.edited().into_keys()).collect()
     }
 
@@ -163,7 +163,10 @@ impl ActiveFiles {
 }
 
 /// Returns the listing with this hash, from the cache or else from its blob.
-async fn listing(context: &Arc<Context>, hash: BlobHash) -> Result<Arc<Listing>, VersionError> {
+async fn load_listing(
+    context: &Arc<Context>,
+    hash: BlobHash,
+) -> Result<Arc<Listing>, VersionError> {
     if let Some(known) = context.store.listings.get(&hash) {
         return Ok(known);
     }

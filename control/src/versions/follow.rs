@@ -91,7 +91,7 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
                 "running the same version of policy and tables as before the restart"
             );
             prepared.compiled.activate();
-            context.store.run(before);
+            context.store.set_running(before);
             if let Some(Some(edited)) = on_disk(context, "read", active::load_edits).await
                 && edited.versions.generation >= generation
             {
@@ -114,8 +114,9 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
 async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     let versions = &state.versions;
     let before = context.store.running();
-    let is_new = before.generation != versions.generation || before.listing != versions.listing;
-    if !versions.any() || (!is_new && before.edit == state.journal.last) {
+    let has_new_files =
+        before.generation != versions.generation || before.listing != versions.listing;
+    if !versions.any() || (!has_new_files && before.edit == state.journal.last) {
         return true;
     }
 
@@ -133,7 +134,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
         }
     };
 
-    context.store.run(running.clone());
+    context.store.set_running(running.clone());
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
     if before.generation != running.generation {
@@ -144,12 +145,12 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
         );
     }
 
-    // `edits` comes first, because it also names the version.
+    // The file with the edits is written first, because it also names the version.
     if running.edit > 0 || before.edit > 0 {
         let state = Arc::clone(state);
         on_disk(context, "store", move |data| active::store_edits(data, &state)).await;
     }
-    if is_new {
+    if has_new_files {
         on_disk(context, "store", move |data| active::store(data, &running)).await;
     }
     true
@@ -190,13 +191,7 @@ async fn switch(
     let compiled = match old {
         Some(old) if Arc::ptr_eq(old, &file_set) => edit::running(context)?,
         Some(old) => {
-            // A fold may contain edits that this node has never seen.
-            let folded = file_set.changes.iter();
-            let folded: Vec<_> =
-                folded.filter(|(path, hash)| old.changes.get(*path) != Some(*hash)).collect();
-            let hashes = folded.iter().map(|(_, hash)| **hash).collect();
-            transfer::fetch(context, hashes, None).await?;
-            paths.extend(folded.iter().map(|(path, _)| path.as_str()));
+            paths.extend(fetch_folded_tables(context, old, &file_set).await?);
             edit::running(context)?
         }
         None => compile(context, &file_set).await?,
@@ -211,6 +206,25 @@ async fn switch(
         edit: journal.last,
         file_set: Some(file_set),
     })
+}
+
+/// Fetches the tables into which edits have been folded, and returns their paths. They must be read
+/// again, because a fold may contain edits that this node has never seen.
+async fn fetch_folded_tables<'a>(
+    context: &Arc<Context>,
+    old: &FileSet,
+    new: &'a FileSet,
+) -> Result<Vec<&'a str>, VersionError> {
+    let mut paths = Vec::new();
+    let mut hashes = Vec::new();
+    for (path, hash) in &new.changes {
+        if old.changes.get(path) != Some(hash) {
+            paths.push(path.as_str());
+            hashes.push(*hash);
+        }
+    }
+    transfer::fetch(context, hashes, None).await?;
+    Ok(paths)
 }
 
 /// Returns the configuration that was prepared for these files, or else compiles it now.
@@ -240,7 +254,7 @@ fn update_gauges(context: &Context, state: &State) {
 #[derive(Default)]
 struct Retention {
     /// The last generation whose blobs are all on this node.
-    complete: Option<u64>,
+    complete_generation: Option<u64>,
     /// When missing blobs were last fetched.
     fetched: Option<Instant>,
     /// When unused blobs were last removed.
@@ -255,11 +269,11 @@ impl Retention {
             return;
         }
         let generation = Some(state.versions.generation);
-        if self.complete != generation && is_due(self.fetched, FETCH_INTERVAL, now) {
+        if self.complete_generation != generation && is_due(self.fetched, FETCH_INTERVAL, now) {
             self.fetched = Some(now);
             let wanted = referenced_blobs(context, state).await.into_iter().flatten().collect();
             match transfer::fetch(context, wanted, None).await {
-                Ok(_) => self.complete = generation,
+                Ok(_) => self.complete_generation = generation,
                 Err(error) => {
                     tracing::warn!(why = error.to_string(), "cannot fetch blobs of older versions")
                 }

@@ -96,7 +96,7 @@ async fn try_push(
     let changes = before.map(|files| files.listing.hashes()).unwrap_or_default();
     let file_set = FileSet { manifest: hash, changes };
     // Tables that were changed separately stay active, so their problems do not concern this push.
-    let separate = before.map(ActiveFiles::separate).unwrap_or_default();
+    let separate = before.map(ActiveFiles::separate_tables).unwrap_or_default();
     let new = manifest.paths().filter(|path| !separate.contains(path));
     let review = Review::New(new.map(str::to_owned).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
@@ -188,24 +188,33 @@ pub(crate) async fn roll_back(
         let kept = overriding_tables(&files, &prepare::manifest(context, manifest, None).await?.0);
         let choice = VersionChoice::Rollback(version);
         let done = assessed.activate(context, state, choice, &credit, Change::Activate).await?;
-        if let Some(mut done) = done {
-            // This count means nothing, because former owners only get their names back below.
-            if let Some(queued) = done.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
-                queued.withheld = 0;
-            }
-            let settled = people::record(context, compiled, Vec::new(), &credit, Cause::RolledBack);
-            settled.await.map_err(|error| {
-                VersionError::Unable(format!(
-                    "version {version} is active, but names that have changed hands since then may \
-                     need `ppswctl user restore`: {error}"
-                ))
-            })?;
-            let revived = Some(revived);
-            let done = pb::ActivatedEverywhere { kept, entries, revived, ..done };
-            return Ok(ActivationOutcome::Activated(done));
+        let Some(mut done) = done else { continue };
+
+        // The count of withheld mail was made before former owners get their names back.
+        if let Some(queued) = done.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
+            queued.withheld = 0;
         }
+        restore_former_owners(context, compiled, version, &credit).await?;
+        let done = pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..done };
+        return Ok(ActivationOutcome::Activated(done));
     }
     Err(activate::gave_up())
+}
+
+/// Gives user names back to those who had them in a version that has become active again.
+async fn restore_former_owners(
+    context: &Arc<Context>,
+    compiled: Arc<dyn Compiled>,
+    version: u64,
+    credit: &pb::Credit,
+) -> Result<(), VersionError> {
+    let recorded = people::record(context, compiled, Vec::new(), credit, Cause::RolledBack);
+    recorded.await.map_err(|error| {
+        VersionError::Unable(format!(
+            "version {version} is active, but names that have changed hands since then may \
+             need `ppswctl user restore`: {error}"
+        ))
+    })
 }
 
 /// Compares the access that an earlier version gives with the present one.
@@ -236,7 +245,7 @@ fn check_same_version(state: &State, generation: u64) -> Result<(), VersionError
 fn overriding_tables(files: &ActiveFiles, manifest: &Manifest) -> Vec<String> {
     let edited = files.edited();
     files
-        .separate()
+        .separate_tables()
         .into_iter()
         .filter(|path| !is_bookkeeping(path))
         .filter(|path| edited.contains_key(path) || files.listing.get(path) != manifest.get(path))
@@ -251,7 +260,7 @@ async fn remove_deleted(
     manifest: &Manifest,
     credit: &pb::Credit,
 ) {
-    let separate = before.separate();
+    let separate = before.separate_tables();
     let owners: BTreeSet<&str> = separate.iter().filter_map(|path| owner_of(path)).collect();
     let deleted: Vec<&str> = owners
         .into_iter()

@@ -61,7 +61,7 @@ impl<T> Recent<T> {
 pub(crate) struct VersionStore {
     pub(crate) blobs: Blobs,
     /// Compiled configurations that are not active, newest last.
-    ready: Mutex<Vec<Ready>>,
+    ready: Mutex<Vec<ReadyConfiguration>>,
     running: watch::Sender<RunningVersion>,
     /// Whether it is known which configuration this node has to run.
     settled: watch::Sender<bool>,
@@ -90,7 +90,7 @@ struct CachedSizes {
 }
 
 /// A compiled configuration that waits for its activation.
-struct Ready {
+struct ReadyConfiguration {
     file_set: FileSet,
     compiled: Arc<dyn Compiled>,
     since: Instant,
@@ -152,14 +152,17 @@ impl VersionStore {
     /// Returns the compiled configuration of a file set, if it is waiting for its activation.
     pub(crate) fn ready(&self, file_set: &FileSet) -> Option<Arc<dyn Compiled>> {
         let ready = self.ready.locked();
-        ready.iter().find(|one| one.file_set == *file_set).map(|one| Arc::clone(&one.compiled))
+        ready
+            .iter()
+            .find(|entry| entry.file_set == *file_set)
+            .map(|entry| Arc::clone(&entry.compiled))
     }
 
     /// Keeps a compiled configuration for a while.
     pub(crate) fn put(&self, file_set: FileSet, compiled: Arc<dyn Compiled>, now: Instant) {
         let mut ready = self.ready.locked();
-        ready.retain(|one| one.file_set != file_set);
-        ready.push(Ready { file_set, compiled, since: now });
+        ready.retain(|entry| entry.file_set != file_set);
+        ready.push(ReadyConfiguration { file_set, compiled, since: now });
         if ready.len() > READY_MAX {
             ready.remove(0);
         }
@@ -169,9 +172,9 @@ impl VersionStore {
     pub(crate) fn remove_expired(&self, now: Instant) {
         let running = self.running.borrow().file_set.clone();
         let mut ready = self.ready.locked();
-        ready.retain(|one| {
-            let fresh = now.saturating_duration_since(one.since) < limits::PREPARED_LIFETIME;
-            fresh && Some(&one.file_set) != running.as_deref()
+        ready.retain(|entry| {
+            let fresh = now.saturating_duration_since(entry.since) < limits::PREPARED_LIFETIME;
+            fresh && Some(&entry.file_set) != running.as_deref()
         });
     }
 
@@ -197,7 +200,7 @@ impl VersionStore {
     }
 
     /// Reports that the node has switched to a version.
-    pub(crate) fn run(&self, running: RunningVersion) {
+    pub(crate) fn set_running(&self, running: RunningVersion) {
         self.running.send_replace(running);
         self.set_error(None);
     }
@@ -223,8 +226,8 @@ impl VersionStore {
     }
 
     /// Sets why this node does not run the active version.
-    pub(crate) fn set_error(&self, trouble: Option<String>) {
-        *self.error.locked() = trouble;
+    pub(crate) fn set_error(&self, error: Option<String>) {
+        *self.error.locked() = error;
     }
 
     pub(crate) fn error(&self) -> Option<String> {

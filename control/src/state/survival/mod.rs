@@ -39,7 +39,7 @@ pub struct Survival {
     /// Groups that have no leader, so that it is not known whether they work.
     leaderless: Vec<u32>,
     /// Groups that the loss of one node can stop.
-    tight: Vec<u32>,
+    without_spare: Vec<u32>,
     members: Members,
     groups: Vec<Quorums>,
     only_ways: OnlyWays,
@@ -87,7 +87,7 @@ impl Survival {
             sites: Vec::new(),
             stopped: ids(groups.iter().filter(|group| !group.works())),
             leaderless,
-            tight: ids(groups.iter().filter(|group| group.spare() == 0)),
+            without_spare: ids(groups.iter().filter(|group| group.spare() == 0)),
             only_ways: OnlyWays::of(status, &members),
             feature_level: status.settings.unwrap_or_default().feature_level,
             members,
@@ -210,7 +210,7 @@ impl Survival {
             )));
         }
 
-        self.do_without(node, self.groups_of(node))?;
+        self.check_work_without(node, self.groups_of(node))?;
         match ids(self.groups_of(node).filter(|group| !group.is_led)).as_slice() {
             [] => Ok(()),
             groups => Err(UnsafeStop::Unsettled(format!(
@@ -227,11 +227,11 @@ impl Survival {
         next: &[pb::GroupStatus],
     ) -> Result<(), UnsafeStop> {
         let next: Vec<Quorums> = next.iter().map(|it| Quorums::of(it, &self.members)).collect();
-        self.do_without(node, next.iter())
+        self.check_work_without(node, next.iter())
     }
 
     /// Checks that groups work without `node`, and without the nodes that are drained or leaving.
-    fn do_without<'a>(
+    fn check_work_without<'a>(
         &self,
         node: NodeId,
         groups: impl Iterator<Item = &'a Quorums>,
@@ -284,7 +284,7 @@ impl Survival {
     }
 
     /// Returns the words that complete "too few voters are …".
-    fn working(&self) -> &'static str {
+    fn voter_requirement(&self) -> &'static str {
         let voters: Vec<NodeId> = self.groups.iter().flat_map(Quorums::voters).collect();
         if voters.iter().any(|node| !self.defects(*node).is_empty()) {
             "in working order"
@@ -312,7 +312,7 @@ impl Survival {
             return write!(
                 f,
                 "survives no further loss: too few voters of {groups} are {}",
-                self.working()
+                self.voter_requirement()
             );
         }
         if !self.leaderless.is_empty() {
@@ -329,7 +329,7 @@ impl Survival {
             0 => {}
             1 if any_site => {}
             1 => losses.push("any one node".to_owned()),
-            nodes => losses.push(format!("any {} nodes", number(nodes))),
+            nodes => losses.push(format!("any {} nodes", spelled_out(nodes))),
         }
         if any_site {
             losses.insert(0, "any one site".to_owned());
@@ -342,7 +342,7 @@ impl Survival {
             fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
         let losses = losses.join(" or ");
         if losses.is_empty() && fatal.is_empty() {
-            let groups = names(&self.tight);
+            let groups = names(&self.without_spare);
             write!(f, "does not survive the loss of a node: there is no spare voter in {groups}")
         } else if losses.is_empty() {
             write!(f, "does not survive the loss of {}", fatal.join("; nor of "))
@@ -359,7 +359,7 @@ impl SiteLoss {
     fn of(site: &str, nodes: &[NodeId], survival: &Survival) -> Self {
         let mut stops = Vec::new();
         // The groups that would stop, by the site's share of their voters.
-        let mut causes: BTreeMap<Option<(usize, usize)>, Vec<&Quorums>> = BTreeMap::new();
+        let mut causes: BTreeMap<Option<VoterShare>, Vec<&Quorums>> = BTreeMap::new();
         for group in &survival.groups {
             if group.is_led && group.works_without(|node| nodes.contains(&node)) {
                 continue;
@@ -372,10 +372,18 @@ impl SiteLoss {
         let why = causes.into_iter().rev().map(|(share, groups)| {
             let groups = names(&ids(groups.into_iter()));
             match share {
-                None => format!("too few other voters of {groups} are {}", survival.working()),
-                Some((there, total)) if there == total => format!("{has} all voters of {groups}"),
-                Some((there, total)) => {
-                    format!("{has} {} of {} voters of {groups}", number(there), number(total))
+                None => {
+                    format!("too few other voters of {groups} are {}", survival.voter_requirement())
+                }
+                Some(VoterShare { in_site, total }) if in_site == total => {
+                    format!("{has} all voters of {groups}")
+                }
+                Some(VoterShare { in_site, total }) => {
+                    format!(
+                        "{has} {} of {} voters of {groups}",
+                        spelled_out(in_site),
+                        spelled_out(total)
+                    )
                 }
             }
         });
@@ -391,13 +399,20 @@ impl SiteLoss {
     }
 }
 
-/// Returns how many voters of a group are among `nodes`, and how many it has in all. Returns `None`
-/// if these nodes are a minority, so that the placement is not why the group needs them.
-fn blocking_share(group: &Quorums, nodes: &[NodeId]) -> Option<(usize, usize)> {
+/// How many of a group's voters are in one site.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VoterShare {
+    in_site: usize,
+    total: usize,
+}
+
+/// Returns the share of a site's `nodes` among a group's voters, if it is at least half. Otherwise,
+/// the placement is not why the group needs them.
+fn blocking_share(group: &Quorums, nodes: &[NodeId]) -> Option<VoterShare> {
     for voters in &group.sets {
-        let share = voters.iter().filter(|voter| nodes.contains(voter)).count();
-        if 2 * share >= voters.len() {
-            return Some((share, voters.len()));
+        let in_site = voters.iter().filter(|voter| nodes.contains(voter)).count();
+        if 2 * in_site >= voters.len() {
+            return Some(VoterShare { in_site, total: voters.len() });
         }
     }
     None
@@ -429,7 +444,7 @@ pub(super) fn names(groups: &[u32]) -> String {
 }
 
 /// Spells out a small number.
-fn number(count: usize) -> String {
+fn spelled_out(count: usize) -> String {
     let words = ["no", "one", "two", "three", "four", "five", "six"];
     words.get(count).map_or_else(|| count.to_string(), |word| (*word).to_owned())
 }
