@@ -76,7 +76,7 @@ struct DownHost {
     /// Unknown after a restart.
     probe_target: Option<ProbeTarget>,
     /// A probe is running.
-    is_probed: bool,
+    is_being_probed: bool,
     waiting: Waiters,
 }
 
@@ -90,7 +90,7 @@ impl DownHost {
             is_back: false,
             repeated_failures: 0,
             probe_target: None,
-            is_probed: false,
+            is_being_probed: false,
             waiting: Waiters::default(),
         }
     }
@@ -98,6 +98,32 @@ impl DownHost {
     /// Whether the outage has neither ended nor been forgotten.
     fn is_current(&self, now: Instant) -> bool {
         !self.is_back && now < self.until + HOST_DOWN_FORGOTTEN
+    }
+
+    /// Returns the shortest pause after a failure. It doubles with each relapse: 2, 4, 8 s and on.
+    fn shortest_pause(&self) -> Duration {
+        (PAUSE_MIN * (1 << self.repeated_failures.min(5))).min(PAUSE_SHORT_MAX)
+    }
+}
+
+/// How much it matters to remember a host. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Importance {
+    is_needed: bool,
+    is_own: bool,
+    until: Instant,
+}
+
+/// The numbers of running probes, for our own domains and for others.
+#[derive(Default)]
+struct RunningProbes {
+    own: usize,
+    other: usize,
+}
+
+impl RunningProbes {
+    fn counter_for(&mut self, target: &ProbeTarget) -> &mut usize {
+        if target.is_own { &mut self.own } else { &mut self.other }
     }
 }
 
@@ -114,7 +140,7 @@ fn forget_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
     for (address, down) in hosts.iter() {
         let is_needed = down.until > now || !down.waiting.is_empty();
         let is_own = down.probe_target.as_ref().is_some_and(|target| target.is_own);
-        by_importance.push((is_needed, is_own, down.until, *address));
+        by_importance.push((Importance { is_needed, is_own, until: down.until }, *address));
     }
     by_importance.sort_unstable();
     for (.., address) in &by_importance[..by_importance.len() / 2] {
@@ -138,16 +164,17 @@ impl DownHosts {
     /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `pause_max`.
     pub fn mark_down(&self, target: ProbeTarget, cause: Cause, pause_max: Duration) {
         self.record_failure(target.connection.to, cause, |down, now| {
-            let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
-            let time = now.saturating_duration_since(down.since);
-            let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
-            down.early_probe_at = if target.is_own { Some(now + early) } else { None };
+            let pause_min = down.shortest_pause();
+            let outage = now.saturating_duration_since(down.since);
+            // One second for each minute of the outage, within the limits.
+            let own_pause = (outage / 60).min(OWN_PROBE_PAUSE_MAX).max(pause_min);
+            down.early_probe_at = if target.is_own { Some(now + own_pause) } else { None };
             down.probe_target = Some(target);
-            if down.is_probed && now < down.until {
+            if down.is_being_probed && now < down.until {
                 // Early probes must not keep deliveries, which may take a new route, off for ever.
                 return down.until.saturating_duration_since(now);
             }
-            probe_interval(time).max(flapping).min(pause_max)
+            probe_interval(outage).max(pause_min).min(pause_max)
         });
     }
 
@@ -260,14 +287,13 @@ impl DownHosts {
     pub fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<ProbeTarget> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
-        // The numbers of running probes: for other domains, and for our own.
-        let mut running = [0; 2];
+        let mut running = RunningProbes::default();
         let mut due = Vec::new();
         for down in hosts.values_mut() {
             let is_time = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
-            if down.is_probed {
+            if down.is_being_probed {
                 if let Some(target) = &down.probe_target {
-                    running[usize::from(target.is_own)] += 1;
+                    *running.counter_for(target) += 1;
                 }
             } else if is_time && !down.waiting.is_empty() {
                 due.push(down);
@@ -283,15 +309,17 @@ impl DownHosts {
                 self.mail_to_retry.locked().extend(down.waiting.pop_message());
                 continue;
             };
-            let running = &mut running[usize::from(target.is_own)];
-            while *running < PROBES_MAX
-                && down.waiting.first_message().is_some_and(|first| !is_queued(first))
-            {
+            let running = running.counter_for(target);
+            if *running >= PROBES_MAX {
+                continue;
+            }
+            // Mail that has left the queue needs no probe.
+            while down.waiting.first_message().is_some_and(|first| !is_queued(first)) {
                 down.waiting.pop_message();
             }
-            if *running < PROBES_MAX && !down.waiting.is_empty() {
+            if !down.waiting.is_empty() {
                 *running += 1;
-                down.is_probed = true;
+                down.is_being_probed = true;
                 probes.push(target.clone());
             }
         }
@@ -300,7 +328,7 @@ impl DownHosts {
 
     pub fn note_probe_end(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address) {
-            down.is_probed = false;
+            down.is_being_probed = false;
         }
     }
 
@@ -308,7 +336,7 @@ impl DownHosts {
     pub fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
     ) -> Vec<pb::Remembered> {
         let now = self.clock.instant();
         let mut found = Vec::new();
@@ -333,7 +361,7 @@ impl DownHosts {
                 seconds_left: down.until.saturating_duration_since(now).as_secs(),
                 node: 0,
             });
-            if recall == DestinationAction::Forget {
+            if action == DestinationAction::Forget {
                 // Its mail still follows if the next probe succeeds.
                 down.since = now;
                 down.until = now;

@@ -233,6 +233,28 @@ impl ConnectionKey {
     }
 }
 
+/// Connects by the way that `connection` names. If that is through an exit node, also returns the
+/// name with which that node introduces itself.
+async fn open_stream(
+    connector: &dyn Connector,
+    connection: &ConnectionKey,
+    limit: Duration,
+) -> io::Result<(Box<dyn Stream>, Option<String>)> {
+    let stream = if let Some(sink) = connector.sink(connection.protocol) {
+        connector.connect(None, sink, limit).await?
+    } else if let Some(node) = &connection.via {
+        connector.connect_via(node, connection.to, limit).await?
+    } else if let Some(exit) = &connection.exit {
+        let (stream, name_of_exit) = connector.connect_from(exit, connection.to).await?;
+        return Ok((stream, Some(name_of_exit)));
+    } else if let Some(path) = &connection.socket {
+        connector.connect_to_socket(path).await?
+    } else {
+        connector.connect(connection.from, connection.to, limit).await?
+    };
+    Ok((stream, None))
+}
+
 fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError {
     let cause = match error.kind() {
         io::ErrorKind::ConnectionRefused => Cause::Refused,
@@ -313,34 +335,15 @@ impl Session {
         limits: OpenLimits,
     ) -> Result<Self, SessionError> {
         let connection = remote.connection;
-        let limit = limits.connect;
         let client_certificate = connection.identity.load_certificate(connector).await?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, connection.to.ip());
         if tap.is_on() {
             tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
         }
 
-        let mut name_of_exit = None;
-        let opened = match (connector.sink(connection.protocol), &connection.via, &connection.exit)
+        let (stream, name_of_exit) = match open_stream(connector, connection, limits.connect).await
         {
-            (Some(sink), ..) => connector.connect(None, sink, limit).await,
-            (None, Some(node), _) => connector.connect_via(node, connection.to, limit).await,
-            (None, None, None) => match &connection.socket {
-                Some(path) => connector.connect_to_socket(path).await,
-                None => connector.connect(connection.from, connection.to, limit).await,
-            },
-            (None, None, Some(exit)) => match connector.connect_from(exit, connection.to).await {
-                Ok((stream, name)) => {
-                    name_of_exit = Some(name);
-                    Ok(stream)
-                }
-                Err(error) => Err(error),
-            },
-        };
-        let name =
-            connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
-        let stream = match opened {
-            Ok(stream) => stream,
+            Ok(opened) => opened,
             Err(error) => {
                 if tap.is_on() {
                     tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
@@ -348,34 +351,15 @@ impl Session {
                 return Err(connect_error(connection, &error));
             }
         };
+        let name =
+            connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
 
-        let mut session = Self {
-            stream,
-            buffer: ReplyBuffer::default(),
-            tap,
-            host: remote.name.to_owned(),
-            protocol: connection.protocol,
-            connection: connection.clone(),
-            encryption: Encryption::default(),
-            tls_fault: None,
-            extensions: Extensions::default(),
-            mechanisms: Vec::new(),
-            greeting: String::new(),
-            transaction_count: 0,
-            connection_counter: None,
-        };
+        let mut session = Self::new(stream, tap, remote);
         if connection.implicit_tls {
             session = session.upgrade_to_tls(remote, client_certificate.clone()).await?;
         }
-
-        let stage = GREETING;
-        let greeting = session.read_reply(stage, REMOTE_REPLY_TIMEOUT).await;
-        let greeting = greeting.map_err(|error| session.blame_client_certificate(error))?;
-        if !greeting.is_positive() {
-            return Err(SessionError::Refused { stage, reply: greeting });
-        }
-        session.greeting = greeting.lines.into_iter().next().unwrap_or_default();
-        session.send_greeting(name).await?;
+        session.read_greeting().await?;
+        session.send_hello(name).await?;
 
         let mut session = match (connection.tls, session.extensions.starttls) {
             _ if connection.implicit_tls => session,
@@ -401,6 +385,35 @@ impl Session {
             session.authenticate(login, remote.token).await?;
         }
         Ok(session)
+    }
+
+    /// Wraps a stream on which nothing has been exchanged yet.
+    fn new(stream: Box<dyn Stream>, tap: Tap, remote: RemoteServer<'_>) -> Self {
+        Self {
+            stream,
+            buffer: ReplyBuffer::default(),
+            tap,
+            host: remote.name.to_owned(),
+            protocol: remote.connection.protocol,
+            connection: remote.connection.clone(),
+            encryption: Encryption::default(),
+            tls_fault: None,
+            extensions: Extensions::default(),
+            mechanisms: Vec::new(),
+            greeting: String::new(),
+            transaction_count: 0,
+            connection_counter: None,
+        }
+    }
+
+    async fn read_greeting(&mut self) -> Result<(), SessionError> {
+        let reply = self.read_reply(GREETING, REMOTE_REPLY_TIMEOUT).await;
+        let reply = reply.map_err(|error| self.blame_client_certificate(error))?;
+        if !reply.is_positive() {
+            return Err(SessionError::Refused { stage: GREETING, reply });
+        }
+        self.greeting = reply.lines.into_iter().next().unwrap_or_default();
+        Ok(())
     }
 
     /// Authenticates (RFC 4954 §4).
@@ -461,7 +474,7 @@ impl Session {
             return Err(SessionError::Tls(TlsFault::Injected));
         }
         let mut session = self.upgrade_to_tls(remote, client_certificate).await?;
-        let greeted = session.send_greeting(name).await;
+        let greeted = session.send_hello(name).await;
         greeted.map_err(|error| session.blame_starttls(error))?;
         Ok(session)
     }
@@ -521,7 +534,7 @@ impl Session {
     }
 
     /// Sends `EHLO` or `LHLO`, and records the extensions that the server offers.
-    async fn send_greeting(&mut self, name: &str) -> Result<(), SessionError> {
+    async fn send_hello(&mut self, name: &str) -> Result<(), SessionError> {
         let stage = match self.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => "EHLO",
             Protocol::Lmtp => "LHLO",
@@ -566,14 +579,14 @@ impl Session {
         self.write(stage, commands).await
     }
 
-    /// Sends a piece of a message, which traces do not show. With `chunk`, its `BDAT` command
+    /// Sends a piece of a message, which traces do not show. With `uses_bdat`, its `BDAT` command
     /// precedes it in the same write.
     pub(crate) async fn send_content(
         &mut self,
         mut content: Vec<u8>,
-        chunk: bool,
+        uses_bdat: bool,
     ) -> Result<(), SessionError> {
-        if chunk {
+        if uses_bdat {
             self.announce_chunk(&mut content, "");
         } else {
             self.tap.count(content.len());
@@ -586,9 +599,9 @@ impl Session {
     pub(crate) async fn send_end(
         &mut self,
         mut content: Vec<u8>,
-        chunk: bool,
+        uses_bdat: bool,
     ) -> Result<(), SessionError> {
-        if chunk {
+        if uses_bdat {
             self.announce_chunk(&mut content, " LAST");
         } else {
             self.tap.count(content.len());
@@ -598,7 +611,7 @@ impl Session {
             }
             content.extend_from_slice(FINAL_DOT);
         }
-        self.write("end of data", &content).await
+        self.write(END_OF_DATA, &content).await
     }
 
     /// Tells the trace that the message was sent or cut off.

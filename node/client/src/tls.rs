@@ -41,7 +41,7 @@ const REMOTE_TLS_TIMEOUT: Duration = Duration::from_secs(60);
 const AUTHORITIES_BYTES_MAX: u64 = 4 << 20;
 
 /// Shared by all connections without a client certificate, so that TLS sessions are resumed.
-static ANYBODY: LazyLock<Arc<ClientConfig>> = LazyLock::new(unverified_config);
+static UNVERIFIED_CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(unverified_config);
 
 /// A configuration that lacks only the client certificate.
 type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
@@ -117,13 +117,15 @@ pub(super) async fn handshake(
     let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
         .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
 
-    let trial = match trust {
+    let test_verifier = match trust {
         Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
         _ => None,
     };
-    let config = match &trial {
-        Some(Ok(trial)) => configuration(verified_by(Arc::clone(trial) as _), client_certificate),
-        _ => configuration_for(trust, client_certificate)?,
+    let config = match &test_verifier {
+        Some(Ok(test_verifier)) => {
+            finish_config(verified_by(Arc::clone(test_verifier) as _), client_certificate)
+        }
+        _ => config_for(trust, client_certificate)?,
     };
 
     let connect = TlsConnector::from(config).connect(name, stream);
@@ -134,23 +136,23 @@ pub(super) async fn handshake(
 
     let encryption =
         Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
-    let fault = match trial {
-        Some(Ok(trial)) => trial.fault().map(TlsFault::from),
+    let fault = match test_verifier {
+        Some(Ok(test_verifier)) => test_verifier.fault().map(TlsFault::from),
         Some(Err(why)) => Some(TlsFault::Local(why)),
         None => None,
     };
     Ok((Box::new(stream), encryption, fault))
 }
 
-/// Returns the configuration that enforces `trust`. Apart from [`ANYBODY`], each has a separate
+/// Returns the configuration that enforces `trust`. Apart from [`UNVERIFIED_CONFIG`], each has a separate
 /// cache, so no session is resumed under another identity.
-fn configuration_for(
+fn config_for(
     trust: &Trust,
     client_certificate: Option<Arc<SingleCertAndKey>>,
 ) -> Result<Arc<ClientConfig>, TlsFault> {
     let builder = match trust {
         Trust::Anybody | Trust::Tested(..) if client_certificate.is_none() => {
-            return Ok(Arc::clone(&ANYBODY));
+            return Ok(Arc::clone(&UNVERIFIED_CONFIG));
         }
         Trust::Anybody | Trust::Tested(..) => {
             verified_by(Arc::new(OpportunisticVerifier::default()))
@@ -166,7 +168,7 @@ fn configuration_for(
         }
         Trust::Records(dane) => verified_by(Arc::new(TlsaVerifier(dane.clone()))),
     };
-    Ok(configuration(builder, client_certificate))
+    Ok(finish_config(builder, client_certificate))
 }
 
 /// Returns a verifier that accepts any certificate, but notes why these authorities would not.
@@ -194,7 +196,7 @@ fn new_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 }
 
 pub(crate) fn https_config(roots: RootCertStore) -> Arc<ClientConfig> {
-    let config = configuration(new_builder().with_root_certificates(roots), None);
+    let config = finish_config(new_builder().with_root_certificates(roots), None);
     let mut config = Arc::unwrap_or_clone(config);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Arc::new(config)
@@ -232,10 +234,10 @@ fn ca_file_error(file: &Path, reason: impl std::fmt::Display) -> CaFileError {
 }
 
 pub fn unverified_config() -> Arc<ClientConfig> {
-    configuration(verified_by(Arc::new(OpportunisticVerifier::default())), None)
+    finish_config(verified_by(Arc::new(OpportunisticVerifier::default())), None)
 }
 
-fn configuration(
+fn finish_config(
     builder: Builder,
     client_certificate: Option<Arc<SingleCertAndKey>>,
 ) -> Arc<ClientConfig> {

@@ -93,9 +93,9 @@ pub async fn send(
     let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
     if outcome.session_state == SessionState::Reusable {
-        let further =
+        let next_transaction =
             outcome.next_transaction.get_or_insert_with(|| NextTransaction::with_room(room));
-        further.recipients.extend(room..recipients.len());
+        next_transaction.recipients.extend(room..recipients.len());
     }
     outcome
 }
@@ -110,22 +110,7 @@ async fn check_and_send(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> TransactionOutcome {
-    if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
-        let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
-        let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
-        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
-        return TransactionOutcome::unsent(vec![answer; recipients.len()]);
-    }
-    if let Some(limit) = session.extensions.size_max
-        && mail.size > limit
-    {
-        // Some servers hang up at their limit, which would look like a temporary fault.
-        let text = format!(
-            "the message is too large: it has {} bytes, and the remote mail server accepts at most {limit}",
-            mail.size
-        );
-        let why = Diagnostic::local(Status::TOO_LARGE, &text);
-        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
+    if let Some(answer) = unmet_requirement(session, mail) {
         return TransactionOutcome::unsent(vec![answer; recipients.len()]);
     }
 
@@ -141,7 +126,7 @@ async fn check_and_send(
     let utf8_header = match utf8_header {
         Ok(found) => found,
         Err(error) => {
-            let answers = vec![outcome_of_error(&error, fence); recipients.len()];
+            let answers = vec![result_of_error(&error, fence); recipients.len()];
             return TransactionOutcome::unsent(answers);
         }
     };
@@ -161,12 +146,33 @@ async fn check_and_send(
     for (number, answer) in sendable.iter().zip(sent.answers) {
         answers[*number] = answer;
     }
-    let mut further = sent.next_transaction;
-    if let Some(next) = &mut further {
+    let mut next_transaction = sent.next_transaction;
+    if let Some(next) = &mut next_transaction {
         next.recipients =
             next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
     }
-    TransactionOutcome { answers, session_state: sent.session_state, next_transaction: further }
+    TransactionOutcome { answers, session_state: sent.session_state, next_transaction }
+}
+
+/// Returns the answer for all recipients if the server's `REQUIRETLS` or `SIZE` rules the mail out.
+fn unmet_requirement(session: &Session, mail: &Mail) -> Option<RecipientResult> {
+    if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
+        let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
+        let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
+        return Some(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls });
+    }
+    if let Some(limit) = session.extensions.size_max
+        && mail.size > limit
+    {
+        // Some servers hang up at their limit, which would look like a temporary fault.
+        let text = format!(
+            "the message is too large: it has {} bytes, and the remote mail server accepts at most {limit}",
+            mail.size
+        );
+        let why = Diagnostic::local(Status::TOO_LARGE, &text);
+        return Some(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size });
+    }
+    None
 }
 
 /// Runs the transaction for everything that the server can accept.
@@ -180,7 +186,7 @@ async fn send_supported_recipients(
 ) -> TransactionOutcome {
     session.transaction_count += 1;
     let offered = session.extensions;
-    let mut run = Transaction {
+    let mut transaction = Transaction {
         session,
         mail,
         recipients,
@@ -197,23 +203,21 @@ async fn send_supported_recipients(
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
         let text = "the message has 8-bit content, which the remote mail server does not accept";
-        run.answer_remaining(&RecipientResult::Failed(Diagnostic::local(
+        transaction.answer_remaining(&RecipientResult::Failed(Diagnostic::local(
             Status::NO_CONVERSION,
             text,
         )));
-        return run.outcome(SessionState::Reusable);
+        return transaction.outcome(SessionState::Reusable);
     }
 
     let prepared = tokio::select! {
-        prepared = run.send_until_final_dot(body) => prepared,
+        prepared = transaction.send_until_final_dot(body) => prepared,
         () = fence.broken() => Err(SessionError::Fenced),
     };
-    let ready = match prepared {
-        Ok(ready) => ready,
-        Err(error) => return run.abort(&error, fence),
-    };
-    if !ready {
-        return run.reset().await;
+    match prepared {
+        Ok(NextStep::FinalDot) => {}
+        Ok(NextStep::Reset) => return transaction.reset().await,
+        Err(error) => return transaction.abort(&error, fence),
     }
 
     let begun = tokio::select! {
@@ -221,13 +225,13 @@ async fn send_supported_recipients(
         () = fence.broken() => false,
     };
     if !begun || !fence.is_open() || !fence.holds() {
-        return run.abort(&SessionError::Fenced, fence);
+        return transaction.abort(&SessionError::Fenced, fence);
     }
-    run.send_final_dot(fence).await
+    transaction.send_final_dot(fence).await
 }
 
 /// Returns the answer for all recipients after an error before the final dot.
-fn outcome_of_error(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
+fn result_of_error(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
     match error {
         SessionError::Fenced => RecipientResult::Fenced,
         // The log was closed, because the lease has ended: the new leader has a whole copy and
@@ -250,6 +254,15 @@ fn no_answer() -> RecipientResult {
     RecipientResult::deferred("no answer from remote mail server")
 }
 
+/// How a transaction goes on after its envelope and content.
+enum NextStep {
+    /// The server waits for the end of the message.
+    FinalDot,
+    /// All recipients have their answers, and nothing more must be sent.
+    Reset,
+}
+
+/// A transaction in progress.
 struct Transaction<'a> {
     session: &'a mut Session,
     mail: &'a Mail,
@@ -274,12 +287,11 @@ struct Transaction<'a> {
 }
 
 impl Transaction<'_> {
-    /// Does everything before the final dot. Returns false if all answers are known and nothing
-    /// more must be sent.
+    /// Does everything before the final dot.
     async fn send_until_final_dot(
         &mut self,
         body: &mut dyn BodySource,
-    ) -> Result<bool, SessionError> {
+    ) -> Result<NextStep, SessionError> {
         if let Some(client) = &self.mail.xforward {
             let stage = "XFORWARD";
             for command in client.commands(self.session.extensions.xforward) {
@@ -295,11 +307,11 @@ impl Transaction<'_> {
             // With `BDAT`, no command announces the data (RFC 3030), so all replies to the envelope
             // come first. Servers with `CHUNKING` but without pipelining get `DATA`.
             self.pipeline_envelope("").await?;
-            if self.answers.iter().all(Option::is_some) {
-                return Ok(false);
+            if self.are_all_answered() {
+                return Ok(NextStep::Reset);
             }
             self.send_content(body).await?;
-            return Ok(true);
+            return Ok(NextStep::FinalDot);
         }
 
         let data = if self.session.extensions.pipelining {
@@ -307,23 +319,23 @@ impl Transaction<'_> {
         } else {
             self.send_envelope_unpipelined().await?
         };
-        let Some(data) = data else { return Ok(false) };
+        let Some(data) = data else { return Ok(NextStep::Reset) };
         if data.code != 354 {
             self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", &data));
             if data.is_permanent() {
                 self.rcpt_replies.refused_at_data();
             }
-            return Ok(false);
+            return Ok(NextStep::Reset);
         }
-        if self.answers.iter().all(Option::is_some) {
+        if self.are_all_answered() {
             // The server waits for data although it accepted no recipient (RFC 2920 §3.1). It gets
             // an empty message.
             self.session.send_commands(END_OF_DATA, FINAL_DOT).await?;
             self.session.read_reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
-            return Ok(false);
+            return Ok(NextStep::Reset);
         }
         self.send_content(body).await?;
-        Ok(true)
+        Ok(NextStep::FinalDot)
     }
 
     /// Returns the reply to `DATA`, or `None` if that and all recipients were refused.
@@ -331,7 +343,7 @@ impl Transaction<'_> {
         self.pipeline_envelope("DATA\r\n").await?;
         let reply = self.read_reply("DATA", DATA_REPLY_TIMEOUT).await?;
         // If everything else was refused, a refusal of DATA says nothing new.
-        if self.answers.iter().all(Option::is_some) && reply.code != 354 {
+        if self.are_all_answered() && reply.code != 354 {
             return Ok(None);
         }
         Ok(Some(reply))
@@ -369,7 +381,7 @@ impl Transaction<'_> {
             let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
             self.note_rcpt_reply(index, &reply);
         }
-        if self.answers.iter().all(Option::is_some) {
+        if self.are_all_answered() {
             return Ok(None);
         }
         self.session.send_commands("DATA", b"DATA\r\n").await?;
@@ -507,8 +519,8 @@ impl Transaction<'_> {
 
     /// Ends a transaction whose session failed before the final dot.
     fn abort(mut self, error: &SessionError, fence: &dyn Fence) -> TransactionOutcome {
-        self.answer_remaining(&outcome_of_error(error, fence));
-        let after = match error {
+        self.answer_remaining(&result_of_error(error, fence));
+        let session_state = match error {
             SessionError::Fenced | SessionError::Spool(_) => SessionState::Over,
             SessionError::Refused { stage: "MAIL", .. } => SessionState::Spent,
             _ if self.has_sent_content => SessionState::Over,
@@ -517,7 +529,7 @@ impl Transaction<'_> {
             SessionError::Timeout { .. } if self.has_replied => SessionState::Over,
             _ => SessionState::Stale,
         };
-        self.outcome(after)
+        self.outcome(session_state)
     }
 
     async fn read_reply(
@@ -548,6 +560,10 @@ impl Transaction<'_> {
         }
     }
 
+    fn are_all_answered(&self) -> bool {
+        self.answers.iter().all(Option::is_some)
+    }
+
     /// Gives this answer to all recipients that have none.
     fn answer_remaining(&mut self, answer: &RecipientResult) {
         for slot in self.answers.iter_mut().filter(|slot| slot.is_none()) {
@@ -555,10 +571,10 @@ impl Transaction<'_> {
         }
     }
 
-    fn outcome(self, after: SessionState) -> TransactionOutcome {
+    fn outcome(self, session_state: SessionState) -> TransactionOutcome {
         let mut answers: Vec<RecipientResult> =
             self.answers.into_iter().map(|answer| answer.unwrap_or_else(no_answer)).collect();
-        let further = self.rcpt_replies.next_transaction(&mut answers);
-        TransactionOutcome { answers, session_state: after, next_transaction: further }
+        let next_transaction = self.rcpt_replies.next_transaction(&mut answers);
+        TransactionOutcome { answers, session_state, next_transaction }
     }
 }

@@ -29,7 +29,7 @@ use super::{
 
 /// How far to search for the end of the header: the largest header that is accepted, and as much
 /// again for added fields.
-const LOOKED_THROUGH_MAX: usize = 2 * HEADER_BYTES_MAX;
+const SCANNED_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// Answer for a recipient that needs `SMTPUTF8`, from a server without it. Another host may offer
 /// it, so the recipient fails only after all have been asked.
@@ -128,21 +128,22 @@ pub(super) struct FittedEnvelope<'a> {
 
 impl<'a> FittedEnvelope<'a> {
     /// Adapts an envelope to a server, and leaves out the recipients that cannot be sent there.
-    /// `in_header` says that the message's header is not all ASCII.
+    /// `has_utf8_header` says that the message's header is not all ASCII.
     pub(super) fn new(
         mail: &'a Mail,
         recipients: &'a [Rcpt],
-        in_header: bool,
+        has_utf8_header: bool,
         support: Utf8Support,
     ) -> Self {
-        let needed =
-            in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii_recipient);
-        let mail = if needed == mail.smtputf8 {
+        let needs_smtputf8 = has_utf8_header
+            || !mail.sender.is_ascii()
+            || !recipients.iter().all(is_ascii_recipient);
+        let mail = if needs_smtputf8 == mail.smtputf8 {
             Cow::Borrowed(mail)
         } else {
-            Cow::Owned(Mail { smtputf8: needed, ..mail.clone() })
+            Cow::Owned(Mail { smtputf8: needs_smtputf8, ..mail.clone() })
         };
-        if !needed || support == Utf8Support::Offered {
+        if !needs_smtputf8 || support == Utf8Support::Offered {
             return Self { mail, recipients: Cow::Borrowed(recipients), sendable_recipients: None };
         }
 
@@ -183,18 +184,18 @@ impl<'a> PeekableBody<'a> {
     /// Whether a field of the message's header contains characters that are not ASCII. Headers of
     /// MIME parts do not count, because servers have always accepted them.
     pub(super) async fn has_utf8_header(&mut self) -> Result<bool, LogError> {
-        let mut at = HeaderPosition::LineStart;
-        let mut looked_through = 0;
-        while looked_through < LOOKED_THROUGH_MAX {
+        let mut position = HeaderPosition::LineStart;
+        let mut scanned_bytes = 0;
+        while scanned_bytes < SCANNED_BYTES_MAX {
             let Some(chunk) = self.body.next().await? else { break };
-            looked_through += chunk.len();
-            at = at.advance(&chunk);
+            scanned_bytes += chunk.len();
+            position = position.advance(&chunk);
             self.buffered_chunks.push_back(chunk);
-            if matches!(at, HeaderPosition::Body | HeaderPosition::Utf8) {
+            if matches!(position, HeaderPosition::Body | HeaderPosition::Utf8) {
                 break;
             }
         }
-        Ok(at == HeaderPosition::Utf8)
+        Ok(position == HeaderPosition::Utf8)
     }
 }
 

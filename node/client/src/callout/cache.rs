@@ -6,7 +6,7 @@
 
 use std::{io, path::Path, time::Duration};
 
-use moka::sync::Cache as Bounded;
+use moka::sync::Cache as BoundedCache;
 use ppsw_base::UnixMs;
 use ppsw_control::DestinationAction;
 use ppsw_mail::AddrSpec;
@@ -41,12 +41,12 @@ const CALLOUT_CACHE_BYTES_MAX: u64 = 128 << 20;
 const CALLOUT_DOMAIN_NO_TIME: Duration = Duration::from_secs(3 * 3_600);
 
 /// First line of the file of earlier versions.
-const HEAD: &str = "ppswitch callouts 1";
+const LEGACY_FIRST_LINE: &str = "ppswitch callouts 1";
 
 /// Clones share the entries.
 #[derive(Clone)]
 pub(super) struct Cache {
-    entries: Bounded<String, Entry>,
+    entries: BoundedCache<String, Entry>,
 }
 
 /// Names of the entries that may answer one question.
@@ -68,7 +68,7 @@ struct Entry {
 
 /// A line of the file of earlier versions.
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct LegacyLine {
     key: String,
     #[serde(flatten)]
     entry: Entry,
@@ -87,6 +87,16 @@ impl Key {
     }
 }
 
+/// Whether the `subject` of an entry concerns `name`. Each is an address or a domain. An address
+/// and its domain concern each other, but two addresses of one domain do not.
+fn concerns(subject: &str, name: &str) -> bool {
+    if let Some((_, subject_domain)) = AddrSpec::new(subject).parts() {
+        return subject.eq_ignore_ascii_case(name) || subject_domain.eq_ignore_ascii_case(name);
+    }
+    let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
+    subject.eq_ignore_ascii_case(domain)
+}
+
 /// How long an answer is kept; `None`: not at all.
 fn lifetime_of(reply: &CalloutReply) -> Option<Duration> {
     match reply {
@@ -100,7 +110,7 @@ fn lifetime_of(reply: &CalloutReply) -> Option<Duration> {
 
 impl Default for Cache {
     fn default() -> Self {
-        Self { entries: Bounded::new(CALLOUT_CACHE_MAX) }
+        Self { entries: BoundedCache::new(CALLOUT_CACHE_MAX) }
     }
 }
 
@@ -130,27 +140,20 @@ impl Cache {
         self.entries.insert(name.clone(), Entry { reply, until: now.plus(time).0 });
     }
 
-    /// Returns the answers about a domain or an address.
+    /// Returns the answers about a domain or an address, and forgets them if `action` says so.
     pub(super) fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
         now: UnixMs,
     ) -> Vec<pb::Remembered> {
-        let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
         let mut found = Vec::new();
         for (key, entry) in &self.entries {
             if entry.until <= now.0 {
                 continue;
             }
             let subject = key.rsplit('\t').next().unwrap_or_default();
-            let is_concerned = match AddrSpec::new(subject).parts() {
-                Some((_, subject_domain)) => {
-                    subject.eq_ignore_ascii_case(name) || subject_domain.eq_ignore_ascii_case(name)
-                }
-                None => subject.eq_ignore_ascii_case(domain),
-            };
-            if !is_concerned {
+            if !concerns(subject, name) {
                 continue;
             }
             let reason = match entry.reply {
@@ -164,7 +167,7 @@ impl Cache {
             let subject = subject.to_owned();
             let seconds_left = UnixMs(entry.until).since(now).as_secs();
             found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
-            if recall == DestinationAction::Forget {
+            if action == DestinationAction::Forget {
                 self.entries.invalidate(&*key);
             }
         }
@@ -179,12 +182,14 @@ impl Cache {
         let bytes = files::read(path, CALLOUT_CACHE_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&bytes);
         let mut lines = text.lines();
-        if lines.next() != Some(HEAD) {
-            return Err(io::Error::other(format!("it does not begin with {HEAD:?}")));
+        if lines.next() != Some(LEGACY_FIRST_LINE) {
+            return Err(io::Error::other(format!("it does not begin with {LEGACY_FIRST_LINE:?}")));
         }
         let mut count = 0;
         for line in lines {
-            let Ok(Line { key, entry }) = serde_json::from_str::<Line>(line) else { continue };
+            let Ok(LegacyLine { key, entry }) = serde_json::from_str::<LegacyLine>(line) else {
+                continue;
+            };
             if self.restore_entry(key, entry, now) {
                 count += 1;
             }

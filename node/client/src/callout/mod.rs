@@ -70,6 +70,15 @@ impl HostOutcome {
     }
 }
 
+/// The address that a callout asks next.
+struct ChosenAddress {
+    host: HostAddress,
+    /// Has the result of connecting, if the address was chosen by a race.
+    raced: Option<RacedConnector>,
+    /// The permission to ask it, or why there is none.
+    permit: Result<Permit, &'static str>,
+}
+
 /// Makes callouts over SMTP.
 pub struct CalloutClient {
     connector: Arc<dyn Connector>,
@@ -112,30 +121,30 @@ impl Callouts for CalloutClient {
         self.services.ask(service, request).await
     }
 
-    async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
-        if question.destination.hosts.is_empty() {
+    async fn ask(&self, request: CalloutRequest<'_>) -> Answer {
+        if request.destination.hosts.is_empty() {
             return Answer::Yes;
         }
-        if !is_sendable(question.address) || !is_sendable(question.reverse_path) {
+        if !is_sendable(request.address) || !is_sendable(request.reverse_path) {
             return Answer::No("the address cannot be written in SMTP".to_owned());
         }
 
-        let key = Key::new(question.address, question.reverse_path);
-        if !question.options.no_cache
+        let key = Key::new(request.address, request.reverse_path);
+        if !request.options.no_cache
             && let Some(reply) = self.cache.get(&key, self.clock.now())
         {
-            let answer = reply.answer(question.address);
+            let answer = reply.answer(request.address);
             count_callout(&answer, true);
             return answer;
         }
 
-        let time = question.options.command_timeout;
-        let maxwait = question.options.maxwait.unwrap_or(time * 4);
+        let time = request.options.command_timeout;
+        let maxwait = request.options.maxwait.unwrap_or(time * 4);
         // Boxed, so that answers from the cache do not pay for the size of this future.
-        let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
+        let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&request))).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(NoUtf8Host { last_host })) => {
-                let answer = without_smtputf8(&last_host, question.calls_back);
+                let answer = without_smtputf8(&last_host, request.calls_back);
                 count_callout(&answer, false);
                 return answer;
             }
@@ -144,10 +153,10 @@ impl Callouts for CalloutClient {
                 CalloutReply::Later(text)
             }
         };
-        if !question.options.no_cache {
+        if !request.options.no_cache {
             self.cache.insert(&key, &reply, self.clock.now());
         }
-        let answer = reply.answer(question.address);
+        let answer = reply.answer(request.address);
         count_callout(&answer, false);
         answer
     }
@@ -204,9 +213,9 @@ impl CalloutClient {
     pub fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
     ) -> Vec<pb::Remembered> {
-        self.cache.list_or_clear_hints(name, recall, self.clock.now())
+        self.cache.list_or_clear_hints(name, action, self.clock.now())
     }
 
     /// Ends idle sessions. Never returns.
@@ -220,10 +229,10 @@ impl CalloutClient {
     /// Returns the hosts that a delivery would use, or the reason why there are none.
     async fn permitted_hosts(
         &self,
-        question: &CalloutRequest<'_>,
+        request: &CalloutRequest<'_>,
     ) -> Result<Box<Destination>, String> {
-        let address = question.address.to_owned();
-        let to = question.destination.clone();
+        let address = request.address.to_owned();
+        let to = request.destination.clone();
         let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
         // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
         // never be known, and a slow web server would make every callout time out.
@@ -234,25 +243,26 @@ impl CalloutClient {
     }
 
     /// Asks host after host, until one gives an answer.
-    async fn ask_hosts(&self, question: &CalloutRequest<'_>) -> Result<CalloutReply, NoUtf8Host> {
-        let destination = match self.permitted_hosts(question).await {
+    async fn ask_hosts(&self, request: &CalloutRequest<'_>) -> Result<CalloutReply, NoUtf8Host> {
+        let destination = match self.permitted_hosts(request).await {
             Ok(destination) => destination,
             Err(why) => return Ok(CalloutReply::Later(why)),
         };
 
-        let question = &CalloutRequest { destination: &destination, ..*question };
+        let request = &CalloutRequest { destination: &destination, ..*request };
         let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
-        let mut tries = AddressPicker::new(hosts.clone());
+        let mut picker = AddressPicker::new(hosts.clone());
         let mut last_deferral = None;
         let mut without_utf8 = None;
-        while let Some(first) = tries.next(|host| self.is_up(host)) {
-            let (host, raced, permit) = self.choose_address(question, first, &mut tries).await;
+        while let Some(first) = picker.next(|host| self.is_up(host)) {
+            let ChosenAddress { host, raced, permit } =
+                self.choose_address(request, first, &mut picker).await;
             let connector: &dyn Connector = match &raced {
                 Some(raced) => raced,
                 None => &*self.connector,
             };
             let outcome = match permit {
-                Ok(_permit) => self.ask_host(question, &host, connector).await,
+                Ok(_permit) => self.ask_host(request, &host, connector).await,
                 Err(why) => HostOutcome::deferral(&host, why),
             };
             match outcome {
@@ -260,7 +270,7 @@ impl CalloutClient {
                 HostOutcome::Reply(reply) => return Ok(reply),
                 HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
                 HostOutcome::NoRoute(why) => {
-                    tries.give_back(&host);
+                    picker.give_back(&host);
                     last_deferral = Some(why);
                 }
             }
@@ -280,24 +290,24 @@ impl CalloutClient {
         self.down_hosts.is_down(host.address).is_none()
     }
 
-    /// Returns `first` or its rival of the other family, with its permit. If it has won a race, it
-    /// comes with its connection.
+    /// Chooses between `first` and its rival, an address of the other IP family. One with an idle
+    /// session is preferred. Otherwise they race to connect.
     async fn choose_address(
         &self,
-        question: &CalloutRequest<'_>,
+        request: &CalloutRequest<'_>,
         first: HostAddress,
-        tries: &mut AddressPicker,
-    ) -> (HostAddress, Option<RacedConnector>, Result<Permit, &'static str>) {
-        let permit = self.permits.take(first.address.ip(), question.calls_back).await;
-        let is_direct = question.destination.client.via.is_none();
+        picker: &mut AddressPicker,
+    ) -> ChosenAddress {
+        let permit = self.permits.take(first.address.ip(), request.calls_back).await;
+        let is_direct = request.destination.client.via.is_none();
         let may_race = permit.is_ok() && is_direct && !self.pool.has_idle_session(first.address);
-        let Some(rival) = tries.other_family_address(&first, |host| self.is_up(host)) else {
-            return (first, None, permit);
+        let Some(rival) = picker.other_family_address(&first, |host| self.is_up(host)) else {
+            return ChosenAddress { host: first, raced: None, permit };
         };
         if !may_race {
-            return (first, None, permit);
+            return ChosenAddress { host: first, raced: None, permit };
         }
-        let limit = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
+        let limit = request.options.connect_timeout.unwrap_or(request.options.command_timeout);
         let ends = (None, first.address);
         let rival_ends = (None, rival.address);
         let raced = if self.pool.has_idle_session(rival.address) {
@@ -306,30 +316,30 @@ impl CalloutClient {
             Some(race(&self.connector, ends, rival_ends, limit).await)
         };
         if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
-            return (first, raced, permit);
+            return ChosenAddress { host: first, raced, permit };
         }
         drop(permit);
-        tries.swap_with(first, &rival);
-        let permit = self.permits.take(rival.address.ip(), question.calls_back).await;
-        (rival, raced, permit)
+        picker.swap_with(first, &rival);
+        let permit = self.permits.take(rival.address.ip(), request.calls_back).await;
+        ChosenAddress { host: rival, raced, permit }
     }
 
     /// Asks one host over an idle session, or over a new one if that gives no answer. A host that
     /// cannot be reached is marked as down.
     async fn ask_host(
         &self,
-        question: &CalloutRequest<'_>,
+        request: &CalloutRequest<'_>,
         host: &HostAddress,
         connector: &dyn Connector,
     ) -> HostOutcome {
         let envelope = Envelope {
-            reverse_path: question.reverse_path,
-            address: question.address,
-            tries_random_address: question.options.random,
-            command_timeout: question.options.command_timeout,
+            reverse_path: request.reverse_path,
+            address: request.address,
+            tries_random_address: request.options.random,
+            command_timeout: request.options.command_timeout,
         };
-        let destination = question.destination;
-        let sender = question.reverse_path;
+        let destination = request.destination;
+        let sender = request.reverse_path;
         let connection = match ConnectionKey::new(connector, destination, host, None, sender) {
             Ok(connection) => connection,
             Err(error) => return HostOutcome::deferral(host, &error.to_string()),
@@ -348,53 +358,55 @@ impl CalloutClient {
             }
         }
 
-        let connect = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
+        let connect = request.options.connect_timeout.unwrap_or(request.options.command_timeout);
         let remote = RemoteServer {
             connection: &connection,
             name: &host.name,
             token: None,
             tracer: &self.tracer,
         };
-        let total_timeout = connect + question.options.command_timeout;
+        let total_timeout = connect + request.options.command_timeout;
         let limits = OpenLimits { connect, optional_tls: total_timeout / 2 };
         let opening = open(connector, self.tokens.as_ref(), remote, &self.own_hostname, limits);
-        let opened = timeout(total_timeout, opening).await;
-        match opened {
-            Ok(Ok(session)) => {
-                self.down_hosts.mark_up(host.address);
-                match self.run_dialogue(session, &envelope).await {
-                    Ok(reply) => {
-                        if let Some(limit) = limit {
-                            self.pool.learn_limit(host.address, limit);
-                        }
-                        HostOutcome::Reply(reply)
-                    }
-                    Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
-                    Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
-                    Err(CalloutError::Plaintext(why)) => HostOutcome::deferral(host, &why),
-                    Err(CalloutError::Session(error)) => {
-                        HostOutcome::deferral(host, &error.to_string())
-                    }
-                }
-            }
-            // A host that refuses the session has said nothing about the address. One that fails
-            // the TLS that this domain demands, or this login, may still serve other domains.
-            Ok(Err(
-                error @ (SessionError::Refused { .. }
-                | SessionError::Tls(_)
-                | SessionError::Auth { .. }
-                | SessionError::File(_)),
-            )) => HostOutcome::deferral(host, &error.to_string()),
-            Ok(Err(error)) if error.cause() == Cause::NoRoute => {
-                HostOutcome::NoRoute(format!("{}: {error}", host.name))
-            }
-            Ok(Err(error)) => {
-                self.down_hosts.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
-                HostOutcome::deferral(host, &error.to_string())
-            }
+        let session = match timeout(total_timeout, opening).await {
+            Ok(Ok(session)) => session,
+            Ok(Err(error)) => return self.handle_open_error(host, &error),
             Err(_) => {
                 self.down_hosts.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
-                HostOutcome::deferral(host, "no greeting in time")
+                return HostOutcome::deferral(host, "no greeting in time");
+            }
+        };
+
+        self.down_hosts.mark_up(host.address);
+        match self.run_dialogue(session, &envelope).await {
+            Ok(reply) => {
+                if let Some(limit) = limit {
+                    self.pool.learn_limit(host.address, limit);
+                }
+                HostOutcome::Reply(reply)
+            }
+            Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
+            Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
+            Err(CalloutError::Plaintext(why)) => HostOutcome::deferral(host, &why),
+            Err(CalloutError::Session(error)) => HostOutcome::deferral(host, &error.to_string()),
+        }
+    }
+
+    /// Returns the outcome of a session that did not open. Marks an unreachable host as down.
+    fn handle_open_error(&self, host: &HostAddress, error: &SessionError) -> HostOutcome {
+        match error {
+            // A host that refuses the session has said nothing about the address. One that fails
+            // the TLS that this domain demands, or this login, may still serve other domains.
+            SessionError::Refused { .. }
+            | SessionError::Tls(_)
+            | SessionError::Auth { .. }
+            | SessionError::File(_) => HostOutcome::deferral(host, &error.to_string()),
+            _ if error.cause() == Cause::NoRoute => {
+                HostOutcome::NoRoute(format!("{}: {error}", host.name))
+            }
+            _ => {
+                self.down_hosts.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
+                HostOutcome::deferral(host, &error.to_string())
             }
         }
     }
@@ -406,14 +418,14 @@ impl CalloutClient {
         envelope: &Envelope<'_>,
     ) -> Result<CalloutReply, CalloutError> {
         let reply = dialogue::verify_address(&mut session, envelope).await;
-        let ended = match &reply {
+        let session_to_quit = match &reply {
             Ok(_) if !dialogue::reset(&mut session, envelope.command_timeout).await => None,
             Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
             // The host may accept only one connection at a time.
             Err(CalloutError::Spent(_) | CalloutError::Plaintext(_)) => Some(session),
             Err(CalloutError::Session(_)) => None,
         };
-        if let Some(session) = ended {
+        if let Some(session) = session_to_quit {
             session.quit().await;
         }
         reply

@@ -197,7 +197,9 @@ fn may_constrain_names(issuer: &[u8]) -> bool {
 /// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
 fn name_matches_host(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix("*.") {
-        Some(parent) => host.split_once('.').is_some_and(|(_, of)| of.eq_ignore_ascii_case(parent)),
+        Some(parent) => host
+            .split_once('.')
+            .is_some_and(|(_, host_parent)| host_parent.eq_ignore_ascii_case(parent)),
         None => pattern.eq_ignore_ascii_case(host),
     }
 }

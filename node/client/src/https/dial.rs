@@ -25,7 +25,7 @@ use super::{
 /// One way to a server.
 enum Route<'a> {
     Direct(SocketAddr),
-    Tunnel { proxy: &'a Proxy, at: SocketAddr, target: String },
+    Tunnel { proxy: &'a Proxy, proxy_address: SocketAddr, target: String },
 }
 
 impl HttpsFetcher {
@@ -86,8 +86,8 @@ impl HttpsFetcher {
         let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
         let mut routes = Vec::new();
         for target in targets {
-            for &at in &addresses {
-                routes.push(Route::Tunnel { proxy, at, target: target.clone() });
+            for &proxy_address in &addresses {
+                routes.push(Route::Tunnel { proxy, proxy_address, target: target.clone() });
             }
         }
         Ok(routes)
@@ -100,13 +100,15 @@ impl HttpsFetcher {
         route: &Route<'_>,
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
-        let (proxy, at, target) = match route {
+        let (proxy, proxy_address, target) = match route {
             Route::Direct(to) => return self.connect_tcp(url, *to, deadline).await,
-            Route::Tunnel { proxy, at, target } => (proxy, at, target),
+            Route::Tunnel { proxy, proxy_address, target } => (proxy, proxy_address, target),
         };
         let tunnel = async {
-            let stream =
-                self.connect_tcp(&proxy.url, *at, deadline).await.map_err(io::Error::other)?;
+            let stream = self
+                .connect_tcp(&proxy.url, *proxy_address, deadline)
+                .await
+                .map_err(io::Error::other)?;
             timeout_at(deadline, proxy.tunnel(stream, target)).await?
         };
         tunnel.await.map_err(|error| no_tunnel(url, proxy, &error))
@@ -173,8 +175,8 @@ impl HttpsFetcher {
         let addresses = match ip_literal(url) {
             Some(address) => vec![address],
             None => {
-                let asked = self.dns.addresses(host(url));
-                let answer = self.with_deadline(deadline, "DNS answer", asked).await?;
+                let lookup = self.dns.addresses(host(url));
+                let answer = self.with_deadline(deadline, "DNS answer", lookup).await?;
                 answer.map_err(|why| FetchError::NoAddress { host: host(url).to_owned(), why })?
             }
         };

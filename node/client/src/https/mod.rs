@@ -163,11 +163,11 @@ impl FetchError {
 /// Fetches files.
 #[async_trait]
 pub trait Fetch: Send + Sync + 'static {
-    /// Fetches the file of a source, unless `known` shows that it has not changed.
+    /// Fetches the file of a source, unless `cached_version` shows that it has not changed.
     async fn fetch(
         &self,
         source: &Source,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
     ) -> Result<Fetched, FetchError>;
 }
 
@@ -233,7 +233,7 @@ impl HttpsFetcher {
     async fn follow_redirections(
         &self,
         source: &Source,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
         let tls = self.tls_config_for(&source.ca_pem)?;
@@ -241,10 +241,14 @@ impl HttpsFetcher {
         for _ in 0..=FETCH_REDIRECTIONS_MAX {
             let mut connection = self.connect(&url, &tls, deadline).await?;
             let response = self
-                .send_request(&mut connection, build_request(&url, source, known)?, deadline)
+                .send_request(
+                    &mut connection,
+                    build_request(&url, source, cached_version)?,
+                    deadline,
+                )
                 .await?;
             if !is_redirection(response.status()) {
-                return self.read(response, known, deadline).await;
+                return self.read_response(response, cached_version, deadline).await;
             }
             url = redirect_target(&url, response.headers())?;
         }
@@ -256,13 +260,13 @@ impl HttpsFetcher {
     async fn fetch_policy(
         &self,
         source: &Source,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
         let tls = self.tls_config_for(&source.ca_pem)?;
         let url = source.url.as_url();
         self.at_any_address(url, &tls, deadline, |connection| {
-            self.request_policy(connection, source, known, deadline)
+            self.request_policy(connection, source, cached_version, deadline)
         })
         .await
     }
@@ -271,19 +275,19 @@ impl HttpsFetcher {
         &self,
         mut connection: Connection,
         source: &Source,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
         let url = source.url.as_url();
         let response = self
-            .send_request(&mut connection, build_request(url, source, known)?, deadline)
+            .send_request(&mut connection, build_request(url, source, cached_version)?, deadline)
             .await?;
         if is_redirection(response.status()) {
             // Every redirection is an error. The target only decides which error is reported.
             redirect_target(url, response.headers())?;
             return Err(FetchError::RedirectedTooOften(0));
         }
-        self.read(response, known, deadline).await
+        self.read_response(response, cached_version, deadline).await
     }
 
     async fn send_request(
@@ -310,16 +314,18 @@ impl HttpsFetcher {
     }
 
     /// Interprets the status of a response, and reads the file if it has one.
-    async fn read(
+    async fn read_response(
         &self,
         response: Response<Incoming>,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
         let status = response.status();
         match status {
             StatusCode::OK => {}
-            StatusCode::NOT_MODIFIED if known.is_some() => return Ok(Fetched::NotModified),
+            StatusCode::NOT_MODIFIED if cached_version.is_some() => {
+                return Ok(Fetched::NotModified);
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 return Err(FetchError::Unauthorised { status: status.as_u16() });
             }
@@ -404,13 +410,13 @@ impl Fetch for HttpsFetcher {
     async fn fetch(
         &self,
         source: &Source,
-        known: Option<&Validators>,
+        cached_version: Option<&Validators>,
     ) -> Result<Fetched, FetchError> {
         let deadline = Instant::now() + self.fetch_limits.total_timeout;
         if self.is_for_policies {
-            return self.fetch_policy(source, known, deadline).await;
+            return self.fetch_policy(source, cached_version, deadline).await;
         }
-        self.follow_redirections(source, known, deadline).await
+        self.follow_redirections(source, cached_version, deadline).await
     }
 }
 
@@ -442,7 +448,7 @@ fn add_common_headers(request: request::Builder, url: &url::Url) -> request::Bui
 fn build_request(
     url: &url::Url,
     source: &Source,
-    known: Option<&Validators>,
+    cached_version: Option<&Validators>,
 ) -> Result<Request<Full<Bytes>>, FetchError> {
     let mut request = add_common_headers(Request::get(request_path(url)), url)
         .header(header::ACCEPT, "text/plain, */*;q=0.5");
@@ -455,12 +461,12 @@ fn build_request(
         authorisation.set_sensitive(true);
         request = request.header(header::AUTHORIZATION, authorisation);
     }
-    if let Some(known) = known {
-        if !known.etag.is_empty() {
-            request = request.header(header::IF_NONE_MATCH, &known.etag);
+    if let Some(cached_version) = cached_version {
+        if !cached_version.etag.is_empty() {
+            request = request.header(header::IF_NONE_MATCH, &cached_version.etag);
         }
-        if !known.last_modified.is_empty() {
-            request = request.header(header::IF_MODIFIED_SINCE, &known.last_modified);
+        if !cached_version.last_modified.is_empty() {
+            request = request.header(header::IF_MODIFIED_SINCE, &cached_version.last_modified);
         }
     }
     request.body(Full::default()).map_err(|error| FetchError::Unusable(format!("the URL: {error}")))

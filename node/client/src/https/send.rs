@@ -57,7 +57,7 @@ impl HttpsFetcher {
             let (_open, response) = self
                 .connect_and_send(Method::POST, &url, &fields, content, ca_pem, deadline)
                 .await?;
-            self.read(response, None, deadline).await
+            self.read_response(response, None, deadline).await
         };
         match answer.await {
             Ok(Fetched::File { content, .. }) => Ok(content),

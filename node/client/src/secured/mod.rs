@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Domains or hosts of one message about which the DNS is asked at the same time.
-const AT_ONCE: usize = 32;
+const CONCURRENT_LOOKUPS: usize = 32;
 
 /// Where domains publish their requirements.
 #[derive(Clone, Copy)]
@@ -50,13 +50,13 @@ type TlsaRecords = BTreeMap<(String, u16), Result<Dane, DnsError>>;
 /// Reasons why a host gets no mail.
 enum HostRejection {
     /// Its TLSA records cannot be read now (RFC 7672 §2.1.2).
-    Unread(String),
+    TlsaLookupFailed(String),
     /// The MTA-STS policy does not list it.
     Unlisted,
     /// The sender requires TLS, and nothing proves that the host belongs to the domain.
     Unproven,
     /// Like `Unproven`, but the DNSSEC lookup has failed, and may give the proof later.
-    Unknown(DnsError),
+    DnssecLookupFailed(DnsError),
     /// Like `Unproven`, but the MTA-STS policy is unavailable, and may give the proof later.
     Unavailable(Unavailable),
 }
@@ -70,20 +70,20 @@ impl TlsPolicySources<'_> {
         routed: &mut [Vec<Target>],
         requires_tls: bool,
     ) -> BTreeSet<PolicyFailure> {
-        let records = self.records(routed).await;
-        let known = self.domains(routed, &records, requires_tls).await;
+        let records = self.look_up_tlsa_records(routed).await;
+        let published = self.look_up_domain_policies(routed, &records, requires_tls).await;
 
         // A policy file that cannot be used is a failure of the whole domain, so it names no host.
         let mut failures = BTreeSet::new();
-        for (domain, known) in &known {
-            if let Err(Unavailable::File(Some(failure))) = known.policy {
+        for (domain, published) in &published {
+            if let Err(Unavailable::File(Some(failure))) = published.policy {
                 let domain = domain.clone();
                 let host = String::new();
                 failures.insert(PolicyFailure { domain, host, failure });
             }
         }
 
-        let mut check = TlsPolicyCheck { records, known, requires_tls, failures };
+        let mut check = TlsPolicyCheck { records, published, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(to) = &mut target.result
                 && let Err(result) = check.restrict(to, AddrSpec::new(&target.address).domain())
@@ -99,7 +99,7 @@ impl TlsPolicySources<'_> {
     pub async fn apply_tls_policies_within(
         self,
         routed: &mut [Vec<Target>],
-        required: bool,
+        requires_tls: bool,
         limit: Duration,
     ) {
         let deadline = Instant::now() + limit;
@@ -116,9 +116,9 @@ impl TlsPolicySources<'_> {
             .iter()
             .map(|targets| targets.iter().map(|it| (**it).clone()).collect())
             .collect();
-        let secured = concurrently(copies, AT_ONCE, |targets| async move {
+        let secured = concurrently(copies, CONCURRENT_LOOKUPS, |targets| async move {
             let mut routed = [targets];
-            timeout_at(deadline, self.apply_tls_policies(&mut routed, required)).await.ok()?;
+            timeout_at(deadline, self.apply_tls_policies(&mut routed, requires_tls)).await.ok()?;
             routed.into_iter().next()
         });
 
@@ -164,12 +164,12 @@ impl TlsPolicySources<'_> {
     }
 
     /// Looks up the TLSA records of all hosts to which a policy can apply.
-    async fn records(self, routed: &[Vec<Target>]) -> TlsaRecords {
+    async fn look_up_tlsa_records(self, routed: &[Vec<Target>]) -> TlsaRecords {
         let mut hosts = BTreeSet::new();
         for (_, host) in hosts_with_policy_domains(routed) {
             hosts.insert((host.name.clone(), host.port));
         }
-        let found = concurrently(hosts, AT_ONCE, |host| async move {
+        let found = concurrently(hosts, CONCURRENT_LOOKUPS, |host| async move {
             let found = self.dns.tlsa(&host.0, host.1).await;
             (host, found)
         });
@@ -177,44 +177,50 @@ impl TlsPolicySources<'_> {
     }
 
     /// Looks up the policy of each domain. Whether its MX records are signed matters only if TLS is
-    /// `required`, or if DANE checks the names in the certificate of one of its hosts.
-    async fn domains(
+    /// `requires_tls`, or if DANE checks the names in the certificate of one of its hosts.
+    async fn look_up_domain_policies(
         self,
         routed: &[Vec<Target>],
         records: &TlsaRecords,
-        required: bool,
+        requires_tls: bool,
     ) -> BTreeMap<String, DomainTlsPolicy> {
         let mut domains = BTreeMap::new();
         for (domain, host) in hosts_with_policy_domains(routed) {
             let dane = records.get(&(host.name.clone(), host.port));
-            let has_names = matches!(dane, Some(Ok(dane)) if needs_name_check(dane));
-            *domains.entry(domain.to_owned()).or_insert(required) |= has_names;
+            let checks_names = matches!(dane, Some(Ok(dane)) if needs_name_check(dane));
+            *domains.entry(domain.to_owned()).or_insert(requires_tls) |= checks_names;
         }
-        let known = concurrently(domains, AT_ONCE, |(domain, needs_signed)| async move {
-            let signed =
-                async { if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) } };
-            let (policy, signed_mx) = tokio::join!(self.sts.look_up(&domain), signed);
-            (domain, DomainTlsPolicy { policy, signed_mx })
-        });
-        known.await.into_iter().collect()
+        let published =
+            concurrently(domains, CONCURRENT_LOOKUPS, |(domain, needs_signed)| async move {
+                let signed = async {
+                    if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) }
+                };
+                let (policy, signed_mx) = tokio::join!(self.sts.look_up(&domain), signed);
+                (domain, DomainTlsPolicy { policy, signed_mx })
+            });
+        published.await.into_iter().collect()
     }
 }
 
 /// Applies the records and policies that were looked up to the destinations of one message.
 struct TlsPolicyCheck {
     records: TlsaRecords,
-    known: BTreeMap<String, DomainTlsPolicy>,
+    published: BTreeMap<String, DomainTlsPolicy>,
     requires_tls: bool,
     failures: BTreeSet<PolicyFailure>,
 }
 
 impl TlsPolicyCheck {
     /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
-    /// `recipient` is the domain of that address.
-    fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
+    /// `recipient_domain` is the domain of that address.
+    fn restrict(
+        &mut self,
+        to: &mut Destination,
+        recipient_domain: &str,
+    ) -> Result<(), RouteResult> {
         let mut domains = Vec::with_capacity(to.hosts.len());
         for host in &to.hosts {
-            let domain = policy_domain(to, host, recipient);
+            let domain = policy_domain(to, host, recipient_domain);
             domains.push(domain.map(str::to_owned));
         }
         if self.requires_tls && to.obeys_requiretls() {
@@ -224,23 +230,25 @@ impl TlsPolicyCheck {
         // Take all hosts out, and put back those that have no policy or satisfy it.
         let mut reason = None;
         for (mut host, domain) in std::mem::take(&mut to.hosts).into_iter().zip(domains) {
-            let Some((domain, known)) = domain.and_then(|it| self.known.get_key_value(&it)) else {
+            let Some((domain, published)) = domain.and_then(|it| self.published.get_key_value(&it))
+            else {
                 to.hosts.push(host);
                 continue;
             };
-            if let Ok(Some(policy)) = &known.policy
+            if let Ok(Some(policy)) = &published.policy
                 && to.client.tls_ca_file.is_none()
             {
                 to.client.tls_ca_file.clone_from(&policy.ca_file);
             }
-            let Err(rejection) = self.add_demands(&mut host, domain, known) else {
+            let Err(rejection) = self.add_demands(&mut host, domain, published) else {
                 to.hosts.push(host);
                 continue;
             };
 
             // The rejection is not reported if a host with a better MX preference remains.
-            let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
-            if is_missed && let Some(failure) = rejection.failure() {
+            let is_reported =
+                to.hosts.first().is_none_or(|best| best.preference >= host.preference);
+            if is_reported && let Some(failure) = rejection.failure() {
                 let domain = domain.clone();
                 let host = host.name;
                 self.failures.insert(PolicyFailure { domain, host, failure });
@@ -263,9 +271,16 @@ impl TlsPolicyCheck {
         &self,
         host: &mut Host,
         domain: &str,
-        known: &DomainTlsPolicy,
+        published: &DomainTlsPolicy,
     ) -> Result<(), HostRejection> {
-        host.demands.sts = match &known.policy {
+        host.demands.sts = self.sts_demand(host, published)?;
+        host.demands.dane = self.dane_demand(host, domain, published)?;
+        Ok(())
+    }
+
+    /// Returns how strictly MTA-STS applies to a host.
+    fn sts_demand(&self, host: &Host, published: &DomainTlsPolicy) -> Result<Sts, HostRejection> {
+        let sts = match &published.policy {
             // A policy in testing mode is enforced too if the sender requires TLS.
             Ok(Some(policy)) if policy.is_enforced() || self.requires_tls => {
                 if !policy.allows(&host.name) {
@@ -276,18 +291,27 @@ impl TlsPolicyCheck {
             Ok(Some(_)) => Sts::Tested,
             _ if !self.requires_tls => Sts::None,
             // The sender requires TLS and there is no policy, so DNSSEC must vouch for the MX host.
-            policy => match (&known.signed_mx, policy) {
+            policy => match (&published.signed_mx, policy) {
                 (Ok(Some(_)), _) => Sts::None,
                 (Ok(None), Ok(_)) => return Err(HostRejection::Unproven),
                 (Ok(None), Err(why)) => return Err(HostRejection::Unavailable(why.clone())),
-                (Err(error), _) => return Err(HostRejection::Unknown(error.clone())),
+                (Err(error), _) => return Err(HostRejection::DnssecLookupFailed(error.clone())),
             },
         };
+        Ok(sts)
+    }
 
+    /// Returns the TLSA records and the names that a host's certificate must match.
+    fn dane_demand(
+        &self,
+        host: &Host,
+        domain: &str,
+        published: &DomainTlsPolicy,
+    ) -> Result<Dane, HostRejection> {
         let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
             Some(Ok(dane)) => dane.clone(),
             Some(Err(error)) => {
-                return Err(HostRejection::Unread(format!(
+                return Err(HostRejection::TlsaLookupFailed(format!(
                     "TLSA records of {}: {error}",
                     host.name
                 )));
@@ -297,14 +321,13 @@ impl TlsPolicyCheck {
         // Add the domains that the certificate may name, but only if names are checked. Otherwise
         // the demands stay equal for all domains, so they can share transactions and connections.
         if needs_name_check(&dane) {
-            dane.domains = match &known.signed_mx {
+            dane.domains = match &published.signed_mx {
                 _ if !host.mx => vec![domain.to_owned()],
                 Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
                 Ok(None) | Err(_) => Vec::new(),
             };
         }
-        host.demands.dane = dane;
-        Ok(())
+        Ok(dane)
     }
 }
 
@@ -312,19 +335,21 @@ impl HostRejection {
     /// Returns the result type for a TLS report, or `None` if only the sender's demand is unmet.
     const fn failure(&self) -> Option<TlsResultType> {
         match self {
-            Self::Unread(_) => Some(TlsResultType::Dnssec),
+            Self::TlsaLookupFailed(_) => Some(TlsResultType::Dnssec),
             Self::Unlisted => Some(TlsResultType::Validation),
-            Self::Unproven | Self::Unknown(_) | Self::Unavailable(_) => None,
+            Self::Unproven | Self::DnssecLookupFailed(_) | Self::Unavailable(_) => None,
         }
     }
 
     fn into_result(self) -> RouteResult {
         match self {
-            Self::Unread(why) => tls_deferral(&why),
+            Self::TlsaLookupFailed(why) => tls_deferral(&why),
             Self::Unlisted => {
                 tls_deferral("the MTA-STS policy of the domain lists none of its mail servers")
             }
-            Self::Unknown(error) => tls_deferral(&format!("is the domain signed? {error}")),
+            Self::DnssecLookupFailed(error) => {
+                tls_deferral(&format!("is the domain signed? {error}"))
+            }
             Self::Unavailable(why) => tls_deferral(&format!("the sender requires TLS; {why}")),
             Self::Unproven => {
                 let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS authenticates \
@@ -350,23 +375,29 @@ fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&s
         RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
         _ => None,
     });
-    destinations.flat_map(|(recipient, to)| {
-        to.hosts.iter().filter_map(move |host| Some((policy_domain(to, host, recipient)?, host)))
+    destinations.flat_map(|(recipient_domain, to)| {
+        to.hosts
+            .iter()
+            .filter_map(move |host| Some((policy_domain(to, host, recipient_domain)?, host)))
     })
 }
 
 /// Returns the domain whose policies apply to a host, if it comes from the DNS. A domain without
 /// MX records is its own host: otherwise, hiding the records would hide the policy.
-fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Option<&'a str> {
+fn policy_domain<'a>(
+    to: &Destination,
+    host: &'a Host,
+    recipient_domain: &'a str,
+) -> Option<&'a str> {
     if to.protocol != Protocol::Smtp || !matches!(to.tls, Tls::May | Tls::Must) {
         return None;
     }
-    let is_public =
-        host.mx || to.hosts.iter().all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient));
+    let is_public = host.mx
+        || to.hosts.iter().all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient_domain));
     if !is_public {
         return None;
     }
-    Some(host.demands.gateway.as_deref().unwrap_or(recipient))
+    Some(host.demands.gateway.as_deref().unwrap_or(recipient_domain))
 }
 
 #[cfg(test)]

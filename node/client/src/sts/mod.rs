@@ -193,7 +193,7 @@ impl StsPolicies {
         if let Some(id) = &id
             && self.needs_fetch(domain, id)
         {
-            let fetching = self.update_entry(domain, |known| Arc::clone(&known.fetch_lock));
+            let fetching = self.update_entry(domain, |entry| Arc::clone(&entry.fetch_lock));
             let _fetch_guard = fetching.lock().await;
             // Another task may have fetched it while this one waited for the lock.
             if self.needs_fetch(domain, id)
@@ -204,19 +204,19 @@ impl StsPolicies {
         }
 
         let now = self.now();
-        let mut known = self.lock();
-        let Some(known) = known.get_mut(domain) else {
+        let mut cache = self.lock();
+        let Some(entry) = cache.get_mut(domain) else {
             return without_policy(records.err(), id, None);
         };
-        known.last_used = Some(now);
+        entry.last_used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
-        match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
+        match entry.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
             Some((policy, _)) if policy.mode == Mode::None => Ok(None),
             Some((policy, _)) => Ok(Some(PublishedPolicy {
                 policy: Arc::clone(policy),
                 ca_file: self.0.ca_file.clone(),
             })),
-            None => without_policy(records.err(), id, known.failed.as_ref()),
+            None => without_policy(records.err(), id, entry.failed.as_ref()),
         }
     }
 
@@ -225,7 +225,7 @@ impl StsPolicies {
     pub async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
         let (policy, text) = self.fetch_file(domain).await.map_err(|error| error.to_string())?;
         let now = self.now();
-        let cached = self.lock().get(domain).and_then(|known| known.policy.clone());
+        let cached = self.lock().get(domain).and_then(|entry| entry.policy.clone());
         let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
         if cached.is_none() {
             self.cache_and_announce(domain, id.to_owned(), policy.clone(), text);
@@ -246,8 +246,8 @@ impl StsPolicies {
 
     /// Returns the lines of a domain's policy file, for reports.
     pub fn policy_text(&self, domain: &str) -> Vec<String> {
-        let known = self.lock();
-        let Some(entry) = known.get(domain) else { return Vec::new() };
+        let cache = self.lock();
+        let Some(entry) = cache.get(domain) else { return Vec::new() };
         let Some((_, file)) = &entry.policy else { return Vec::new() };
         file.text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
     }
@@ -255,15 +255,12 @@ impl StsPolicies {
     /// Whether the policy with this id should be fetched.
     fn needs_fetch(&self, domain: &str, id: &str) -> bool {
         let now = self.0.clock.now();
-        let known = self.lock();
-        let Some(known) = known.get(domain) else { return true };
-        if let Some((_, file)) = &known.policy
-            && file.id == id
-            && now.0 < file.expires_ms
-        {
+        let cache = self.lock();
+        let Some(entry) = cache.get(domain) else { return true };
+        if entry.unexpired_file(now).is_some_and(|file| file.id == id) {
             return false;
         }
-        let Some(failed) = &known.failed else { return true };
+        let Some(failed) = &entry.failed else { return true };
         failed.id != id || now.since(failed.at) >= FETCH_PAUSE
     }
 
@@ -277,7 +274,7 @@ impl StsPolicies {
             }
             Err(error) => {
                 let failed = FailedFetch { id, at: self.now(), failure: error.result_type() };
-                self.update_entry(domain, |known| known.failed = Some(failed));
+                self.update_entry(domain, |entry| entry.failed = Some(failed));
                 Err(error.to_string())
             }
         }
@@ -314,9 +311,9 @@ impl StsPolicies {
 
     fn store(&self, policy: Policy, file: pb::StsPolicy) {
         let domain = file.domain.clone();
-        self.update_entry(&domain, |known| {
-            known.policy = Some((Arc::new(policy), file));
-            known.failed = None;
+        self.update_entry(&domain, |entry| {
+            entry.policy = Some((Arc::new(policy), file));
+            entry.failed = None;
         });
     }
 
@@ -325,27 +322,29 @@ impl StsPolicies {
     /// sender callouts, and switch MTA-STS off for all other domains.
     fn update_entry<T>(&self, domain: &str, change: impl FnOnce(&mut CacheEntry) -> T) -> T {
         let now = self.0.clock.now();
-        let mut known = self.lock();
-        if known.len() >= HOSTS_KNOWN_MAX && !known.contains_key(domain) {
-            known.retain(|_, entry| entry.unexpired_file(now).is_some());
+        let mut cache = self.lock();
+        if cache.len() >= HOSTS_KNOWN_MAX && !cache.contains_key(domain) {
+            cache.retain(|_, entry| entry.unexpired_file(now).is_some());
             let oldest =
-                known.iter().min_by_key(|(_, known)| known.last_used).map(|(name, _)| name.clone());
-            if known.len() >= HOSTS_KNOWN_MAX
+                cache.iter().min_by_key(|(_, entry)| entry.last_used).map(|(name, _)| name.clone());
+            if cache.len() >= HOSTS_KNOWN_MAX
                 && let Some(oldest) = oldest
             {
-                known.remove(&oldest);
+                cache.remove(&oldest);
             }
         }
-        change(known.entry(domain.to_owned()).or_default())
+        change(cache.entry(domain.to_owned()).or_default())
     }
 
     /// Takes a policy that another node has fetched, or that was known before a restart.
     fn adopt(&self, file: pb::StsPolicy) {
         let Some(policy) = Policy::parse(&file.text) else { return };
         let is_older = {
-            let known = self.lock();
-            let known = known.get(&file.domain).and_then(|known| known.policy.as_ref());
-            known.is_some_and(|(ours, of)| fetch_time(ours, of) >= fetch_time(&policy, &file))
+            let cache = self.lock();
+            let cached = cache.get(&file.domain).and_then(|entry| entry.policy.as_ref());
+            cached.is_some_and(|(cached_policy, cached_file)| {
+                fetch_time(cached_policy, cached_file) >= fetch_time(&policy, &file)
+            })
         };
         if !is_older {
             self.store(policy, file);
@@ -354,8 +353,8 @@ impl StsPolicies {
 
     /// Returns the policies that have not expired.
     fn unexpired_policies(&self, now: UnixMs) -> Vec<pb::StsPolicy> {
-        let known = self.lock();
-        known.values().filter_map(|entry| entry.unexpired_file(now)).cloned().collect()
+        let cache = self.lock();
+        cache.values().filter_map(|entry| entry.unexpired_file(now)).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
@@ -401,10 +400,10 @@ impl Topic for StsPolicies {
 
     fn take_update(&self) -> pb::ClientNews {
         let update = std::mem::take(&mut *self.0.domains_to_announce.locked());
-        let known = self.lock();
+        let cache = self.lock();
         let mut policies = Vec::new();
         for domain in &update {
-            if let Some(entry) = known.get(domain)
+            if let Some(entry) = cache.get(domain)
                 && let Some((_, file)) = &entry.policy
             {
                 policies.push(file.clone());

@@ -22,10 +22,10 @@ const GRANT_BYTES_MAX: u64 = 64 << 10;
 const CA_BYTES_MAX: u64 = 4 << 20;
 
 /// Lifetime of a token in seconds, if the server does not say (RFC 6749 §5.1).
-const USUAL_LIFETIME: u64 = 3_600;
+const DEFAULT_LIFETIME_SECONDS: u64 = 3_600;
 
 /// No token is used for longer than this, whatever the server says.
-const LIFETIME_MAX: u64 = 86_400;
+const LIFETIME_SECONDS_MAX: u64 = 86_400;
 
 /// Longest part of a provider's explanation that is shown.
 const EXPLANATION_BYTES_MAX: usize = 400;
@@ -79,7 +79,7 @@ pub(super) struct TokenResponse {
 /// The fields of successful and of error responses. Providers disagree about their JSON types.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Fields {
+struct ResponseFields {
     #[serde(deserialize_with = "secret")]
     access_token: Zeroizing<String>,
     #[serde(deserialize_with = "secret")]
@@ -147,9 +147,9 @@ impl Grant {
         String::from_utf8(pem).map_err(|error| unusable_file(file, error))
     }
 
-    /// Returns the request as a form. `newest` replaces the refresh token of the file, unless it is
+    /// Returns the request as a form. `newest_token` replaces the refresh token of the file, unless it is
     /// empty.
-    pub(super) fn request_form(&self, newest: &str) -> Zeroizing<String> {
+    pub(super) fn request_form(&self, newest_token: &str) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         match self.grant_type() {
             GrantType::RefreshToken => form
@@ -157,7 +157,11 @@ impl Grant {
                 .append_pair("client_id", &self.client_id)
                 .append_pair(
                     "refresh_token",
-                    if newest.is_empty() { self.refresh_token.as_str() } else { newest },
+                    if newest_token.is_empty() {
+                        self.refresh_token.as_str()
+                    } else {
+                        newest_token
+                    },
                 ),
             GrantType::ClientCredentials => form
                 .append_pair("grant_type", "client_credentials")
@@ -172,25 +176,33 @@ impl Grant {
         Zeroizing::new(form.finish())
     }
 
-    /// Interprets the response to [`Self::request_form`]. `newest` is the same token as there, and
+    /// Interprets the response to [`Self::request_form`]. `newest_token` is the same token as there, and
     /// is only needed to redact it from errors.
     pub(super) fn parse_response(
         &self,
-        newest: &str,
+        newest_token: &str,
         answer: &FormAnswer,
     ) -> Result<TokenResponse, TokenError> {
-        let fields: Fields = serde_json::from_slice(&answer.content).unwrap_or_default();
+        let fields: ResponseFields = serde_json::from_slice(&answer.content).unwrap_or_default();
         if answer.status.is_success() && !fields.access_token.is_empty() {
-            let Fields { access_token, refresh_token, expires_in, .. } = fields;
+            let ResponseFields { access_token, refresh_token, expires_in, .. } = fields;
             let seconds = match &expires_in {
                 Value::String(text) => text.parse::<u64>().ok(),
                 other => other.as_u64(),
             };
-            let lifetime = Duration::from_secs(seconds.unwrap_or(USUAL_LIFETIME).min(LIFETIME_MAX));
+            let lifetime = Duration::from_secs(
+                seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS).min(LIFETIME_SECONDS_MAX),
+            );
             return Ok(TokenResponse { access_token, lifetime, refresh_token });
         }
 
-        // The request has failed, so collect the provider's explanation.
+        let why = self.explain_failure(&fields, newest_token);
+        let answer = format!("{}: {}", answer.status, printable(&why));
+        Err(TokenError::Refused { url: self.token_url.clone(), answer })
+    }
+
+    /// Returns the provider's explanation of a failed request, shortened and without secrets.
+    fn explain_failure(&self, fields: &ResponseFields, newest_token: &str) -> String {
         let mut parts = Vec::new();
         for field in [&fields.error, &fields.error_description] {
             match field {
@@ -205,13 +217,12 @@ impl Grant {
         }
 
         // The text goes into the log and into bounces, so it must not repeat any secret.
-        for secret in [self.client_secret.as_str(), self.refresh_token.as_str(), newest] {
+        for secret in [self.client_secret.as_str(), self.refresh_token.as_str(), newest_token] {
             if secret.len() >= REDACTED_BYTES_MIN {
                 why = why.replace(secret, "(secret)");
             }
         }
         why.truncate(why.floor_char_boundary(EXPLANATION_BYTES_MAX));
-        let answer = format!("{}: {}", answer.status, printable(&why));
-        Err(TokenError::Refused { url: self.token_url.clone(), answer })
+        why
     }
 }

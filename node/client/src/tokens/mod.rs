@@ -44,7 +44,12 @@ const STORE_TRIES: u32 = 720;
 #[async_trait]
 pub trait SharedGrants: Send + Sync + 'static {
     async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError>;
-    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError>;
+    async fn release(
+        &self,
+        id: &str,
+        next_token: &str,
+        replaced_serial: u64,
+    ) -> Result<(), PlaneError>;
 }
 
 #[async_trait]
@@ -53,8 +58,13 @@ impl SharedGrants for Grants {
         Self::claim(self, id).await
     }
 
-    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
-        Self::release(self, id, next, replaces).await
+    async fn release(
+        &self,
+        id: &str,
+        next_token: &str,
+        replaced_serial: u64,
+    ) -> Result<(), PlaneError> {
+        Self::release(self, id, next_token, replaced_serial).await
     }
 }
 
@@ -105,14 +115,14 @@ impl Tokens {
 
     /// Returns a valid token.
     pub async fn get(&self, file: &Path) -> Result<Token, TokenError> {
-        let asked = self.clock.instant();
-        let mut known = self.cache_entry(file).lock_owned().await;
-        match &*known {
+        let asked_at = self.clock.instant();
+        let mut cached = self.cache_entry(file).lock_owned().await;
+        match &*cached {
             CachedToken::Token { token, until } if self.clock.instant() < *until => {
                 return Ok(Arc::clone(token));
             }
             // Callers that have waited for a request share its failure, instead of repeating it.
-            CachedToken::Failure { error, at } if *at > asked => return Err(error.clone()),
+            CachedToken::Failure { error, at } if *at > asked_at => return Err(error.clone()),
             _ => {}
         }
 
@@ -126,11 +136,11 @@ impl Tokens {
                 Ok(TokenResponse { access_token, lifetime, .. }) => {
                     let token = Arc::new(access_token);
                     let until = now + lifetime.saturating_sub(RESERVE);
-                    *known = CachedToken::Token { token: Arc::clone(&token), until };
+                    *cached = CachedToken::Token { token: Arc::clone(&token), until };
                     Ok(token)
                 }
                 Err(error) => {
-                    *known = CachedToken::Failure { error: error.clone(), at: now };
+                    *cached = CachedToken::Failure { error: error.clone(), at: now };
                     Err(error)
                 }
             }
@@ -140,9 +150,9 @@ impl Tokens {
 
     /// Does not use a token again, because a server has refused it.
     pub async fn discard(&self, file: &Path, refused: &Token) {
-        let mut known = self.cache_entry(file).lock_owned().await;
-        if matches!(&*known, CachedToken::Token { token, .. } if Arc::ptr_eq(token, refused)) {
-            *known = CachedToken::Nothing;
+        let mut cached = self.cache_entry(file).lock_owned().await;
+        if matches!(&*cached, CachedToken::Token { token, .. } if Arc::ptr_eq(token, refused)) {
+            *cached = CachedToken::Nothing;
         }
     }
 
@@ -168,7 +178,7 @@ impl Tokens {
 
         // Choose the token to store: a new one from the provider, or else the one that the cluster
         // still lacks. An empty one leaves the stored token as it is.
-        let next = match &granted {
+        let next_token = match &granted {
             Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
                 it.refresh_token.clone()
             }
@@ -177,11 +187,11 @@ impl Tokens {
         };
         // An earlier token may still be on its way to the cluster in the background. Counting from
         // the higher serial keeps that token from overwriting this one.
-        let replaces = stored.serial.max(received.serial);
-        if !next.is_empty() {
-            *received = RefreshToken { text: next.clone(), serial: replaces + 1 };
+        let replaced_serial = stored.serial.max(received.serial);
+        if !next_token.is_empty() {
+            *received = RefreshToken { text: next_token.clone(), serial: replaced_serial + 1 };
         }
-        self.release(id, next, replaces).await;
+        self.release(id, next_token, replaced_serial).await;
         granted
     }
 
@@ -197,9 +207,11 @@ impl Tokens {
     }
 
     /// Ends the claim. If the cluster cannot store the new token now, retries in the background.
-    async fn release(&self, id: String, next: Zeroizing<String>, replaces: u64) {
-        let Err(error) = self.shared.release(&id, &next, replaces).await else { return };
-        if next.is_empty() {
+    async fn release(&self, id: String, next_token: Zeroizing<String>, replaced_serial: u64) {
+        let Err(error) = self.shared.release(&id, &next_token, replaced_serial).await else {
+            return;
+        };
+        if next_token.is_empty() {
             // The claim ends by itself.
             return;
         }
@@ -208,7 +220,7 @@ impl Tokens {
         tokio::spawn(async move {
             for _ in 0..STORE_TRIES {
                 sleep(STORE_PAUSE).await;
-                if shared.release(&id, &next, replaces).await.is_ok() {
+                if shared.release(&id, &next_token, replaced_serial).await.is_ok() {
                     return;
                 }
             }
