@@ -146,7 +146,6 @@ impl DeliveryContext {
         routing: &'a dyn Routing,
     ) -> AttemptContext<'a> {
         let now = self.deps.clock.now();
-        let name = self.deps.own_hostname.as_str();
         let knows_age = (self.deps.confirmed_clock)().is_some();
         AttemptContext {
             message,
@@ -156,7 +155,7 @@ impl DeliveryContext {
             outage_end: self.outages.last_end(),
             active_rules: &*self.deps.active_rules,
             stands_in_for: &*self.deps.stands_in_for,
-            own_hostname: name,
+            own_hostname: &self.deps.own_hostname,
         }
     }
 
@@ -187,11 +186,10 @@ impl DeliveryContext {
                 discarded: result.is_discarded,
             };
 
-            for (host, text) in result
-                .other_host_replies
-                .iter()
-                .filter(|(host, text)| logged.insert((host.address, text)))
-            {
+            for (host, text) in &result.other_host_replies {
+                if !logged.insert((host.address, text)) {
+                    continue;
+                }
                 let address = host.address.to_string();
                 log.host_answer(&AddressEvent {
                     host: Some((&host.name, &address)),
@@ -282,14 +280,11 @@ impl DeliveryContext {
                 discarded: false,
             });
             if let Some(quarantine) = &envelope.quarantine {
-                let verb = "held";
-                let by = "list";
-                let reason = quarantine.reason.as_str();
                 self.deps.log.operated(&OperatorEvent {
                     id,
-                    verb,
-                    by,
-                    reason,
+                    verb: "held",
+                    by: "list",
+                    reason: &quarantine.reason,
                     addresses: &[],
                     to: None,
                 });

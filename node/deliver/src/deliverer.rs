@@ -42,8 +42,8 @@ pub struct Deliverer {
 impl Deliverer {
     /// Starts to deliver; [`Self::finish`] ends it.
     #[must_use]
-    pub fn start(parts: DeliveryDeps, suspects: Suspects) -> Self {
-        let deliverer = Self::new(parts, suspects);
+    pub fn start(deps: DeliveryDeps, suspects: Suspects) -> Self {
+        let deliverer = Self::new(deps, suspects);
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
         deliverer
@@ -170,7 +170,7 @@ impl Deliverer {
             for round in running.rounds() {
                 let deliveries = round.plan.deliveries.iter();
                 let unanswered = deliveries.filter(|delivery| delivery.final_dot.is_unanswered());
-                found.extend(unanswered.map(|delivery| describe(key, delivery)));
+                found.extend(unanswered.map(|delivery| describe_unanswered(key, delivery)));
             }
         }
         found
@@ -183,7 +183,10 @@ impl std::fmt::Debug for Deliverer {
     }
 }
 
-fn describe((partition, message): (PartitionId, MessageId), delivery: &Delivery) -> Unanswered {
+fn describe_unanswered(
+    (partition, message): (PartitionId, MessageId),
+    delivery: &Delivery,
+) -> Unanswered {
     let to = &delivery.destination;
     let domains = delivery.addresses.iter().map(|it| AddrSpec::new(&it.rcpt.address).domain());
     Unanswered {

@@ -330,13 +330,10 @@ impl ConfiguredRouter {
     #[must_use]
     pub fn with_retry(self, rule: Option<&RetryRule>) -> Self {
         let Some(rule) = rule else { return self };
-        let RetryRules { for_own_domains, for_other_domains, .. } = &*self.rules;
-        let for_own_domains = for_own_domains.clone();
-        let for_other_domains = for_other_domains.clone();
         let rules = Arc::new(RetryRules {
             for_all: Some(rule.clone()),
-            for_own_domains,
-            for_other_domains,
+            for_own_domains: self.rules.for_own_domains.clone(),
+            for_other_domains: self.rules.for_other_domains.clone(),
         });
         Self { rules, ..self }
     }
@@ -390,7 +387,7 @@ fn requires_tls(envelope: &Envelope) -> bool {
 }
 
 /// Like [`context_of`], but also says whether the message must first go to its content filter.
-fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
+fn context_for_delivery(message: &QueuedMessage) -> MessageContext<'_> {
     let awaits_filter = provenance::awaits_filter(&message.envelope);
     MessageContext { awaits_filter, ..context_of(message) }
 }
@@ -399,16 +396,15 @@ fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
 impl Routing for ConfiguredRouting {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
-        let context = delivery_context(message);
+        let context = context_for_delivery(message);
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
-        if let Some(publications) = self.tls_policy_sources(envelope)
+        if let Some(sources) = self.tls_policy_sources(envelope)
             && let Some((sts, sessions)) = &self.sts
         {
-            for failure in
-                publications.apply_tls_policies(&mut routed, requires_tls(envelope)).await
-            {
+            let failures = sources.apply_tls_policies(&mut routed, requires_tls(envelope)).await;
+            for failure in failures {
                 sessions.count_policy_failure(&failure, sts.now());
             }
         }
@@ -422,7 +418,7 @@ impl Routing for ConfiguredRouting {
         limit: Duration,
     ) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
-        let context = delivery_context(message);
+        let context = context_for_delivery(message);
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
 
@@ -430,10 +426,8 @@ impl Routing for ConfiguredRouting {
         let deadline = Instant::now() + limit / 2;
         let mut routed =
             route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
-        if let Some(publications) = self.tls_policy_sources(envelope) {
-            publications
-                .apply_tls_policies_within(&mut routed, requires_tls(envelope), limit / 2)
-                .await;
+        if let Some(sources) = self.tls_policy_sources(envelope) {
+            sources.apply_tls_policies_within(&mut routed, requires_tls(envelope), limit / 2).await;
         }
         routed
     }
@@ -495,10 +489,10 @@ impl Routing for ConfiguredRouting {
         recipient: &str,
         forwarded: bool,
     ) -> Option<String> {
-        let marked = self.configuration.tagged_sender(sender, user, recipient, forwarded);
+        let tagged = self.configuration.tagged_sender(sender, user, recipient, forwarded);
         let user = self.configuration.tagging_user(sender, user);
-        self.batv_senders.note(sender, user, marked.is_some(), SystemClock.now());
-        marked
+        self.batv_senders.note(sender, user, tagged.is_some(), SystemClock.now());
+        tagged
     }
 
     async fn fails_spf(&self, sender: &str) -> bool {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, lru_cache};
+use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, UnixMs, lru_cache};
 use ppsw_control::Verb;
 use ppsw_observe::maillog::{AddressEvent, OperatorEvent};
 use ppsw_spool::queue::{
@@ -42,7 +42,7 @@ const PANIC_DELAY: Duration = Duration::from_secs(60);
 const PANICS_MAX: u32 = 5;
 
 /// Messages whose panics are counted. Beyond this number, the oldest counts are forgotten.
-const PANICKED_MAX: u64 = 100_000;
+const COUNTED_MESSAGES_MAX: u64 = 100_000;
 
 /// How long the check of a suspect waits for its turn. Otherwise it is left to the next round.
 const RECHECK_WAIT: Duration = Duration::from_secs(5);
@@ -51,12 +51,12 @@ const RECHECK_WAIT: Duration = Duration::from_secs(5);
 const PANIC_TEXT: &str = "4.3.0 internal error: the delivery attempt has panicked";
 
 /// Reasons for which a message is held.
-const FOR_CRASHES: &str =
+const CRASH_HOLD_REASON: &str =
     "a node crashed while working on this message, and two further crashes point to it";
-const FOR_PANICS: &str = "the work on this message crashed with a panic five times";
+const PANIC_HOLD_REASON: &str = "the work on this message crashed with a panic five times";
 
 /// The name under which the mail log shows these holds.
-const BY: &str = "ppswd";
+const ACTOR_IN_LOG: &str = "ppswd";
 
 /// A deliverer's record of messages that trigger bugs.
 pub(crate) struct Containment {
@@ -67,7 +67,7 @@ pub(crate) struct Containment {
 
 impl Containment {
     pub(crate) fn new(suspects: Suspects) -> Self {
-        Self { suspects, panic_counts: lru_cache(PANICKED_MAX) }
+        Self { suspects, panic_counts: lru_cache(COUNTED_MESSAGES_MAX) }
     }
 
     /// Makes one delivery attempt, and defers or holds the message if the attempt panics.
@@ -160,7 +160,7 @@ impl Containment {
         let earlier = self.panic_counts.get(&id).unwrap_or(0);
         let count = (earlier + 1).min(PANICS_MAX);
         self.panic_counts.insert(id, count);
-        if count == PANICS_MAX && self.hold(context, replica, id, FOR_PANICS).await {
+        if count == PANICS_MAX && self.hold(context, replica, id, PANIC_HOLD_REASON).await {
             return None;
         }
         Some(PANIC_DELAY * (1 << (count - 1)))
@@ -173,7 +173,7 @@ impl Containment {
         replica: &Arc<Replica>,
         id: MessageId,
     ) -> bool {
-        self.hold(context, replica, id, FOR_CRASHES).await
+        self.hold(context, replica, id, CRASH_HOLD_REASON).await
     }
 
     /// Holds a message and logs why. Returns whether it is now held or has left the queue.
@@ -212,7 +212,7 @@ impl Containment {
         counter!("ppsw_crash_holds_total").increment(1);
         let verb = Verb::Hold.past();
         let reason = quarantine.reason.as_str();
-        let event = OperatorEvent { id, verb, by: BY, reason, addresses: &[], to: None };
+        let event = OperatorEvent { id, verb, by: ACTOR_IN_LOG, reason, addresses: &[], to: None };
         context.deps.log.operated(&event);
         true
     }
@@ -246,11 +246,20 @@ async fn defer(
     let outcome =
         AttemptOutcome { message: id, results: results.clone(), ..AttemptOutcome::default() };
     replica.record(outcome, OPERATE_TIMEOUT).await?;
+    log_deferrals(context, &message, &results, next_due);
+    Ok(())
+}
 
+fn log_deferrals(
+    context: &DeliveryContext,
+    message: &QueuedMessage,
+    results: &[AddressOutcome],
+    next_due: UnixMs,
+) {
     let sender = message.envelope.sender.as_str();
-    for result in &results {
+    for result in results {
         let event = AddressEvent {
-            id,
+            id: message.id,
             address: &result.address,
             parents: &[],
             sender,
@@ -265,5 +274,4 @@ async fn defer(
         };
         context.deps.log.deferred(&event, next_due);
     }
-    Ok(())
 }

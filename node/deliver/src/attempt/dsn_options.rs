@@ -54,7 +54,7 @@ pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedNam
     // The envelope still has the address after an operator has redirected it.
     let mut recipient = message.envelope.recipients.get(number as usize);
     if recipient.is_none() {
-        recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
+        recipient = message.recipients.get(number as usize).map(|entry| &entry.recipient);
     }
     ReportedName {
         address: recipient.map_or("", Recipient::as_given),
@@ -62,17 +62,18 @@ pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedNam
     }
 }
 
-/// Returns the address by which the sender has reached the mailbox `own`, to which these recipients
-/// lead. It is `own` itself if the sender has used that, or where any other could disclose a second recipient.
+/// Returns the address by which the sender has reached the mailbox `mailbox`, to which these recipients
+/// lead. It is `mailbox` itself if the sender has used that, or where any other could disclose a second recipient.
 pub(crate) fn original_recipient<'a>(
     message: &'a QueuedMessage,
     recipients: &[u32],
-    own: &'a str,
+    mailbox: &'a str,
 ) -> &'a str {
     let named = recipients.iter().map(|number| named_recipient(message, *number));
     let private = named.filter(|number| !shares_given_address(message, *number));
     let given = private.map(|number| reported_name(message, number).address);
-    given.min_by_key(|address| *address != own).unwrap_or(own)
+    // `false` sorts first, so this is `mailbox` if that is among them, and otherwise the first one.
+    given.min_by_key(|address| *address != mailbox).unwrap_or(mailbox)
 }
 
 /// Returns the sender for a recipient: `errors-to` of the nearest list that it comes from, or the
@@ -95,7 +96,7 @@ pub(crate) fn sender_for(message: &QueuedMessage, number: u32) -> String {
 
 /// Returns the recipient's `NOTIFY`.
 pub(crate) fn notify_of(message: &QueuedMessage, number: u32) -> &str {
-    message.recipients.get(number as usize).map_or("", |attempt| &attempt.recipient.notify)
+    message.recipients.get(number as usize).map_or("", |entry| &entry.recipient.notify)
 }
 
 /// Whether the sender has asked for anything that a forger must not get.
@@ -173,7 +174,7 @@ impl NextHopDsn<'_> {
         self,
         target: &Target,
         return_path: &str,
-        confirmed: Option<SuccessRecipient>,
+        success_recipient: Option<SuccessRecipient>,
     ) -> Rcpt {
         let Self { message, recipient_index, .. } = self;
         let address = target.address.clone();
@@ -197,7 +198,7 @@ impl NextHopDsn<'_> {
         }
         // The next hop would name the final address in its report.
         let is_private = is_changed && !self.is_same_mailbox(named.address, &address);
-        let success = !is_private && confirmed.is_some_and(|it| !it.is_expanded);
+        let success = !is_private && success_recipient.is_some_and(|it| !it.is_expanded);
         let notify = passed_notify(
             notify_of(message, recipient_index),
             success,
@@ -208,9 +209,9 @@ impl NextHopDsn<'_> {
     }
 
     /// Whether an address has only moved to another one of our domains, such as that of a mail store.
-    fn is_same_mailbox(self, given: &str, now: &str) -> bool {
-        let now = AddrSpec::new(now);
-        AddrSpec::new(given).local().eq_ignore_ascii_case(now.local())
-            && self.routing.is_own_domain(now.domain())
+    fn is_same_mailbox(self, given: &str, final_address: &str) -> bool {
+        let final_address = AddrSpec::new(final_address);
+        AddrSpec::new(given).local().eq_ignore_ascii_case(final_address.local())
+            && self.routing.is_own_domain(final_address.domain())
     }
 }

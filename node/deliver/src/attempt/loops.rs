@@ -31,7 +31,7 @@ const FIELD: &str = "Ppswitch-Passed";
 const FIELDS_MAX: usize = 20;
 
 /// The total weight of marks that proves a loop. A mark of a shared or resent copy weighs 1.
-const PROOF: u32 = 2;
+const PROOF_WEIGHT: u32 = 2;
 
 const MARK_BYTES: usize = 6;
 
@@ -84,13 +84,13 @@ impl LoopGuard {
         let mut originals = numbers.map(|number| original_address(message, *number));
         let first = originals.next();
         let is_shared = originals.any(|other| Some(other) != first);
-        let seed = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
+        let hashed_salt = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
 
         // One redirection of each recipient is enough to recognise it. The padding is random.
         let mut marks: BTreeSet<String> = BTreeSet::new();
         for (recipient, to) in steps {
             if seen.insert(recipient) {
-                marks.insert(self.loop_mark([seed, recipient, to]));
+                marks.insert(self.loop_mark([hashed_salt, recipient, to]));
             }
         }
         while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
@@ -124,20 +124,31 @@ impl LoopGuard {
             return;
         };
 
+        let looping = self.looping_recipients(message, plan, &header);
+        fail_addresses(message, plan, &looping);
+    }
+
+    /// Returns the recipients for which the marks in `header` prove a loop.
+    fn looping_recipients<'m>(
+        &self,
+        message: &'m QueuedMessage,
+        plan: &Plan,
+        header: &[u8],
+    ) -> BTreeSet<&'m str> {
         // Recompute the mark of each planned redirection with the salt of each field, both as an
         // unshared and as a shared copy, and add up the weights of the matches by recipient.
-        let is_resent = !field_texts(&header, "Resent-From").is_empty();
+        let is_resent = !field_texts(header, "Resent-From").is_empty();
         let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
-        for field in field_texts(&header, FIELD).iter().take(FIELDS_MAX) {
+        for field in field_texts(header, FIELD).iter().take(FIELDS_MAX) {
             let Some((salt, marks)) = field.trim_start().split_once(char::is_whitespace) else {
                 continue;
             };
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
-            let own_weight = if is_resent { 1 } else { PROOF };
-            for (seed, weight) in [(salt, own_weight), (&salt_for_shared_copy(salt), 1)] {
+            let own_weight = if is_resent { 1 } else { PROOF_WEIGHT };
+            for (hashed_salt, weight) in [(salt, own_weight), (&salt_for_shared_copy(salt), 1)] {
                 let mut repeated: BTreeSet<&str> = BTreeSet::new();
                 for (recipient, to) in all_redirections(message, plan) {
-                    if marks.contains(&*self.loop_mark([seed, recipient, to])) {
+                    if marks.contains(&*self.loop_mark([hashed_salt, recipient, to])) {
                         repeated.insert(recipient);
                     }
                 }
@@ -146,40 +157,40 @@ impl LoopGuard {
                 }
             }
         }
-        evidence.retain(|_, weight| *weight >= PROOF);
-        let looping: BTreeSet<&str> = evidence.into_keys().collect();
-
-        // `reported` holds the recipients that need no further bounce. It starts with the planned
-        // addresses, because a recipient who keeps a copy gets this one too.
-        let mut reported = BTreeSet::new();
-        if !looping.is_empty() {
-            for address in addresses_of(plan) {
-                reported.insert(address.rcpt.address.to_ascii_lowercase());
-            }
-        }
-
-        // Fail the looping addresses. `is_blind` suppresses all but one bounce for each recipient.
-        let Plan { deliveries, unsent, .. } = plan;
-        deliveries.retain_mut(|delivery| {
-            let failed =
-                delivery.addresses.extract_if(.., |address| is_looping(message, address, &looping));
-            for mut address in failed {
-                let recipient = address
-                    .recipients
-                    .first()
-                    .map_or("", |number| original_address(message, *number));
-                address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
-                let text =
-                    format!("mail forwarding loop: the message has already passed {recipient}");
-                unsent.push(UnsentAddress {
-                    address,
-                    text,
-                    decision: UnsentReason::Failed(Some(Status::LOOP)),
-                });
-            }
-            !delivery.addresses.is_empty()
-        });
+        evidence.retain(|_, weight| *weight >= PROOF_WEIGHT);
+        evidence.into_keys().collect()
     }
+}
+
+/// Fails the addresses of a plan to which only `looping` recipients lead.
+fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&str>) {
+    // `reported` holds the recipients that need no further bounce. It starts with the planned
+    // addresses, because a recipient who keeps a copy gets this one too.
+    let mut reported = BTreeSet::new();
+    if !looping.is_empty() {
+        for address in addresses_of(plan) {
+            reported.insert(address.rcpt.address.to_ascii_lowercase());
+        }
+    }
+
+    // Fail the looping addresses. `is_blind` suppresses all but one bounce for each recipient.
+    let Plan { deliveries, unsent, .. } = plan;
+    deliveries.retain_mut(|delivery| {
+        let failed =
+            delivery.addresses.extract_if(.., |address| is_looping(message, address, looping));
+        for mut address in failed {
+            let recipient =
+                address.recipients.first().map_or("", |number| original_address(message, *number));
+            address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
+            let text = format!("mail forwarding loop: the message has already passed {recipient}");
+            unsent.push(UnsentAddress {
+                address,
+                text,
+                decision: UnsentReason::Failed(Some(Status::LOOP)),
+            });
+        }
+        !delivery.addresses.is_empty()
+    });
 }
 
 /// Whether all recipients that lead to an address are among those that are in a loop.

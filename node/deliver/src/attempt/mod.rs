@@ -171,21 +171,21 @@ impl Attempt<'_> {
     async fn run_rounds(&self, first: Pin<&mut impl Future<Output = AttemptEnd>>) -> AttemptEnd {
         let mut first = Some(first);
         // Most attempts have no further round, and so allocate nothing.
-        let mut further: Option<FuturesUnordered<_>> = None;
+        let mut further_rounds: Option<FuturesUnordered<_>> = None;
         let mut ended = AttemptEnd::Done;
-        while first.is_some() || further.as_ref().is_some_and(|rounds| !rounds.is_empty()) {
+        while first.is_some() || further_rounds.as_ref().is_some_and(|rounds| !rounds.is_empty()) {
             tokio::select! {
                 biased;
-                Some(one) = async { Some(first.as_mut()?.await) } => {
+                Some(round_end) = async { Some(first.as_mut()?.await) } => {
                     first = None;
-                    ended = ended.max(one);
+                    ended = ended.max(round_end);
                 }
-                Some(one) = async { further.as_mut()?.next().await } => ended = ended.max(one),
+                Some(round_end) = async { further_rounds.as_mut()?.next().await } => ended = ended.max(round_end),
                 () = self.review.notified() => {
                     if let Some(cancellation) = self.begin_further_round() {
                         let routing = self.context.deps.router.current();
                         let round = self.run_round(self.open_round(), routing, cancellation);
-                        further.get_or_insert_default().push(round);
+                        further_rounds.get_or_insert_default().push(round);
                     }
                 }
             }
@@ -225,7 +225,7 @@ impl Attempt<'_> {
         let slow_open = self.open_round();
         // Boxed, so that the future of every attempt does not grow.
         let fast = Box::pin(async {
-            let _ends = meeting.ended.drop_guard_ref();
+            let _signals_end_on_drop = meeting.ended.drop_guard_ref();
             self.transmit_and_record(open, admitted, routing, cancellation, Some(meeting)).await
         });
         let rest = Box::pin(self.run_slow_round(slow_open, slow, routing, cancellation, meeting));
@@ -242,7 +242,7 @@ impl Attempt<'_> {
         cancellation: &CancellationToken,
         meeting: &Meeting,
     ) -> AttemptEnd {
-        let _ends = meeting.ended.drop_guard_ref();
+        let _signals_end_on_drop = meeting.ended.drop_guard_ref();
         let admitted = tokio::select! {
             biased;
             () = cancellation.cancelled() => Err(AttemptEnd::Done),

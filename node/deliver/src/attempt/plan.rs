@@ -92,7 +92,8 @@ impl Delivery {
             && self.addresses.iter().any(|address| address.is_redirected(message))
     }
 
-    /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
+    /// Returns the return path without a VERP tag, which would make each copy of a newsletter look
+    /// like unrelated mail. Both `news+42@x` and `news-bob=y@x` become `news@x`.
     pub(crate) fn sender_without_verp(&self) -> Cow<'_, str> {
         let path = self.addresses.first().map_or("", |address| &address.return_path);
         let spec = AddrSpec::new(path);
@@ -169,6 +170,14 @@ pub(crate) struct UnsentAddress {
     pub(crate) decision: UnsentReason,
 }
 
+impl UnsentAddress {
+    /// Takes the status code for `reason` from the beginning of `text`, if there is one.
+    fn new(address: Address, text: &str, reason: fn(Option<Status>) -> UnsentReason) -> Self {
+        let (status, text) = Status::split(text);
+        Self { address, text: text.to_owned(), decision: reason(status) }
+    }
+}
+
 /// Decision about an address that is not sent anywhere now, with the status code of the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnsentReason {
@@ -203,8 +212,8 @@ impl Plan {
 /// Returns the numbers of the recipients that are due.
 pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
     let mut due = Vec::new();
-    for (number, attempt) in (0_u32..).zip(&message.recipients) {
-        if attempt.is_open() && attempt.next_due <= now {
+    for (number, entry) in (0_u32..).zip(&message.recipients) {
+        if entry.is_open() && entry.next_due <= now {
             due.push(number);
         }
     }
@@ -227,13 +236,13 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
     }
 
     let mut deliveries = DeliveryGrouper::default();
-    let mut expanded = Expansions::new(message);
+    let mut expansions = Expansions::new(message);
     let mut next_sender = NextSender::new(message, routing);
     for (recipient_index, targets) in due.into_iter().zip(routed) {
         // A long list must not keep other tasks waiting.
         consume_budget().await;
-        let attempt = message.recipients.get(recipient_index as usize);
-        let Some(attempt) = attempt.filter(|attempt| attempt.is_open()) else { continue };
+        let entry = message.recipients.get(recipient_index as usize);
+        let Some(entry) = entry.filter(|entry| entry.is_open()) else { continue };
         if is_whole {
             let keys = targets.iter().map(Target::key).collect();
             plan.keys_by_recipient.insert(recipient_index, keys);
@@ -242,77 +251,55 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
         let alias_size = targets.len();
         let has_several = has_sibling_addresses(message, recipient_index, &targets);
         let next_hop_dsn = NextHopDsn { message, routing, path, recipient_index, has_several };
-        let confirming = target_for_success_report(message, recipient_index, &targets);
+        let success_target = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
-            let confirmed = match confirming {
+            let success_recipient = match success_target {
                 Some((chosen, recipient)) if chosen == index => Some(recipient),
                 _ => None,
             };
             let key = target.key();
-            let schedule = attempt.schedule_of(&key);
-            let is_finished = plan.delivered_keys.contains(&key) || attempt.done.contains(&key);
+            let schedule = entry.schedule_of(&key);
+            let is_finished = plan.delivered_keys.contains(&key) || entry.done.contains(&key);
             if is_finished || schedule.due > at {
                 continue;
             }
 
-            // An expansion that is too large for the message goes on as a deferred address.
             let return_path = return_path(message, recipient_index, &target);
-            let target = match target {
-                Target {
-                    result: RouteResult::Expand(into), address, parents, errors_to, ..
-                } => {
-                    let from =
-                        Expansion { recipient: recipient_index, address, parents, errors_to };
-                    match expanded.add(from, into, confirmed.is_some()) {
-                        Ok(expand) => {
-                            plan.expansions.extend(expand);
-                            continue;
-                        }
-                        Err((from, why)) => Target {
-                            address: from.address,
-                            copy: None,
-                            is_blind: false,
-                            parents: from.parents,
-                            errors_to: from.errors_to,
-                            result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
-                            status: Some(Status::LIST),
-                        },
-                    }
-                }
-                target => target,
+            let Some(target) = expansions.absorb(
+                recipient_index,
+                target,
+                success_recipient.is_some(),
+                &mut plan.expansions,
+            ) else {
+                continue;
             };
 
             let (address, result) =
-                planned_address(next_hop_dsn, target, key, return_path, confirmed);
+                planned_address(next_hop_dsn, target, key, return_path, success_recipient);
             let address = Address { alias_size, schedule, ..address };
-            let (text, is_permanent) = match result {
+            match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
                     let why = "the address cannot be written in SMTP";
-                    (format!("{} {why}", Status::BAD_SYNTAX), true)
+                    let text = format!("{} {why}", Status::BAD_SYNTAX);
+                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
                 }
                 // The sender is tagged when the message has come back.
                 RouteResult::Deliver(filter) if filter.client.is_content_filter => {
                     deliveries.add(filter, address);
-                    continue;
                 }
                 RouteResult::Deliver(destination) => {
                     let tagged_sender =
                         next_sender.tagged(recipient_index, &address, &destination).await;
                     deliveries.add(destination, Address { tagged_sender, ..address });
-                    continue;
                 }
-                RouteResult::Fail(text) => (text, true),
-                RouteResult::Defer(text) => (text, false),
-                RouteResult::Expand(_) => continue,
-            };
-
-            let (status, text) = Status::split(&text);
-            let decision = if is_permanent {
-                UnsentReason::Failed(status)
-            } else {
-                UnsentReason::Deferred(status)
-            };
-            plan.unsent.push(UnsentAddress { address, text: text.to_owned(), decision });
+                RouteResult::Fail(text) => {
+                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
+                }
+                RouteResult::Defer(text) => {
+                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Deferred));
+                }
+                RouteResult::Expand(_) => {}
+            }
         }
     }
 
@@ -349,21 +336,21 @@ fn sort_position(order: &[String], delivery: &Delivery) -> usize {
 /// later. An address that has failed, or was dropped, is tried again for another recipient.
 fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
     let mut delivered = HashSet::new();
-    for attempt in &message.recipients {
+    for entry in &message.recipients {
         // Earlier versions recorded domains as they were written.
-        delivered.extend(attempt.done.difference(&attempt.failed).map(|key| canonical_key(key)));
-        if has_delivered_own_address(attempt) {
-            delivered.insert(canonical_key(&attempt.recipient.address));
+        delivered.extend(entry.done.difference(&entry.failed).map(|key| canonical_key(key)));
+        if has_delivered_own_address(entry) {
+            delivered.insert(canonical_key(&entry.recipient.address));
         }
     }
     delivered
 }
 
 /// The queue does not keep the recipient's own address once it is finished, but only its copies.
-fn has_delivered_own_address(attempt: &RecipientEntry) -> bool {
-    !attempt.is_open()
-        && !attempt.has_failed_itself()
-        && attempt.done.iter().all(|key| Target::is_key_of_copy(key))
+fn has_delivered_own_address(entry: &RecipientEntry) -> bool {
+    !entry.is_open()
+        && !entry.has_failed_itself()
+        && entry.done.iter().all(|key| Target::is_key_of_copy(key))
 }
 
 /// Groups addresses by destination and sender, each address once.
@@ -478,18 +465,45 @@ impl<'a> Expansions<'a> {
         keys
     }
 
-    /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
-    /// says why the message cannot take the expansion. With `confirms`, the first member inherits the
-    /// request for a report of success.
-    fn add(
+    /// Moves a target that is an expansion into `to_record`, and returns any other one. An
+    /// expansion that is too large for the message is returned too, as a deferred address.
+    fn absorb(
         &mut self,
-        from: Expansion,
-        into: Vec<String>,
-        confirms: bool,
-    ) -> Result<Option<Expand>, (Expansion, String)> {
-        if self.newly_expanded.contains(&from.address) {
-            return Ok(None);
+        recipient: u32,
+        target: Target,
+        reports_success: bool,
+        to_record: &mut Vec<Expand>,
+    ) -> Option<Target> {
+        let Target { result: RouteResult::Expand(into), address, parents, errors_to, .. } = target
+        else {
+            return Some(target);
+        };
+        let from = Expansion { recipient, address, parents, errors_to };
+        match self.add(from, into, reports_success) {
+            Ok(expand) => {
+                to_record.extend(expand);
+                None
+            }
+            Err((from, why)) => Some(Target {
+                address: from.address,
+                copy: None,
+                is_blind: false,
+                parents: from.parents,
+                errors_to: from.errors_to,
+                result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
+                status: Some(Status::LIST),
+            }),
         }
+    }
+
+    /// Notes and returns the members of an expansion that are not recipients yet. With `reports_success`,
+    /// the first one inherits the request for a report of success.
+    fn register_members(
+        &mut self,
+        from: &Expansion,
+        into: Vec<String>,
+        reports_success: bool,
+    ) -> Vec<Recipient> {
         if self.existing_addresses.is_empty() {
             self.existing_addresses = self
                 .message
@@ -504,7 +518,7 @@ impl<'a> Expansions<'a> {
         // although they are known: they still need a route.
         let number = from.recipient;
         let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
-        let ancestors = self.ancestor_keys(&from, parent);
+        let ancestors = self.ancestor_keys(from, parent);
         let mut seen = HashSet::new();
         let mut new = Vec::new();
         for address in into {
@@ -515,7 +529,7 @@ impl<'a> Expansions<'a> {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
                 let inherited = if from.errors_to.is_none() { parent } else { None };
                 let notify = inherited.map_or("", |parent| &parent.notify);
-                let success = confirms && new.is_empty();
+                let success = reports_success && new.is_empty();
                 let envelope = &self.message.envelope;
                 new.push(Recipient {
                     address,
@@ -525,6 +539,21 @@ impl<'a> Expansions<'a> {
                 });
             }
         }
+        new
+    }
+
+    /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
+    /// says why the message cannot take the expansion.
+    fn add(
+        &mut self,
+        from: Expansion,
+        into: Vec<String>,
+        reports_success: bool,
+    ) -> Result<Option<Expand>, (Expansion, String)> {
+        if self.newly_expanded.contains(&from.address) {
+            return Ok(None);
+        }
+        let new = self.register_members(&from, into, reports_success);
 
         let mut bytes = self.bytes;
         for to in &new {
@@ -583,17 +612,17 @@ fn planned_address(
     target: Target,
     key: String,
     return_path: String,
-    confirmed: Option<SuccessRecipient>,
+    success_recipient: Option<SuccessRecipient>,
 ) -> (Address, RouteResult) {
     let address = Address {
-        rcpt: next_hop_dsn.rcpt_for(&target, &return_path, confirmed),
+        rcpt: next_hop_dsn.rcpt_for(&target, &return_path, success_recipient),
         key,
         recipients: vec![next_hop_dsn.recipient_index],
         parents: target.parents,
         return_path,
         tagged_sender: None,
         is_blind: target.is_blind,
-        success_recipients: Vec::from_iter(confirmed),
+        success_recipients: Vec::from_iter(success_recipient),
         has_sibling_addresses: next_hop_dsn.has_several,
         alias_size: 1,
         schedule: Schedule::default(),

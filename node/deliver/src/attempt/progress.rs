@@ -160,7 +160,7 @@ pub(super) async fn transmit(
         progress.add(&attempted, decided_results(&attempted, plan), clock.instant());
     }
 
-    let mut unended = plan.deliveries.len();
+    let mut unfinished_count = plan.deliveries.len();
     let transactions = Transactions {
         attempt,
         message,
@@ -168,10 +168,10 @@ pub(super) async fn transmit(
         round,
         cancellation,
         signatures: Signatures::new(ShortDomains::from_plan(&message.envelope, plan, routing)),
-        wait_budget: WaitBudget::new(context, &attempt.activity, unended),
+        wait_budget: WaitBudget::new(context, &attempt.activity, unfinished_count),
         is_marked: OnceCell::new(),
     };
-    if unended == 1 && plan.unsent.is_empty() {
+    if unfinished_count == 1 && plan.unsent.is_empty() {
         // Nothing runs beside it, and `FuturesUnordered` would wake the task twice for each reply.
         let position = Position { following: 0, follows_waiting: false };
         let result = Box::pin(transactions.run(0, position)).await;
@@ -180,9 +180,9 @@ pub(super) async fn transmit(
         return progress;
     }
 
-    let mut turns = TransactionOrder::new(&plan.deliveries);
-    let mut steps = Steps::new();
-    transactions.start_next(&mut turns, &steps);
+    let mut order = TransactionOrder::new(&plan.deliveries);
+    let mut events = PendingEvents::new();
+    transactions.start_next(&mut order, &events);
     // Recording progress costs time in proportion to the message's recipients: a long list must not
     // spend all its time on that.
     let mut pause = OUTCOME_GATHER;
@@ -191,29 +191,29 @@ pub(super) async fn transmit(
     loop {
         let plain_at =
             progress.plain_since.map(|since| last_record.unwrap_or(since).max(since) + pause);
-        let step = tokio::select! {
+        let event = tokio::select! {
             biased;
-            () = progress.gather(plain_at, clock.instant(), cancellation), if may_record && unended > 0 => {
+            () = progress.gather(plain_at, clock.instant(), cancellation), if may_record && unfinished_count > 0 => {
                 Some(ProgressEvent::Gathered)
             }
-            step = steps.next() => step,
+            event = events.next() => event,
         };
-        match step {
+        match event {
             None => return progress,
             Some(ProgressEvent::Ended(number, result)) => {
-                unended -= 1;
+                unfinished_count -= 1;
                 if matches!(result, TransactionResult::Waiting) {
-                    turns.note_waiting(number);
+                    order.note_waiting(number);
                 }
                 let results = transactions.conclude(number, result, &mut progress);
-                if unended == 0 || results.is_empty() {
+                if unfinished_count == 0 || results.is_empty() {
                     progress.keep(results);
                 } else {
                     let attempted = context.attempt_context(message, routing);
                     progress.add(&attempted, results, clock.instant());
                 }
-                turns.note_end(number);
-                transactions.start_next(&mut turns, &steps);
+                order.note_end(number);
+                transactions.start_next(&mut order, &events);
             }
             Some(ProgressEvent::Gathered) => {
                 let since = clock.instant();
@@ -221,7 +221,7 @@ pub(super) async fn transmit(
                 let results =
                     progress.take(&context.attempt_context(message, routing), with_reported);
                 may_record = false;
-                steps.push(Box::pin(async move {
+                events.push(Box::pin(async move {
                     if !attempt.record_early(round, routing, &results).await {
                         return ProgressEvent::NotRecorded(results);
                     }
@@ -239,7 +239,7 @@ pub(super) async fn transmit(
 }
 
 /// The transactions and the partial outcome that are under way.
-type Steps<'a> = FuturesUnordered<BoxFuture<'a, ProgressEvent>>;
+type PendingEvents<'a> = FuturesUnordered<BoxFuture<'a, ProgressEvent>>;
 
 /// The state that the transactions of a round share.
 struct Transactions<'a> {
@@ -256,10 +256,10 @@ struct Transactions<'a> {
 
 impl Transactions<'_> {
     /// Starts all transactions whose turn has come.
-    fn start_next<'s>(&'s self, turns: &mut TransactionOrder, steps: &Steps<'s>) {
-        while let Some((number, position)) = turns.next_with_position() {
+    fn start_next<'s>(&'s self, order: &mut TransactionOrder, events: &PendingEvents<'s>) {
+        while let Some((number, position)) = order.next_with_position() {
             let run = self.run(number, position);
-            steps.push(run.map(move |result| ProgressEvent::Ended(number, result)).boxed());
+            events.push(run.map(move |result| ProgressEvent::Ended(number, result)).boxed());
         }
     }
 
@@ -313,9 +313,9 @@ fn free_fenced(
 /// Results of the addresses that routing itself decided.
 fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressResult> {
     let mut results = Vec::new();
-    for decided in &plan.unsent {
-        let text = decided.text.clone();
-        let (answer, status) = match decided.decision {
+    for unsent in &plan.unsent {
+        let text = unsent.text.clone();
+        let (answer, status) = match unsent.decision {
             UnsentReason::Failed(status) => {
                 (RecipientResult::Failed(Diagnostic::from_coded_text(text)), status)
             }
@@ -326,18 +326,18 @@ fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressRe
                 (RecipientResult::Suspended { text, rule: Some(rule), until }, None)
             }
         };
-        let to = &decided.address;
+        let to = &unsent.address;
         if status == Some(Status::OWNER_CHANGED) {
             counter!("ppsw_owner_changed_deferrals_total").increment(1);
         }
-        let Some(judgement) = attempted.apply_retry_rules(to, answer, None, status) else {
+        let Some(decision) = attempted.apply_retry_rules(to, answer, None, status) else {
             continue;
         };
-        let judgement =
-            attempted.defer_if_protected(plan, &decided.address, judgement, AnswerSource::Routing);
-        count_result(&judgement.verdict, "none");
-        let mut result = AddressResult::from_decision(decided.address.clone(), judgement);
-        if matches!(decided.decision, UnsentReason::Deferred(_)) {
+        let decision =
+            attempted.defer_if_protected(plan, &unsent.address, decision, AnswerSource::Routing);
+        count_result(&decision.verdict, "none");
+        let mut result = AddressResult::from_decision(unsent.address.clone(), decision);
+        if matches!(unsent.decision, UnsentReason::Deferred(_)) {
             result.obstacle = attempted.routing_obstacle(&result);
         }
         results.push(AddressResult { began: Some(plan.routed_at), ..result });
@@ -356,13 +356,7 @@ fn sent_results(
     let mut results = Vec::with_capacity(sent.len());
     let mut has_earlier_delivery = false;
     for (address, sent) in delivery.addresses.iter().zip(sent) {
-        let transport = match delivery.destination.protocol {
-            Protocol::Smtp => "smtp",
-            Protocol::Lmtp => "lmtp",
-            Protocol::Pipe => "pipe",
-            Protocol::List => "list",
-            Protocol::Discard => "discard",
-        };
+        let transport = transport_label(delivery.destination.protocol);
         let is_local = matches!(delivery.destination.protocol, Protocol::Pipe | Protocol::List);
         let status = match &sent.answer {
             RecipientResult::Failed(why) if is_local => Some(why.status.unwrap_or(Status::SYSTEM)),
@@ -373,24 +367,24 @@ fn sent_results(
         };
 
         let blame = attempted.blame(&delivery.destination, address, &sent);
-        let judgement = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
-        let Some(judgement) = judgement else { continue };
-        let mut judgement =
-            attempted.defer_if_protected(plan, address, judgement, AnswerSource::Delivery);
-        if let Reason::Local { status } = judgement.reason
+        let decision = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
+        let Some(decision) = decision else { continue };
+        let mut decision =
+            attempted.defer_if_protected(plan, address, decision, AnswerSource::Delivery);
+        if let Reason::Local { status } = decision.reason
             && sent.is_unreached
             && !is_local
         {
-            judgement.reason = Reason::Unreached { status };
+            decision.reason = Reason::Unreached { status };
         }
 
-        count_result(&judgement.verdict, transport);
+        count_result(&decision.verdict, transport);
         if sent.host.is_some() || is_local {
             histogram!("ppsw_delivery_seconds", "transport" => transport)
                 .record(sent.duration.as_secs_f64());
         }
 
-        let delivered = judgement.verdict == AddressStatus::Delivered;
+        let delivered = decision.verdict == AddressStatus::Delivered;
         let mut success_report = None;
         if !sent.sends_dsn {
             success_report = Some(success_report_kind(delivery.destination.protocol));
@@ -407,7 +401,7 @@ fn sent_results(
             encryption: sent.encryption,
             program_output: sent.program_output,
             other_host_replies: sent.other_host_replies,
-            ..AddressResult::from_decision(address.clone(), judgement)
+            ..AddressResult::from_decision(address.clone(), decision)
         };
         result.obstacle =
             blame.map(|it| attempted.obstacle(Some(&delivery.destination), &result, it));
@@ -417,24 +411,39 @@ fn sent_results(
     results
 }
 
-/// The numbers of delivered, deferred and failed addresses since the start of this process, in this
-/// order. They mirror the counter below, for the node's own status.
-static TOTALS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
+const fn transport_label(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Smtp => "smtp",
+        Protocol::Lmtp => "lmtp",
+        Protocol::Pipe => "pipe",
+        Protocol::List => "list",
+        Protocol::Discard => "discard",
+    }
+}
+
+// The numbers of addresses with each result since the start of this process. They mirror the
+// counter below, for the node's own status.
+static DELIVERED: AtomicU64 = AtomicU64::new(0);
+static DEFERRED: AtomicU64 = AtomicU64::new(0);
+static FAILED: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the results of all attempts since this process started.
 pub fn totals() -> pb::Totals {
-    let [delivered, deferred, failed] =
-        TOTALS.each_ref().map(|total| total.load(Ordering::Relaxed));
-    pb::Totals { delivered, deferred, failed, ..pb::Totals::default() }
+    pb::Totals {
+        delivered: DELIVERED.load(Ordering::Relaxed),
+        deferred: DEFERRED.load(Ordering::Relaxed),
+        failed: FAILED.load(Ordering::Relaxed),
+        ..pb::Totals::default()
+    }
 }
 
 fn count_result(verdict: &AddressStatus, transport: &'static str) {
-    let place = match verdict {
-        AddressStatus::Delivered => 0,
-        AddressStatus::Deferred { .. } => 1,
-        AddressStatus::Failed => 2,
+    let total = match verdict {
+        AddressStatus::Delivered => &DELIVERED,
+        AddressStatus::Deferred { .. } => &DEFERRED,
+        AddressStatus::Failed => &FAILED,
     };
-    TOTALS[place].fetch_add(1, Ordering::Relaxed);
+    total.fetch_add(1, Ordering::Relaxed);
     counter!(
         "ppsw_delivery_attempts_total",
         "result" => metric_label(verdict),

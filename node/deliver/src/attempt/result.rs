@@ -104,8 +104,8 @@ impl AddressResult {
     }
 
     /// Creates the result of a judged answer, without the facts about its host.
-    pub(crate) fn from_decision(address: Address, judgement: RetryDecision) -> Self {
-        let RetryDecision { verdict, text, status, reason, reply } = judgement;
+    pub(crate) fn from_decision(address: Address, decision: RetryDecision) -> Self {
+        let RetryDecision { verdict, text, status, reason, reply } = decision;
         Self { status, reason, reply, ..Self::without_host(address, verdict, text) }
     }
 }
@@ -192,6 +192,7 @@ impl AttemptContext<'_> {
     }
 
     /// Like [`Self::retry_after`], but lets the members of a large alias become due together.
+    /// With 1,000 members, the time is rounded up to a multiple of 5 s, or of half of a short wait.
     fn retry_in_step(&self, address: &Address, wait: Duration) -> AddressStatus {
         let hundreds = u32::try_from(address.alias_size / 100).unwrap_or(u32::MAX);
         let step = (ALIAS_RETRY_STEP * hundreds).min(wait / 2).as_millis();
@@ -224,17 +225,7 @@ impl AttemptContext<'_> {
         let error = DeliveryError { cause, mx };
         let remote_status = answer.diagnostic().and_then(|why| why.status);
         let reply = answer.diagnostic().and_then(|why| why.reply.clone());
-
-        let reason = match (&answer, status) {
-            (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
-                Reason::Suspended { rule: *rule }
-            }
-            (_, Some(status)) => Reason::Local { status },
-            (RecipientResult::Deferred { .. }, None) if remote_status.is_none() => {
-                Reason::Local { status: default_status(cause) }
-            }
-            (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
-        };
+        let reason = reason_of(&answer, cause, status);
 
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
@@ -273,11 +264,11 @@ impl AttemptContext<'_> {
             }
         };
 
-        let judged = RetryDecision { verdict, text: printable(&text), status, reason, reply };
-        if judged.verdict != AddressStatus::Failed {
-            return Some(judged);
+        let decision = RetryDecision { verdict, text: printable(&text), status, reason, reply };
+        if decision.verdict != AddressStatus::Failed {
+            return Some(decision);
         }
-        Some(self.postpone_failure(judged, address, &error))
+        Some(self.postpone_failure(decision, address, &error))
     }
 
     /// Returns a deferral if the address must not fail yet, and otherwise the failure itself.
@@ -313,35 +304,35 @@ impl AttemptContext<'_> {
         &self,
         plan: &Plan,
         address: &Address,
-        judged: RetryDecision,
-        found_by: AnswerSource,
+        decision: RetryDecision,
+        source: AnswerSource,
     ) -> RetryDecision {
-        let Some(protected) = &plan.protected else { return judged };
-        let Some(grace) = protected.grace_of(&address.key) else { return judged };
-        if judged.verdict != AddressStatus::Failed {
-            return judged;
+        let Some(protected) = &plan.protected else { return decision };
+        let Some(grace) = protected.grace_of(&address.key) else { return decision };
+        if decision.verdict != AddressStatus::Failed {
+            return decision;
         }
-        match found_by {
+        match source {
             AnswerSource::Routing => grace.note_refusal(&address.rcpt.address),
             AnswerSource::Delivery => grace.note_bad_route(),
         }
         let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
         RetryDecision {
             verdict: AddressStatus::Deferred { next_due },
-            text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
-            status: judged.status.in_class(4),
+            text: printable(&format!("{}: {}", grace.suspension.text, decision.text)),
+            status: decision.status.in_class(4),
             reason: Reason::Suspended { rule: grace.suspension.rule },
-            reply: judged.reply,
+            reply: decision.reply,
         }
     }
 
     /// Whether an address is due, and still to be delivered.
     pub(crate) fn is_due(&self, address: &Address) -> bool {
         let numbers = address.recipients.iter();
-        numbers.filter_map(|number| self.message.recipients.get(*number as usize)).any(|attempt| {
-            attempt.is_open()
-                && !attempt.done.contains(&address.key)
-                && attempt.schedule_of(&address.key).due <= self.now
+        numbers.filter_map(|number| self.message.recipients.get(*number as usize)).any(|entry| {
+            entry.is_open()
+                && !entry.done.contains(&address.key)
+                && entry.schedule_of(&address.key).due <= self.now
         })
     }
 
@@ -353,12 +344,12 @@ impl AttemptContext<'_> {
             return None;
         }
         let mut longest: Option<Duration> = None;
-        for attempt in &self.message.recipients {
-            if !attempt.is_open() {
+        for entry in &self.message.recipients {
+            if !entry.is_open() {
                 continue;
             }
-            let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
-            let age = if self.is_bounce() && attempt.reason.status()?.is_permanent() {
+            let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
+            let age = if self.is_bounce() && entry.reason.status()?.is_permanent() {
                 self.routing.options().ignore_bounce_errors_after
             } else {
                 rule.expires_after()
@@ -370,6 +361,21 @@ impl AttemptContext<'_> {
         let expiry = self.message.envelope.received.plus(age).max(extended);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
     }
+}
+
+/// Returns the reason that the queue stores for an answer. `local_status` overrides its own code.
+fn reason_of(answer: &RecipientResult, cause: Cause, local_status: Option<Status>) -> Reason {
+    if let RecipientResult::Suspended { rule: Some(rule), .. } = answer {
+        return Reason::Suspended { rule: *rule };
+    }
+    if let Some(status) = local_status {
+        return Reason::Local { status };
+    }
+    let has_status = answer.diagnostic().is_some_and(|why| why.status.is_some());
+    if matches!(answer, RecipientResult::Deferred { .. }) && !has_status {
+        return Reason::Local { status: default_status(cause) };
+    }
+    answer.diagnostic().map(Diagnostic::reason).unwrap_or_default()
 }
 
 /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles

@@ -83,12 +83,12 @@ pub(crate) async fn run(
         is_own,
         position,
     };
-    let entered = tokio::select! {
+    let permit = tokio::select! {
         biased;
-        entered = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => entered,
+        permit = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => permit,
         () = fence.broken() => return unsent_result(delivery, &RecipientResult::Fenced, clock.now()),
     };
-    let Some(permit) = entered else { return TransactionResult::Waiting };
+    let Some(permit) = permit else { return TransactionResult::Waiting };
 
     let _running = wait_budget.count_running();
     let began = clock.now();
@@ -160,16 +160,14 @@ async fn send_copy(
             Box::pin(deliver_to_list(context, replica, message, routing, delivery, &fence)).await
         }
         None => {
-            let recorded = Mutex::default();
-            let lease = fence;
             let fence = PartialOutcomes {
-                lease,
+                lease: fence,
                 context,
                 replica,
                 message,
                 routing,
                 delivery,
-                recorded_addresses: recorded,
+                recorded_addresses: Mutex::default(),
             };
             Box::pin(send_to_hosts(context, &fence, permit, is_own, &copy)).await
         }
@@ -207,15 +205,8 @@ fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
     })
 }
 
-/// Sends the message to one of the hosts.
-async fn send_to_hosts(
-    context: &DeliveryContext,
-    fence: &PartialOutcomes<'_>,
-    permit: &Permit<'_>,
-    is_own: bool,
-    copy: &MessageCopy,
-) -> Vec<DeliveryAnswer> {
-    let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
+/// Returns the sender and the options with which a copy is offered to the next hop.
+fn mail_for(message: &QueuedMessage, delivery: &Delivery, copy: &MessageCopy) -> Mail {
     let envelope = &message.envelope;
     // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
     let keeps_dsn_options =
@@ -226,7 +217,7 @@ async fn send_to_hosts(
         xforward =
             Some(Box::new(Xforward::new(&envelope.origin, message.id.to_string(), is_trusted)));
     }
-    let mut mail = Mail {
+    Mail {
         original_sender: None,
         xforward,
         sender: delivery.return_path.clone(),
@@ -242,7 +233,19 @@ async fn send_to_hosts(
         fold_long_lines: copy.folds_long_lines,
         ret: if keeps_dsn_options { delivery.ret } else { None },
         envelope_id: if keeps_dsn_options { envelope.envelope_id.clone() } else { String::new() },
-    };
+    }
+}
+
+/// Sends the message to one of the hosts.
+async fn send_to_hosts(
+    context: &DeliveryContext,
+    fence: &PartialOutcomes<'_>,
+    permit: &Permit<'_>,
+    is_own: bool,
+    copy: &MessageCopy,
+) -> Vec<DeliveryAnswer> {
+    let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
+    let mut mail = mail_for(message, delivery, copy);
     let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
     if let Some(editor) = Editor::for_delivery(routing, delivery) {
         editor.rewrite_envelope(&mut mail, &mut recipients);
@@ -254,7 +257,7 @@ async fn send_to_hosts(
         is_own,
         message: Some(((replica.id(), message.id), &delivery.addresses)),
         connection_counter: &|| permit.connection_counter(),
-        personality: &envelope.origin.personality,
+        personality: &message.envelope.origin.personality,
         retry_rule: &|error| routing.retry(first, &error),
         mail: &mail,
         recipients: &recipients,

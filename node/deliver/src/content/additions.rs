@@ -61,10 +61,13 @@ impl Outgoing<'_> {
         let Some((changes, configuration)) = changes.zip(self.routing.configuration()) else {
             return Ok(rewritten.into_copy());
         };
+
         let mut header = Header::new(rewritten.fields.clone());
         self.add_fields(changes, provenance, &mut header);
         let mut is_changed = header.as_bytes() != rewritten.fields;
-        let addition = self.addition(&configuration, changes, provenance, header.as_bytes()).await;
+
+        let addition =
+            self.choose_addition(&configuration, changes, provenance, header.as_bytes()).await;
         let mut copy = MessageCopy::with_header(header.into_bytes(), rewritten.body_start);
         if let Some(addition) = addition {
             let is_own_post =
@@ -76,6 +79,7 @@ impl Outgoing<'_> {
             }
             is_changed |= is_added;
         }
+
         if let Some(address) = &changes.forward_from
             && let Some(has_passed) = self.dmarc_on_arrival(&copy, provenance).await?
             && self.would_fail_dmarc(&copy, provenance).await?
@@ -93,9 +97,10 @@ impl Outgoing<'_> {
         addition: Addition<'_>,
     ) -> Result<bool, LogError> {
         let what = if addition.purpose == Purpose::Banner { "banner" } else { "disclaimer" };
-        let added = match self.was_too_large {
-            true => Err(AdditionError::TooLarge),
-            false => copy.add_to_body(self.replica, self.message, addition).await?,
+        let added = if self.was_too_large {
+            Err(AdditionError::TooLarge)
+        } else {
+            copy.add_to_body(self.replica, self.message, addition).await?
         };
         match added {
             Ok(None) | Err(AdditionError::Present) => {}
@@ -126,7 +131,7 @@ impl Outgoing<'_> {
     }
 
     /// Chooses the banner or the disclaimer.
-    async fn addition<'c>(
+    async fn choose_addition<'c>(
         self,
         configuration: &'c Configuration,
         changes: &Changes,
@@ -178,10 +183,10 @@ impl Outgoing<'_> {
             && !self.routing.is_own_domain(domain)
             && !self.can_sign(domain).await;
         let Some(dns) = self.routing.dns().filter(|_| may_be_returned) else { return Ok(None) };
-        let ring = self.context.deps.dkim_keys.current().await;
+        let key_ring = self.context.deps.dkim_keys.current().await;
         let mut reader = copy.reader(self.replica, self.message);
         let now = self.context.deps.clock.now();
-        alignment::has_own_witness(dns, &mut reader, domain, &ring, now).await
+        alignment::has_own_witness(dns, &mut reader, domain, &key_ring, now).await
     }
 
     /// Whether the author's domain wants this copy refused or quarantined.
@@ -230,8 +235,8 @@ impl Outgoing<'_> {
     }
 
     async fn can_sign(self, domain: &str) -> bool {
-        let ring = self.context.deps.dkim_keys.current().await;
-        self.routing.dkim_signs_for(domain) && !ring.of(domain).is_empty()
+        let key_ring = self.context.deps.dkim_keys.current().await;
+        self.routing.dkim_signs_for(domain) && !key_ring.of(domain).is_empty()
     }
 
     fn log(self, what: impl Display) {

@@ -36,9 +36,9 @@ impl Deliverer {
         replica: &Arc<Replica>,
         id: MessageId,
         recipients: &[u32],
-        wanted: &QueueAction,
+        action: &QueueAction,
     ) -> Result<(), String> {
-        self.apply_verb(replica, id, recipients, wanted).await.map_err(|error| error.to_string())
+        self.apply_verb(replica, id, recipients, action).await.map_err(|error| error.to_string())
     }
 
     async fn apply_verb(
@@ -46,16 +46,16 @@ impl Deliverer {
         replica: &Arc<Replica>,
         id: MessageId,
         recipients: &[u32],
-        wanted: &QueueAction,
+        action: &QueueAction,
     ) -> Result<(), OperationError> {
         // The lock keeps new attempts from beginning, so the mail log names the operator before it
         // shows an attempt. The claim is the exclusive right to the message, which a running
         // attempt has until it ends.
-        let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
-        let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
-        let _claim = match wanted.verb {
-            _ if wanted.verb.is_about_recipients() => {
-                self.claim_after_attempt(replica, id, &wanted.verb).await?
+        let stops_attempt = action.verb == Verb::Hold || action.verb.is_about_recipients();
+        let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops_attempt);
+        let _claim = match action.verb {
+            _ if action.verb.is_about_recipients() => {
+                self.claim_after_attempt(replica, id, &action.verb).await?
             }
             Verb::Hold => self.claim_briefly(replica, id).await,
             // Verbs that only change a date do not wait for an attempt that is running.
@@ -65,58 +65,42 @@ impl Deliverer {
         let message = replica.get(id).ok_or(OperationError::NotQueued)?;
         let context = &self.dispatcher.context;
         let now = context.deps.clock.now();
-        let held = message.state == MessageState::Held;
+        let is_held = message.state == MessageState::Held;
         if let Some((why, _)) = context.user_lock(&message.envelope.origin.authenticated)
-            && !held
-            && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
+            && !is_held
+            && matches!(action.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
         {
             return Err(OperationError::UserLocked(why));
         }
-        refuse_while_parked(&message, recipients, &wanted.verb, now)?;
+        refuse_while_parked(&message, recipients, &action.verb, now)?;
+        refuse_in_wrong_state(&message, &action.verb)?;
 
-        match &wanted.verb {
-            Verb::Hold if held => return Err(OperationError::AlreadyHeld),
-            Verb::Release
-            | Verb::ReleaseQuarantined
-            | Verb::ReleaseCopy
-            | Verb::ReleaseCopyTo { .. }
-            | Verb::Reject { .. }
-            | Verb::Expire
-            | Verb::ExpireSilently
-                if !held =>
-            {
-                return Err(OperationError::NotHeld);
-            }
-            Verb::Retry if held => return Err(OperationError::Held),
+        match &action.verb {
             Verb::Hold => into_result(replica.hold(id, OPERATE_TIMEOUT).await)?,
             Verb::Retry => into_result(replica.wake_all(id, now, OPERATE_TIMEOUT).await)?,
-            // Rules, filters and lists record why they hold a message.
-            Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
-                return Err(OperationError::HeldByOperator);
-            }
             Verb::Release | Verb::ReleaseQuarantined => {
                 into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
                 self.dispatcher.containment.clear_crash_record(id);
             }
             Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
-                return release_copy(context, replica, &message, recipients, wanted).await;
+                return release_copy(context, replica, &message, recipients, action).await;
             }
             Verb::Redirect { to } => {
-                return redirect(context, replica, &message, recipients, to, wanted).await;
+                return redirect(context, replica, &message, recipients, to, action).await;
             }
             Verb::Bounce
             | Verb::Drop
             | Verb::Reject { .. }
             | Verb::Expire
             | Verb::ExpireSilently => {
-                give_up(context, replica, &message, recipients, wanted).await?;
+                give_up(context, replica, &message, recipients, action).await?;
                 if replica.get(id).is_none() {
                     self.dispatcher.containment.clear_crash_record(id);
                 }
                 return Ok(());
             }
         }
-        log_operator(context, &message, recipients, wanted);
+        log_operator(context, &message, recipients, action);
         Ok(())
     }
 
@@ -131,12 +115,12 @@ impl Deliverer {
     pub fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
     ) -> Vec<pb::Remembered> {
         let mut found =
-            self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, recall);
-        found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, recall));
-        found.extend(self.destinations().list_or_clear_hints(name, recall));
+            self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, action);
+        found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, action));
+        found.extend(self.destinations().list_or_clear_hints(name, action));
         found
     }
 
@@ -164,19 +148,19 @@ impl Deliverer {
         let clock = &self.dispatcher.context.deps.clock;
         let suspects = &self.dispatcher.containment.suspects;
         let begun = clock.instant();
-        let drops = *verb == Verb::Drop;
+        let is_drop = *verb == Verb::Drop;
         // Stays true as long as every poll has found the attempt executing.
         let mut hangs = true;
         loop {
             if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
-                if !drops {
+                if !is_drop {
                     refuse_during_takeover(self, replica, id)?;
                 }
                 return Ok(Some(claim));
             }
             let waited = clock.instant().saturating_duration_since(begun);
             hangs &= suspects.is_executing(id);
-            if drops && (suspects.is_suspect(id) || (hangs && waited >= HANG_TIME)) {
+            if is_drop && (suspects.is_suspect(id) || (hangs && waited >= HANG_TIME)) {
                 return Ok(None);
             }
             if waited >= OPERATE_TIMEOUT {
@@ -184,6 +168,31 @@ impl Deliverer {
             }
             sleep(CLAIM_POLL).await;
         }
+    }
+}
+
+/// Returns an error if a verb does not apply, given whether and why the message is held.
+fn refuse_in_wrong_state(message: &QueuedMessage, verb: &Verb) -> Result<(), OperationError> {
+    let is_held = message.state == MessageState::Held;
+    match verb {
+        Verb::Hold if is_held => Err(OperationError::AlreadyHeld),
+        Verb::Retry if is_held => Err(OperationError::Held),
+        Verb::Release
+        | Verb::ReleaseQuarantined
+        | Verb::ReleaseCopy
+        | Verb::ReleaseCopyTo { .. }
+        | Verb::Reject { .. }
+        | Verb::Expire
+        | Verb::ExpireSilently
+            if !is_held =>
+        {
+            Err(OperationError::NotHeld)
+        }
+        // Rules, filters and lists record why they hold a message.
+        Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
+            Err(OperationError::HeldByOperator)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    ops::ControlFlow,
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -27,7 +28,7 @@ const PERIOD: Duration = Duration::from_secs(15);
 const CHECKED_AT_ONCE: usize = 4;
 
 /// The name under which the mail log shows releases and verdicts.
-const BY: &str = "ppswd";
+const ACTOR_IN_LOG: &str = "ppswd";
 
 /// Filters get this address if the envelope has none.
 const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -72,19 +73,20 @@ impl Rechecker {
             .map(|message| async move { self.recheck(partition, &message).await })
             .buffer_unordered(CHECKED_AT_ONCE);
         let mut checked = pin!(checked);
-        while checked.next().await == Some(true) {}
+        while checked.next().await == Some(ControlFlow::Continue(())) {}
     }
 
-    /// Returns false if a filter is not available.
-    async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> bool {
+    /// Checks one message and records the result. Ends the round if a filter is not available.
+    async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> ControlFlow<()> {
         let check = pin!(self.scan_message(partition, message));
         let Some(checked) = self.deliverer.contain(partition, message.id, check).await else {
-            return true;
+            return ControlFlow::Continue(());
         };
         let result = match checked {
             RecheckResult::Clean(reason) => {
-                let wanted = QueueAction { verb: Verb::Release, by: BY.to_owned(), reason };
-                self.deliverer.operate(partition, message.id, &[], &wanted).await
+                let action =
+                    QueueAction { verb: Verb::Release, by: ACTOR_IN_LOG.to_owned(), reason };
+                self.deliverer.operate(partition, message.id, &[], &action).await
             }
             RecheckResult::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
@@ -94,7 +96,7 @@ impl Rechecker {
                     self.log.operated(&OperatorEvent {
                         id: message.id,
                         verb: Verb::Hold.past(),
-                        by: BY,
+                        by: ACTOR_IN_LOG,
                         reason: &reason,
                         addresses: &[],
                         to: None,
@@ -102,13 +104,13 @@ impl Rechecker {
                 }
                 result
             }
-            RecheckResult::Later => return false,
+            RecheckResult::Later => return ControlFlow::Break(()),
         };
         if let Err(error) = result {
             // The next round tries it again.
             tracing::warn!(id = %message.id, "cannot record the result of a check: {error}");
         }
-        true
+        ControlFlow::Continue(())
     }
 
     /// Asks the pending filters in order, and stops at the first that objects or is unavailable.
@@ -124,7 +126,7 @@ impl Rechecker {
                 let reason = format!("{name}: not checked, and the policy has no such filter now");
                 return RecheckResult::Suspicious(Quarantine { reason, ..Quarantine::default() });
             };
-            let Some(filter_result) = self.ask_filters(filter, &facts, partition, message).await
+            let Some(filter_result) = self.ask_filter(filter, &facts, partition, message).await
             else {
                 return RecheckResult::Later;
             };
@@ -150,7 +152,7 @@ impl Rechecker {
     }
 
     /// Streams the message to one filter. Returns `None` if the message cannot be read now.
-    async fn ask_filters(
+    async fn ask_filter(
         &self,
         filter: &Arc<Filter>,
         facts: &Arc<Facts>,

@@ -83,14 +83,22 @@ impl ReportCollector {
         if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
             return;
         }
-        let wanted = self.reports.entry((kind, to.to_owned())).or_insert_with(|| RequestedReport {
-            kind,
-            to: to.to_owned(),
-            recipients: Vec::new(),
-            keys: Vec::new(),
+        let requested = self.reports.entry((kind, to.to_owned())).or_insert_with(|| {
+            RequestedReport { kind, to: to.to_owned(), recipients: Vec::new(), keys: Vec::new() }
         });
-        wanted.recipients.push(describe_recipient(kind, named, result));
-        wanted.keys.push((number, result.address.key.clone()));
+        requested.recipients.push(describe_recipient(kind, named, result));
+        requested.keys.push((number, result.address.key.clone()));
+    }
+}
+
+/// Returns the report for a recipient who has asked to hear of success, if it is ours to send.
+fn success_kind(result: &AddressResult, is_expanded: bool) -> Option<Kind> {
+    match result.verdict {
+        AddressStatus::Delivered if result.success_report.is_none() => None,
+        // The expansion itself has succeeded, even if this member has failed.
+        AddressStatus::Delivered | AddressStatus::Failed if is_expanded => Some(Kind::Expanded),
+        AddressStatus::Delivered => result.success_report,
+        AddressStatus::Failed | AddressStatus::Deferred { .. } => None,
     }
 }
 
@@ -136,9 +144,13 @@ impl AttemptContext<'_> {
         }
         let message = self.message;
         let sender = &message.envelope.sender;
-        let warns = !message.warned && self.known_age() >= self.routing.options().delay_warning;
-        let delayed =
-            if warns { Some(Kind::Delayed { until: self.give_up_time(results) }) } else { None };
+        let is_warning_due =
+            !message.warned && self.known_age() >= self.routing.options().delay_warning;
+        let delayed = if is_warning_due {
+            Some(Kind::Delayed { until: self.give_up_time(results) })
+        } else {
+            None
+        };
         let mut collected = ReportCollector::default();
         for result in results {
             let address = &result.address;
@@ -148,15 +160,7 @@ impl AttemptContext<'_> {
             }
 
             for confirmed in &address.success_recipients {
-                let kind = match (&result.verdict, result.success_report) {
-                    (AddressStatus::Delivered, Some(_)) | (AddressStatus::Failed, _)
-                        if confirmed.is_expanded =>
-                    {
-                        Kind::Expanded
-                    }
-                    (AddressStatus::Delivered, Some(kind)) => kind,
-                    _ => continue,
-                };
+                let Some(kind) = success_kind(result, confirmed.is_expanded) else { continue };
                 let number = confirmed.recipient;
                 collected.add(kind, sender, reported_name(message, number), number, result);
             }
@@ -199,13 +203,13 @@ impl AttemptContext<'_> {
     pub(crate) fn attach_reports(
         &self,
         outcome: &mut AttemptOutcome,
-        wanted: Vec<RequestedReport>,
+        requested: Vec<RequestedReport>,
         original: &ReturnedMessage,
         new_id: &dyn Fn() -> Option<MessageId>,
     ) -> Result<(), NoMessageId> {
         let options = self.routing.options();
         let envelope = &self.message.envelope;
-        for RequestedReport { kind, to, recipients, keys } in wanted {
+        for RequestedReport { kind, to, recipients, keys } in requested {
             if kind.event() == Event::Delay {
                 // Also if the sender gets no warning: this is decided once.
                 outcome.warned = true;

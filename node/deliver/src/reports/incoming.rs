@@ -71,12 +71,7 @@ pub(crate) async fn import_dmarc_and_tls_reports(
 ) {
     let id = message.id;
     let envelope = &message.envelope;
-    let mut dmarc = None;
-    if let Some(provenance) = &envelope.provenance
-        && let Some(authentication) = &provenance.authentication
-    {
-        dmarc = Some(authentication.dmarc);
-    }
+    let dmarc = dmarc_result(envelope);
     let kind = provenance::kind_of(envelope);
     if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
@@ -118,6 +113,11 @@ pub(crate) async fn import_dmarc_and_tls_reports(
             tracing::info!(%id, domain = report.domain, "ignoring a report about a domain that is not ours");
         }
     }
+}
+
+fn dmarc_result(envelope: &Envelope) -> Option<AuthResult> {
+    let provenance = envelope.provenance.as_ref()?;
+    Some(provenance.authentication.as_ref()?.dmarc)
 }
 
 fn has_recipient_in(envelope: &Envelope, domain: &str) -> bool {
@@ -209,19 +209,7 @@ fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
     let organization = text_of(&report["organization-name"]);
     for (number, policy) in elements_of(&report["policies"]).iter().enumerate() {
         let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
-        let mut problems = Vec::new();
-        for detail in elements_of(&policy["failure-details"]) {
-            let result = text_of(&detail["result-type"]);
-            let host = text_of(&detail["receiving-mx-hostname"]);
-            problems.push(sanitise(&format!("{result} {host}")));
-        }
-        let source = pb::ReportedSource {
-            source: organization.clone(),
-            passed: policy["summary"]["total-successful-session-count"].as_u64().unwrap_or(0),
-            failed: policy["summary"]["total-failure-session-count"].as_u64().unwrap_or(0),
-            problems,
-            ..<_>::default()
-        };
+        let source = tls_source(&organization, policy);
         by_domain.entry(domain).or_insert_with(|| (number, Vec::new())).1.push(source);
     }
     let id = text_of(&report["report-id"]);
@@ -235,6 +223,23 @@ fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
         ));
     }
     reports
+}
+
+/// Returns the sessions that a reporter has counted under one policy.
+fn tls_source(organization: &str, policy: &Value) -> pb::ReportedSource {
+    let mut problems = Vec::new();
+    for detail in elements_of(&policy["failure-details"]) {
+        let result = text_of(&detail["result-type"]);
+        let host = text_of(&detail["receiving-mx-hostname"]);
+        problems.push(sanitise(&format!("{result} {host}")));
+    }
+    pb::ReportedSource {
+        source: organization.to_owned(),
+        passed: policy["summary"]["total-successful-session-count"].as_u64().unwrap_or(0),
+        failed: policy["summary"]["total-failure-session-count"].as_u64().unwrap_or(0),
+        problems,
+        ..<_>::default()
+    }
 }
 
 /// Returns a JSON string in a safe form. Any other value counts as empty.

@@ -185,16 +185,16 @@ impl Claim {
 
     /// Returns what the message has to wait for, if anything. The scheduler must be locked, so that no
     /// slot can become free between this and the start of the wait.
-    fn next_event(&self) -> Option<Event> {
+    fn end_attempt_and_choose_wait(&self) -> Option<Event> {
         let context = &self.claims.context;
         let wants_slot = self.ended == AttemptEnd::Waiting;
-        let is_in_line = context.destinations.end_attempt(self.id, wants_slot);
+        let is_queued_for_slot = context.destinations.end_attempt(self.id, wants_slot);
         let has_current_route = self.route_generation == context.route_generation();
         match self.ended {
             AttemptEnd::Postponed => {
                 Some(Event::Backoff { until: context.deps.clock.instant() + BACKOFF })
             }
-            AttemptEnd::Waiting if is_in_line && has_current_route => {
+            AttemptEnd::Waiting if is_queued_for_slot && has_current_route => {
                 let now = context.deps.clock.now();
                 let delay = self.running.review_at().map_or(REVIEW, |at| at.since(now).min(REVIEW));
                 Some(Event::Slot { review: context.deps.clock.instant() + delay })
@@ -209,7 +209,7 @@ impl Drop for Claim {
         let key = (self.replica.id(), self.id);
         let mut scheduler = self.claims.scheduler();
         self.claims.running.locked().remove(&key);
-        match self.next_event() {
+        match self.end_attempt_and_choose_wait() {
             Some(event) => {
                 let turn = self.replica.renew_loan(self.id).unwrap_or(Turn::First);
                 scheduler.wait(key, turn, event);

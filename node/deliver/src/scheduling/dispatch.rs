@@ -115,13 +115,7 @@ impl Dispatcher {
         }
         scheduler.run_timers(clock.instant());
         // Suspects come first, or a busy node would never have room for them.
-        for (key, turn) in scheduler.take_suspects() {
-            if turns.contains(&turn) && scheduler.room(turn) > 0 {
-                round.start(&mut scheduler, key, turn);
-            } else {
-                scheduler.wait(key, turn, Event::Trial);
-            }
-        }
+        round.start_suspects(&mut scheduler, &turns);
         for &turn in &turns {
             round.start_ready(&mut scheduler, turn);
             for replica in &led {
@@ -295,6 +289,17 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Starts the suspects that have room in one of the allowed `turns`. The others wait again.
+    fn start_suspects(&mut self, scheduler: &mut Scheduler, turns: &[Turn]) {
+        for (key, turn) in scheduler.take_suspects() {
+            if turns.contains(&turn) && scheduler.room(turn) > 0 {
+                self.start(scheduler, key, turn);
+            } else {
+                scheduler.wait(key, turn, Event::Trial);
+            }
+        }
+    }
+
     /// Borrows as many due messages as may start, and starts them.
     fn borrow_and_start(&mut self, scheduler: &mut Scheduler, replica: &Replica, turn: Turn) {
         let room = scheduler.room(turn);
@@ -312,7 +317,8 @@ impl Round<'_> {
             if due.len() < limit {
                 return;
             }
-            if scheduler.room(turn) < room {
+            let has_started_any = scheduler.room(turn) < room;
+            if has_started_any {
                 break;
             }
             // After a change of leader, fresh mail comes behind all the messages that are waiting here.

@@ -67,9 +67,9 @@ pub(crate) enum Event {
 struct Entry {
     state: State,
     turn: Turn,
-    /// The value of `Scheduler::reviews` when the message got this state. If they differ, the next
+    /// The value of `Scheduler::review_generation` when the message got this state. If they differ, the next
     /// sweep ends its wait.
-    reviews: u32,
+    review_generation: u32,
 }
 
 /// A [`MessageKey`] in half the space, because there may be a million. It sorts alike.
@@ -105,10 +105,10 @@ pub(crate) struct Scheduler {
     /// The ends of short waits.
     timers: BTreeSet<(Instant, MessageKey)>,
     /// How often all waiting messages have had to be routed again.
-    reviews: u32,
+    review_generation: u32,
     /// The last key that the sweep has visited. It resumes after this one, so that frequent reviews
     /// do not starve the newest messages.
-    swept: Option<PackedKey>,
+    last_swept: Option<PackedKey>,
     next_timer_search: Option<Instant>,
 }
 
@@ -230,7 +230,7 @@ impl Scheduler {
 
     /// Has all waiting messages routed again soon, because the routes or the partitions have changed.
     pub(crate) fn review_all(&mut self) {
-        self.reviews = self.reviews.wrapping_add(1);
+        self.review_generation = self.review_generation.wrapping_add(1);
     }
 
     /// Makes the messages ready whose waits are over.
@@ -250,12 +250,16 @@ impl Scheduler {
 
     /// Looks at the next messages in turn, and returns those that must be routed again.
     fn sweep(&mut self, now: Instant) -> Vec<MessageKey> {
-        let after = self.swept.map_or(Bound::Unbounded, Bound::Excluded);
+        let after = self.last_swept.map_or(Bound::Unbounded, Bound::Excluded);
         let in_turn = self.messages.range((after, Bound::Unbounded)).chain(&self.messages);
         let mut found = Vec::new();
         for (key, entry) in in_turn.take(SWEPT_MAX.min(self.messages.len())) {
-            self.swept = Some(*key);
-            if entry.state.deadline().is_some_and(|at| at <= now || entry.reviews != self.reviews) {
+            self.last_swept = Some(*key);
+            if entry
+                .state
+                .deadline()
+                .is_some_and(|at| at <= now || entry.review_generation != self.review_generation)
+            {
                 found.push(key.unpack());
             }
             if found.len() == TIMEOUTS_MAX {
@@ -290,7 +294,7 @@ impl Scheduler {
 
     /// Gives a message its next state, and keeps the lists and counts in step.
     fn set_state(&mut self, key: MessageKey, state: State, turn: Turn) {
-        let entry = Entry { state, turn, reviews: self.reviews };
+        let entry = Entry { state, turn, review_generation: self.review_generation };
         if let Some(old) = self.messages.insert(PackedKey::new(key), entry) {
             self.leave_state(key, old);
         }

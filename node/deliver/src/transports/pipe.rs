@@ -23,7 +23,7 @@ use ppsw_mail::message::Status;
 use ppsw_policy::route::Program;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::QueuedMessage;
-use ppsw_sys::files;
+use ppsw_sys::{files, program::Prepared};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
@@ -54,6 +54,12 @@ enum PipeError {
     NoRunner(String),
     /// Another local problem, which somebody may solve before the next attempt.
     Later(String),
+}
+
+/// Where a program runs.
+enum Place<'a> {
+    Here(Prepared),
+    OtherNode(&'a str),
 }
 
 /// Runs a program for the only address of a delivery.
@@ -98,11 +104,11 @@ async fn run(
     fence: &Lease<'_>,
 ) -> Result<ProgramResult, PipeError> {
     let programs = &context.deps.programs;
-    let order = program_request(message, program);
+    let request = program_request(message, program);
     let elsewhere = program.via.as_deref().filter(|node| !context.deps.forward.is_here(node));
-    let prepared = match elsewhere {
-        Some(_) => None,
-        None => Some(programs.prepare(&order).await.map_err(PipeError::NoRunner)?),
+    let place = match elsewhere {
+        Some(node) => Place::OtherNode(node),
+        None => Place::Here(programs.prepare(&request).await.map_err(PipeError::NoRunner)?),
     };
 
     let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
@@ -118,14 +124,12 @@ async fn run(
     };
 
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
-    match (prepared, elsewhere) {
-        (Some(prepared), _) => {
+    match place {
+        Place::Here(prepared) => {
             wait_for_attempt_mark(fence).await?;
-            Programs::run(prepared, input, &order).await.map_err(PipeError::Later)
+            Programs::run(prepared, input, &request).await.map_err(PipeError::Later)
         }
-        (None, node) => {
-            run_elsewhere(context, node.unwrap_or_default(), &order, input, fence).await
-        }
+        Place::OtherNode(node) => run_elsewhere(context, node, &request, input, fence).await,
     }
 }
 
@@ -160,14 +164,14 @@ fn program_request(message: &QueuedMessage, program: &Program) -> ProgramRequest
 async fn run_elsewhere(
     context: &DeliveryContext,
     node: &str,
-    order: &ProgramRequest,
+    request: &ProgramRequest,
     input: std::fs::File,
     fence: &Lease<'_>,
 ) -> Result<ProgramResult, PipeError> {
     let (sender, pieces) = mpsc::channel(2);
     let feed = async move {
         let mut input = tokio::fs::File::from_std(input);
-        let order = Some(order.to_proto());
+        let order = Some(request.to_proto());
         let mut next = pb::ProgramPiece { order, ..pb::ProgramPiece::default() };
         // The first piece names the program, the next ones carry the message, and the last one has
         // `start` set. Sending fails if the other node has already answered.
@@ -301,11 +305,7 @@ impl ProgramResult {
 }
 
 fn truncate_output(output: &str) -> &str {
-    let mut end = output.len().min(PIPE_RETURN_BYTES_MAX);
-    while !output.is_char_boundary(end) {
-        end -= 1;
-    }
-    &output[..end]
+    &output[..output.floor_char_boundary(PIPE_RETURN_BYTES_MAX)]
 }
 
 /// Meaning of an exit code, by `sysexits.h` and the shell.

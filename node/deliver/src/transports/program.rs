@@ -193,19 +193,19 @@ async fn start_and_wait(
     // process too, for example by using up the memory.
     let _executing = Scope::delegate();
     let process = program.start([input.into(), writer, errors]).await?;
-    wait(process, output, request).await
+    wait_or_kill(process, output, request).await
 }
 
 /// Waits for the end of a program. When its time is over, kills it with all processes that it has
 /// started.
-async fn wait(
+async fn wait_or_kill(
     mut process: Process,
     output: Receiver,
     request: &ProgramRequest,
 ) -> io::Result<ProgramResult> {
     // The buffer is shared, so that the output survives if the reading task is aborted.
     let captured: Arc<Mutex<Vec<u8>>> = Arc::default();
-    let reading = read(output, Arc::clone(&captured), request.max_output);
+    let reading = capture_output(output, Arc::clone(&captured), request.max_output);
     let mut reading = tokio::spawn(reading);
 
     let end = match timeout(request.timeout, process.wait()).await {
@@ -231,7 +231,7 @@ async fn wait(
 }
 
 /// Reads to the end, but keeps only the first `limit` bytes.
-async fn read(mut output: Receiver, captured: Arc<Mutex<Vec<u8>>>, limit: u64) {
+async fn capture_output(mut output: Receiver, captured: Arc<Mutex<Vec<u8>>>, limit: u64) {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let mut chunk = [0; 4096];
     while let Ok(length) = output.read(&mut chunk).await {

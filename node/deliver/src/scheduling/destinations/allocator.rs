@@ -97,6 +97,14 @@ enum State {
     Missed,
 }
 
+/// The time limit for taking a reserved slot.
+#[derive(Debug)]
+struct Reservation {
+    lapses_at: Instant,
+    key: TransactionKey,
+    entry_number: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct SlotAllocator {
     pub(super) queues: HashMap<Arc<str>, DestinationQueue>,
@@ -113,8 +121,8 @@ pub(super) struct SlotAllocator {
     last_entry_number: u64,
     /// The number of entries for which an attempt waits.
     waiting_attempts: usize,
-    /// For each reservation: the time at which it lapses, and the key and number of its entry.
-    reservations: VecDeque<(Instant, TransactionKey, u64)>,
+    /// The oldest comes first. Some may have been taken since.
+    reservations: VecDeque<Reservation>,
     /// The queues with waiting mail. Those that were served last are at the end.
     backlogged_queues: Vec<Arc<str>>,
     pools: Pools,
@@ -174,16 +182,26 @@ impl SlotAllocator {
         let since = entry.map_or(now, |entry| entry.enqueued_at);
         if !matches!(state, Some(State::Waiting | State::Reserved(_))) {
             self.remove(request.key, now);
-            if let Some(slot) = self.start_at_once(&name, request, state.is_some(), now) {
+            let has_had_turn = matches!(state, Some(State::Missed));
+            if let Some(slot) = self.start_at_once(&name, request, has_had_turn, now) {
                 return SlotAnswer::Start(name, slot);
             }
-            if !request.may_enqueue && state.is_none() {
+            if !request.may_enqueue && !has_had_turn {
                 return SlotAnswer::NotQueued;
             }
             self.enqueue(&name, request, since);
             self.serve_queue(&name, now);
         }
+        self.take_reservation_or_wait(name, request, now)
+    }
 
+    /// Answers a transaction that has an entry in the queue `name`.
+    fn take_reservation_or_wait(
+        &mut self,
+        name: Arc<str>,
+        request: &SlotRequest<'_>,
+        now: Instant,
+    ) -> SlotAnswer {
         let Some(entry) = self.entries.get_mut(&request.key) else { return SlotAnswer::NotQueued };
         let Some(queue) = self.queues.get_mut(&name) else { return SlotAnswer::NotQueued };
         queue.limiter.configure(request.limits, now);
@@ -372,14 +390,10 @@ impl SlotAllocator {
             && !self.pools.is_exhausted
     }
 
-    /// Frees the reserved slots that have lapsed, and serves all queues in turn.
-    pub(super) fn serve_all_queues(&mut self, now: Instant) {
-        self.next_round = now + ROUND_INTERVAL_MAX;
-        while let Some((_, key, number)) =
-            self.reservations.pop_front_if(|(lapses, ..)| now >= *lapses)
-        {
-            if let Some(entry) = self.entries.get_mut(&key)
-                && entry.number == number
+    fn free_lapsed_reservations(&mut self, now: Instant) {
+        while let Some(lapsed) = self.reservations.pop_front_if(|it| now >= it.lapses_at) {
+            if let Some(entry) = self.entries.get_mut(&lapsed.key)
+                && entry.number == lapsed.entry_number
                 && let State::Reserved(slot) = std::mem::replace(&mut entry.state, State::Missed)
                 && let Some(queue) = self.queues.get_mut(&entry.queue)
             {
@@ -387,6 +401,12 @@ impl SlotAllocator {
                 queue.refund(&entry.mail.unpack(), slot, now);
             }
         }
+    }
+
+    /// Frees the reserved slots that have lapsed, and serves all queues in turn.
+    pub(super) fn serve_all_queues(&mut self, now: Instant) {
+        self.next_round = now + ROUND_INTERVAL_MAX;
+        self.free_lapsed_reservations(now);
 
         self.pools.is_exhausted = false;
         let mut served = Vec::new();
@@ -436,15 +456,14 @@ impl SlotAllocator {
         if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
-        let mut delay = queue.limiter.time_until_allowed(load);
-        if !delay.is_zero() {
-            self.schedule_round(delay, now);
+        let limiter_delay = queue.limiter.time_until_allowed(load);
+        if !limiter_delay.is_zero() {
+            self.schedule_round(limiter_delay, now);
             return false;
         }
 
-        delay = ROUND_INTERVAL_MAX;
-        let retries_first = queue.total_slots_granted % RETRY_TURN == RETRY_TURN - 1
-            || queue.throttles.is_on_trial() && queue.total_slots_granted % 2 == 1;
+        let mut delay = ROUND_INTERVAL_MAX;
+        let retries_first = is_turn_of_retries(queue);
         let count = queue.throttles.throttles.len() + 1;
         let turns = queue.total_slots_granted;
         for is_retry in [retries_first, !retries_first] {
@@ -455,6 +474,7 @@ impl SlotAllocator {
                 let index = fair_queue_index(is_retry, is_large);
                 for step in 0..count {
                     // The mail without a throttle takes turns with that of each throttle.
+                    // With two throttles, the cycle is `None`, `Some(0)`, `Some(1)`.
                     let throttle = ((turns + step) % count).checked_sub(1);
                     if let Some(throttle) =
                         throttle.map(|number| &queue.throttles.throttles[number])
@@ -478,7 +498,11 @@ impl SlotAllocator {
                     queue.total_slots_granted = turns.wrapping_add(1);
                     queue.start(&entry.mail.unpack(), slot, load);
                     entry.state = State::Reserved(slot);
-                    self.reservations.push_back((now + RESERVATION_TIME, key, entry.number));
+                    self.reservations.push_back(Reservation {
+                        lapses_at: now + RESERVATION_TIME,
+                        key,
+                        entry_number: entry.number,
+                    });
                     match &entry.notify {
                         Some(notify) => notify.notify_one(),
                         None => self.granted_messages.push((entry.partition, key.0)),
@@ -490,6 +514,13 @@ impl SlotAllocator {
         self.schedule_round(delay, now);
         false
     }
+}
+
+/// Whether retries come before fresh mail for the next slot. They get every second one while a
+/// throttle is on trial, because their success decides that trial.
+fn is_turn_of_retries(queue: &DestinationQueue) -> bool {
+    let turn = queue.total_slots_granted;
+    turn % RETRY_TURN == RETRY_TURN - 1 || (queue.throttles.is_on_trial() && turn % 2 == 1)
 }
 
 /// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there. The items before it are

@@ -5,6 +5,9 @@
 //! parts that a pattern keeps, and it leaves the others *open*. It is justified if refusals with
 //! the same codes have had [`UNRELATED_MIN`] different values in each open part. A refusal is
 //! *refuted* for an extent, and does not count, once other mail within that extent has succeeded.
+//!
+//! For example, if a host refuses `MAIL` from three senders, the extent that keeps only the host is
+//! justified. If it refuses only one sender, the throttle must keep that sender too.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -35,7 +38,7 @@ const TO_DOMAIN: PartMask = mask_of_part(HOST) | mask_of_part(DOMAIN);
 const TO_RECIPIENT: PartMask = TO_DOMAIN | mask_of_part(RECIPIENT);
 
 /// The possible extents of a throttle, beginning with the widest.
-const SCOPES: [PartMask; 8] = [
+const EXTENTS: [PartMask; 8] = [
     0,
     mask_of_part(HOST),
     mask_of_part(SENDER),
@@ -45,6 +48,11 @@ const SCOPES: [PartMask; 8] = [
     TO_RECIPIENT,
     TO_RECIPIENT | mask_of_part(SENDER),
 ];
+
+/// Whether all parts of `inner` are in `outer`.
+const fn is_subset(inner: PartMask, outer: PartMask) -> bool {
+    inner & outer == inner
+}
 
 /// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +90,8 @@ pub(super) struct Deferral {
     /// The message waits for its retry schedule, unless it is woken.
     pub(super) awaits_retry: bool,
     pub(super) at: Instant,
-    /// One bit for each of the [`SCOPES`] within which other mail has succeeded since.
-    scopes_with_success: u8,
+    /// One bit for each of the [`EXTENTS`] within which other mail has succeeded since.
+    refuted_extents: u8,
 }
 
 impl Deferral {
@@ -121,7 +129,7 @@ impl Deferral {
             is_about_source_ip: reply.names_our_address(),
             awaits_retry: false,
             at,
-            scopes_with_success: 0,
+            refuted_extents: 0,
         })
     }
 
@@ -143,9 +151,9 @@ impl RecentDeferrals {
         self.forget_old(now);
         for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
             let Some(shared) = deferral.mail_pattern.shared_parts(mail) else { continue };
-            for (number, extent) in SCOPES.iter().enumerate() {
-                if extent & shared == *extent {
-                    deferral.scopes_with_success |= 1 << number;
+            for (extent_index, extent) in EXTENTS.iter().enumerate() {
+                if is_subset(*extent, shared) {
+                    deferral.refuted_extents |= 1 << extent_index;
                 }
             }
         }
@@ -164,10 +172,9 @@ impl RecentDeferrals {
         }
         self.deferrals.push_back(new.clone());
         let seen = new.mail_pattern.mask();
-        for (number, extent) in SCOPES.into_iter().enumerate() {
-            let is_possible =
-                extent & seen == extent && extent & new.fixed_parts == new.fixed_parts;
-            if is_possible && is_wanted(extent) && self.justifies_scope(new, number) {
+        for (extent_index, extent) in EXTENTS.into_iter().enumerate() {
+            let is_possible = is_subset(extent, seen) && is_subset(new.fixed_parts, extent);
+            if is_possible && is_wanted(extent) && self.justifies_extent(new, extent_index) {
                 return Some(new.mail_pattern.keeping_only_parts(extent));
             }
         }
@@ -185,18 +192,18 @@ impl RecentDeferrals {
             .filter(move |it| it.codes == codes && pattern.matches(&it.mail_pattern))
     }
 
-    /// Whether the refusals like `new` differ in everything that one of the [`SCOPES`] leaves open.
-    fn justifies_scope(&self, new: &Deferral, number: usize) -> bool {
-        let extent = SCOPES[number];
+    /// Whether the refusals like `new` differ in everything that one of the [`EXTENTS`] leaves open.
+    fn justifies_extent(&self, new: &Deferral, extent_index: usize) -> bool {
+        let extent = EXTENTS[extent_index];
         let pattern = new.mail_pattern.keeping_only_parts(extent);
-        let mut standing: Vec<&Deferral> = Vec::new();
+        let mut unrefuted: Vec<&Deferral> = Vec::new();
         let mut refuted: Vec<&Deferral> = Vec::new();
         for deferral in self.deferrals_within(&pattern, new.codes) {
-            if deferral.fixed_parts & extent != deferral.fixed_parts {
+            if !is_subset(deferral.fixed_parts, extent) {
                 continue;
             }
-            if deferral.scopes_with_success & (1 << number) == 0 {
-                standing.push(deferral);
+            if deferral.refuted_extents & (1 << extent_index) == 0 {
+                unrefuted.push(deferral);
             } else {
                 refuted.push(deferral);
             }
@@ -207,7 +214,7 @@ impl RecentDeferrals {
             // A single message may be refused for what it is.
             return new.is_limit
                 || new.is_connection_refusal
-                || standing.iter().any(|it| it.message != new.message);
+                || unrefuted.iter().any(|it| it.message != new.message);
         }
 
         for part in 0..PARTS {
@@ -215,7 +222,7 @@ impl RecentDeferrals {
                 continue;
             }
             let mut unrelated = BTreeSet::new();
-            for deferral in &standing {
+            for deferral in &unrefuted {
                 // What was deferred while other mail passed has a throttle of its own.
                 if let Some(value) = deferral.mail_pattern.part(part)
                     && refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))

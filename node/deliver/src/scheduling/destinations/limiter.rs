@@ -82,6 +82,14 @@ struct Peer {
     last_announcement: Instant,
 }
 
+/// A count in which each event weighs less by a factor of e every second. With a steady stream of
+/// events, it approaches their number per second.
+#[derive(Clone, Copy, Debug)]
+struct DecayingCount {
+    count: f64,
+    computed_at: Instant,
+}
+
 /// This node's view of the limits for a destination, or for the mail under one of its throttles.
 #[derive(Debug)]
 pub(super) struct RateLimiter {
@@ -96,9 +104,8 @@ pub(super) struct RateLimiter {
     rate_used_until: Instant,
     /// When this node started its last message.
     last_start: Option<Instant>,
-    /// Deliveries of all nodes, each of which counts less by a factor of e every second, and the
-    /// time at which that sum was computed.
-    recent_deliveries: (f64, Instant),
+    /// Deliveries of all nodes.
+    recent_deliveries: DecayingCount,
     /// This and `delivered` are collected for the next [`Announcement`].
     rate_time_used: Duration,
     delivered: u32,
@@ -115,7 +122,7 @@ impl RateLimiter {
             claimed_connections: [0; 2],
             rate_used_until: now,
             last_start: None,
-            recent_deliveries: (0.0, now),
+            recent_deliveries: DecayingCount { count: 0.0, computed_at: now },
             rate_time_used: Duration::ZERO,
             delivered: 0,
             needs_announcement: false,
@@ -200,8 +207,8 @@ impl RateLimiter {
     }
 
     /// Returns the connections that this node may have now.
-    pub(super) fn connections(&self, limits: Limits, is_alone: bool, now: Instant) -> u32 {
-        let claimed = if is_alone {
+    pub(super) fn connections(&self, limits: Limits, is_only_node: bool, now: Instant) -> u32 {
+        let claimed = if is_only_node {
             CONNECTIONS_MAX
         } else {
             self.claimed_connections[0].min(self.claimed_connections[1])
@@ -212,9 +219,9 @@ impl RateLimiter {
     /// Returns how long the rate keeps this node from starting a transaction.
     pub(super) fn rate_delay(&self, limits: Limits, demand: Demand, now: Instant) -> Duration {
         let Some(rate) = limits.rate else { return Duration::ZERO };
-        let of_cluster = self.rate_used_until.saturating_duration_since(now + LEAD_MAX);
-        let Some(next) = self.next_start(rate, demand, now) else { return of_cluster };
-        of_cluster.max(next.saturating_duration_since(now))
+        let cluster_delay = self.rate_used_until.saturating_duration_since(now + LEAD_MAX);
+        let Some(next) = self.next_start(rate, demand, now) else { return cluster_delay };
+        cluster_delay.max(next.saturating_duration_since(now))
     }
 
     /// Charges one message to the rate of the cluster and to this node's share of it.
@@ -277,8 +284,8 @@ impl RateLimiter {
 
     /// Returns the deliveries of all nodes in a second.
     pub(super) fn measured_rate(&self, now: Instant) -> f64 {
-        let (count, at) = self.recent_deliveries;
-        count * (-now.saturating_duration_since(at).as_secs_f64()).exp()
+        let DecayingCount { count, computed_at } = self.recent_deliveries;
+        count * (-now.saturating_duration_since(computed_at).as_secs_f64()).exp()
     }
 
     /// Renews the claim of `node`, which is this one. The caller must have delivered the last
@@ -375,7 +382,8 @@ impl RateLimiter {
     }
 
     fn count_deliveries(&mut self, deliveries: u32, now: Instant) {
-        self.recent_deliveries = (self.measured_rate(now) + f64::from(deliveries), now);
+        let count = self.measured_rate(now) + f64::from(deliveries);
+        self.recent_deliveries = DecayingCount { count, computed_at: now };
         if let Some(slowdown) = &mut self.slowdown {
             slowdown.deliveries_since_reduction += u64::from(deliveries);
         }
@@ -393,6 +401,7 @@ impl RateLimiter {
     }
 
     /// Returns when this node's share of the rate allows its next message, if it has started one.
+    /// At 10 messages a second, a node with 2 of a total weight of 8 starts one every 0.4 s.
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
         let mut others = 0_u32;
         for (_, peer) in self.peers(now) {
@@ -406,7 +415,7 @@ impl RateLimiter {
 }
 
 /// Deals `limit` connections to the nodes one by one, first as far as they want them, and then
-/// evenly. Returns those of `node`.
+/// evenly. Returns those of `node`. If two nodes want 1 and 5 of 4 connections, they get 1 and 3.
 fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
     let mut order: Vec<(u64, u32)> = wanted.iter().map(|(node, wants)| (*node, *wants)).collect();
     let nodes = order.len() as u64;

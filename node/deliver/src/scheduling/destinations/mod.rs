@@ -111,6 +111,13 @@ impl<'a> PermitRequest<'a> {
     }
 }
 
+/// Identifies a transaction by its message and the hash of its first address.
+fn transaction_key(message: MessageId, first: &Address) -> fair_queue::TransactionKey {
+    let mut hasher = DefaultHasher::new();
+    first.key.hash(&mut hasher);
+    (message, hasher.finish())
+}
+
 fn domain_of(address: &Address) -> &str {
     AddrSpec::new(&address.rcpt.address).domain()
 }
@@ -124,7 +131,7 @@ impl DestinationQueues {
         }
     }
 
-    /// Waits for a permit for as long as `stays` returns true. The argument of `stays` tells
+    /// Waits for a permit for as long as `may_wait` returns true. The argument of `may_wait` tells
     /// whether the wait is likely to be short.
     ///
     /// Returns `None` if the transaction cannot start yet. If it was queued, it keeps its place,
@@ -132,7 +139,7 @@ impl DestinationQueues {
     pub(crate) async fn acquire_permit<'a>(
         &'a self,
         request: PermitRequest<'a>,
-        stays: impl Fn(bool) -> bool,
+        may_wait: impl Fn(bool) -> bool,
     ) -> Option<Permit<'a>> {
         let PermitRequest { partition, message, delivery, sender, limits, is_own, position } =
             request;
@@ -140,13 +147,9 @@ impl DestinationQueues {
         let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
 
-        // A transaction is identified by its message and the hash of its first address.
-        let mut hasher = DefaultHasher::new();
-        let envelope = &message.envelope;
-        first.key.hash(&mut hasher);
-        let user = envelope.origin.authenticated.as_str();
+        let user = message.envelope.origin.authenticated.as_str();
         let slot_request = SlotRequest {
-            key: (message.id, hasher.finish()),
+            key: transaction_key(message.id, first),
             partition,
             queue: &queue,
             is_program: delivery.destination.program.is_some(),
@@ -162,7 +165,7 @@ impl DestinationQueues {
             may_enqueue: !position.follows_waiting,
         };
 
-        // Ask again after each notification. The inner loop polls `stays` in between.
+        // Ask again after each notification. The inner loop polls `may_wait` in between.
         loop {
             match self.with_allocator(|allocator, now| allocator.request_slot(&slot_request, now)) {
                 SlotAnswer::Start(queue, slot) => {
@@ -170,11 +173,11 @@ impl DestinationQueues {
                 }
                 SlotAnswer::NotQueued => return None,
                 SlotAnswer::Wait { notify, is_short } => loop {
-                    if !stays(is_short) {
+                    if !may_wait(is_short) {
                         self.allocator.locked().stop_waiting(slot_request.key);
                         return None;
                     }
-                    if timeout(FENCE_POLL, notify.notified()).await.is_ok() && stays(is_short) {
+                    if timeout(FENCE_POLL, notify.notified()).await.is_ok() && may_wait(is_short) {
                         break;
                     }
                 },
@@ -182,9 +185,9 @@ impl DestinationQueues {
         }
     }
 
-    /// Ends an attempt. With `keeps`, its waiting transactions keep their places. Returns whether there are any.
-    pub(crate) fn end_attempt(&self, message: MessageId, keeps: bool) -> bool {
-        self.with_allocator(|allocator, now| allocator.end_attempt(message, keeps, now))
+    /// Ends an attempt. With `keeps_places`, its waiting transactions keep their places. Returns whether there are any.
+    pub(crate) fn end_attempt(&self, message: MessageId, keeps_places: bool) -> bool {
+        self.with_allocator(|allocator, now| allocator.end_attempt(message, keeps_places, now))
     }
 
     /// Forgets the waiting mail of all partitions but these.

@@ -69,18 +69,13 @@ impl DestinationQueue {
         }
     }
 
-    /// Summarizes the queue for its limiters. `is_alone` says that the cluster has no other node.
-    pub(super) fn load(&self, is_alone: bool, now: Instant) -> QueueLoad {
+    /// Summarizes the queue for its limiters. `is_only_node` says that the cluster has no other node.
+    pub(super) fn load(&self, is_only_node: bool, now: Instant) -> QueueLoad {
         let demand = Demand {
             wanted_connections: capped_connection_count(self.running + self.waiting),
             open_connections: capped_connection_count(self.connections.count().max(self.running)),
         };
-        QueueLoad {
-            demand,
-            running: capped_connection_count(self.running),
-            is_only_node: is_alone,
-            now,
-        }
+        QueueLoad { demand, running: capped_connection_count(self.running), is_only_node, now }
     }
 
     /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
@@ -176,16 +171,13 @@ impl DestinationQueue {
     }
 
     /// Tells the connection pool how many connections this node may have.
-    pub(super) fn update_connection_limit(
-        &self,
-        QueueLoad { is_only_node: is_alone, now, .. }: QueueLoad,
-    ) {
+    pub(super) fn update_connection_limit(&self, QueueLoad { is_only_node, now, .. }: QueueLoad) {
         let mut allowed = usize::MAX;
         for limiter in self.limiters() {
             if let Some(limits) = limiter.limits(now)
                 && limits.connections.is_some()
             {
-                allowed = allowed.min(limiter.connections(limits, is_alone, now) as usize);
+                allowed = allowed.min(limiter.connections(limits, is_only_node, now) as usize);
             }
         }
         self.connections.set_limit(allowed);

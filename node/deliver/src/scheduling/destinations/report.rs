@@ -35,29 +35,15 @@ impl DestinationQueues {
     pub fn slowed_destinations(&self) -> Vec<pb::SlowedDestination> {
         let allocator = self.allocator.locked();
         let now = self.clock.instant();
-
-        // Attribute each waiting transaction to its strictest throttle. The key is the name of the
-        // queue and the index of the throttle.
-        let mut waiting_by_throttle: HashMap<(&str, usize), usize> = HashMap::new();
-        if allocator
-            .queues
-            .values()
-            .any(|queue| queue.waiting > 0 && !queue.throttles.throttles.is_empty())
-        {
-            for entry in allocator.entries() {
-                if let Some((number, _)) = strictest_throttle(&allocator, entry, now) {
-                    *waiting_by_throttle.entry((&entry.queue, number)).or_default() += 1;
-                }
-            }
-        }
+        let waiting_by_throttle = count_waiting_by_throttle(&allocator, now);
 
         // Describe the limits of each queue as a whole, and then those of its throttles.
         let mut slowed = Vec::new();
         for (name, queue) in &allocator.queues {
             let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
             slowed.extend(describe_limits(|| name.to_string(), &queue.limiter, waiting, now));
-            for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
-                let count = waiting_by_throttle.get(&(name, number)).copied().unwrap_or(0);
+            for (index, throttle) in queue.throttles.throttles.iter().enumerate() {
+                let count = waiting_by_throttle.get(&(name, index)).copied().unwrap_or(0);
                 // A throttle that holds back the whole queue is also charged with the transactions
                 // that are not queued yet.
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
@@ -103,7 +89,7 @@ impl DestinationQueues {
     pub fn list_or_clear_hints(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
     ) -> Vec<pb::Remembered> {
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
@@ -114,7 +100,7 @@ impl DestinationQueues {
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
                 if is_named {
                     let subject = queue_name.to_string();
-                    found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, recall, now));
+                    found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, action, now));
                 }
 
                 // It can also select single throttles by their host, domain or recipient.
@@ -129,16 +115,16 @@ impl DestinationQueues {
                         found.extend(list_or_clear_slowdown(
                             subject,
                             &mut throttle.limiter,
-                            recall,
+                            action,
                             now,
                         ));
-                        if recall == DestinationAction::Forget && !name.is_empty() {
+                        if action == DestinationAction::Forget && !name.is_empty() {
                             allocator.early_retries.extend(throttle.take_early_retries(now));
                         }
                     }
                 }
 
-                if is_concerned && recall == DestinationAction::Forget {
+                if is_concerned && action == DestinationAction::Forget {
                     queue.throttles.forget_deferrals();
                 }
             }
@@ -151,7 +137,7 @@ impl DestinationQueues {
 fn list_or_clear_slowdown(
     subject: String,
     limiter: &mut RateLimiter,
-    recall: DestinationAction,
+    action: DestinationAction,
     now: Instant,
 ) -> Option<pb::Remembered> {
     let slowdown = limiter.slowdown(now)?;
@@ -162,10 +148,29 @@ fn list_or_clear_slowdown(
         seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
         node: 0,
     };
-    if recall == DestinationAction::Forget {
+    if action == DestinationAction::Forget {
         limiter.lift_slowdown(now);
     }
     Some(remembered)
+}
+
+/// Attributes each waiting transaction to its strictest throttle. The key is the name of the queue
+/// and the index of the throttle.
+fn count_waiting_by_throttle(
+    allocator: &SlotAllocator,
+    now: Instant,
+) -> HashMap<(&str, usize), usize> {
+    let mut counts = HashMap::new();
+    let mut queues = allocator.queues.values();
+    if !queues.any(|queue| queue.waiting > 0 && !queue.throttles.throttles.is_empty()) {
+        return counts;
+    }
+    for entry in allocator.entries() {
+        if let Some((index, _)) = strictest_throttle(allocator, entry, now) {
+            *counts.entry((&*entry.queue, index)).or_default() += 1;
+        }
+    }
+    counts
 }
 
 /// Returns the strictest throttle that concerns an entry, with its number.
@@ -177,14 +182,14 @@ fn strictest_throttle<'a>(
     let queue = allocator.queues.get(&entry.queue)?;
     let mut strictest = None;
     let mut lowest_rate = f64::INFINITY;
-    for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
+    for (index, throttle) in queue.throttles.throttles.iter().enumerate() {
         if throttle.pattern.matches(&entry.mail.unpack())
             && let Some(slowdown) = throttle.limiter.slowdown(now)
             && let rate = slowdown.rate()
             && rate < lowest_rate
         {
             lowest_rate = rate;
-            strictest = Some((number, throttle));
+            strictest = Some((index, throttle));
         }
     }
     strictest

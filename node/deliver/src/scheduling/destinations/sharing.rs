@@ -157,7 +157,19 @@ impl RateSharing {
 }
 
 fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
-    let slowdown = news.slowdown.map(|slowdown| pb::Slowdown {
+    pb::PaceNews {
+        destination: name.to_owned(),
+        wanted: news.wanted_connections,
+        claimed: news.claimed_connections,
+        open: news.open_connections,
+        spent_us: to_micros(news.rate_time_used),
+        delivered: news.delivered,
+        slowdown: news.slowdown.map(|slowdown| slowdown_to_proto(slowdown, now)),
+    }
+}
+
+fn slowdown_to_proto(slowdown: Slowdown, now: Instant) -> pb::Slowdown {
+    pb::Slowdown {
         epoch: slowdown.reduction_count,
         rate: Some(limit_to_proto(slowdown.rate)),
         connections: slowdown.connections.map(limit_to_proto),
@@ -170,45 +182,17 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),
         status: slowdown.cause.codes.map_or(0, |it| it.status.to_number()),
         of_source: slowdown.cause.is_about_source_ip,
-    });
-    let Announcement {
-        wanted_connections,
-        claimed_connections,
-        open_connections,
-        rate_time_used,
-        delivered,
-        ..
-    } = news;
-    let destination = name.to_owned();
-    let spent_us = to_micros(rate_time_used);
-    pb::PaceNews {
-        destination,
-        wanted: wanted_connections,
-        claimed: claimed_connections,
-        open: open_connections,
-        spent_us,
-        delivered,
-        slowdown,
     }
 }
 
 fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
-    let slowdown = news.slowdown.and_then(|slowdown| slowdown_from_proto(slowdown, now));
-    let pb::PaceNews {
-        wanted: wanted_connections,
-        claimed: claimed_connections,
-        open: open_connections,
-        spent_us,
-        delivered,
-        ..
-    } = news;
     Announcement {
-        wanted_connections,
-        claimed_connections,
-        open_connections,
-        rate_time_used: from_micros(spent_us),
-        delivered,
-        slowdown,
+        wanted_connections: news.wanted,
+        claimed_connections: news.claimed,
+        open_connections: news.open,
+        rate_time_used: from_micros(news.spent_us),
+        delivered: news.delivered,
+        slowdown: news.slowdown.and_then(|slowdown| slowdown_from_proto(slowdown, now)),
     }
 }
 

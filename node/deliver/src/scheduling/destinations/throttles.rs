@@ -39,7 +39,7 @@ const PROBING_SENDERS_MAX: usize = 20;
 const TRIAL_TIME: Duration = Duration::from_millis(1_500);
 
 /// A success so soon after a refusal cannot be the end of greylisting.
-const SOON: Duration = Duration::from_secs(20);
+const QUICK_SUCCESS_TIME: Duration = Duration::from_secs(20);
 
 /// How long a reply is believed to be about the rate.
 const LEARNED_TIME: Duration = Duration::from_secs(15 * 60);
@@ -87,6 +87,8 @@ impl Throttle {
         if is_retry || !self.is_tentative(load.now) {
             return delay;
         }
+
+        // Fresh mail may leave sooner, as a probe. With four senders waiting, one goes every 250 ms.
         let small = self.waiting[fair_queue_index(false, false)].sender_count();
         let large = self.waiting[fair_queue_index(false, true)].sender_count();
         let senders = (small + large).clamp(1, PROBING_SENDERS_MAX) as u32;
@@ -124,11 +126,23 @@ impl Throttle {
             deferred.addresses.extend(std::mem::take(&mut earlier.addresses));
         }
         self.deferred_messages.retain(|it| {
-            it.message != deferral.message && (it.awaits_retry || deferral.at < it.at + SOON)
+            it.message != deferral.message
+                && (it.awaits_retry || deferral.at < it.at + QUICK_SUCCESS_TIME)
         });
         if self.deferred_messages.len() < DEFERRED_MAX {
             self.deferred_messages.push(deferred);
         }
+    }
+
+    /// Replaces the deferred messages by all recent ones that got the same reply as `deferral`.
+    fn take_over_deferrals(&mut self, recent_deferrals: &RecentDeferrals, deferral: &Deferral) {
+        let all_mail = deferral.mail_pattern.keeping_only_parts(0);
+        let mut deferred_messages = Vec::new();
+        for recent in recent_deferrals.deferrals_within(&all_mail, deferral.codes) {
+            let is_unrelated = !self.pattern.matches(&recent.mail_pattern);
+            deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
+        }
+        self.deferred_messages = deferred_messages;
     }
 
     /// Returns the deferred messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
@@ -158,14 +172,14 @@ pub(super) struct Throttles {
 
 impl Throttles {
     /// Learns from a refusal. `is_repeated` says that the address got the same reply last time.
-    /// `overall` is the limiter of the whole queue, and `open` counts its connections. Returns the
+    /// `queue_limiter` is the limiter of the whole queue, and `open` counts its connections. Returns the
     /// mail for which a slowdown begins.
     pub(super) fn note_deferral(
         &mut self,
         deferral: Deferral,
         is_repeated: bool,
         reply: &str,
-        (overall, open): (&RateLimiter, u32),
+        (queue_limiter, open): (&RateLimiter, u32),
     ) -> Option<&MailPattern> {
         let now = deferral.at;
         self.rate_limit_replies.retain(|(_, until)| now < *until);
@@ -178,12 +192,12 @@ impl Throttles {
         }
 
         let is_limit = deferral.is_limit || is_learned;
-        let known_mask = known.map(|number| self.throttles[number].pattern.mask());
+        let known_mask = known.map(|index| self.throttles[index].pattern.mask());
         let new = self
             .recent_deferrals
             .note_deferral(&deferral, |extent| deserves_throttle(extent, known_mask, &deferral));
-        let number = new.as_ref().and_then(|pattern| self.find_or_add(pattern, overall, now));
-        let Some(number) = number.or(known) else {
+        let index = new.as_ref().and_then(|pattern| self.find_or_add(pattern, queue_limiter, now));
+        let Some(index) = index.or(known) else {
             // If the reply turns out to be about the rate, this message must not be the only one that waits.
             let alike =
                 self.throttles.iter_mut().find(|it| it.reply_codes(now) == Some(deferral.codes));
@@ -191,26 +205,20 @@ impl Throttles {
             return None;
         };
 
-        let throttle = &mut self.throttles[number];
+        let throttle = &mut self.throttles[index];
         throttle.remember_deferral(&deferral, false);
         throttle.trial_ends = throttle.trial_ends.filter(|ends| now < *ends);
-        let origin = SlowdownCause {
+        let cause = SlowdownCause {
             codes: Some(deferral.codes),
             is_about_source_ip: deferral.is_about_source_ip,
         };
-        if !throttle.limiter.slow_down((reply, origin), deferral.is_connection_refusal, open, now) {
+        if !throttle.limiter.slow_down((reply, cause), deferral.is_connection_refusal, open, now) {
             return None;
         }
 
-        // The slowdown is new, so it takes over all recent deferrals with the same reply.
+        // The slowdown is new.
         throttle.limiter.set_tentative(!is_limit);
-        let all = deferral.mail_pattern.keeping_only_parts(0);
-        let mut deferred_messages = Vec::new();
-        for recent in self.recent_deferrals.deferrals_within(&all, deferral.codes) {
-            let is_unrelated = !throttle.pattern.matches(&recent.mail_pattern);
-            deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
-        }
-        throttle.deferred_messages = deferred_messages;
+        throttle.take_over_deferrals(&self.recent_deferrals, &deferral);
         Some(&throttle.pattern)
     }
 
@@ -218,7 +226,7 @@ impl Throttles {
     fn narrowest_explaining(&self, deferral: &Deferral) -> Option<usize> {
         let mut narrowest = None;
         let mut best_rank = (0, 0);
-        for (number, throttle) in self.throttles.iter().enumerate() {
+        for (index, throttle) in self.throttles.iter().enumerate() {
             if !throttle.pattern.matches(&deferral.mail_pattern)
                 || throttle.reply_codes(deferral.at) != Some(deferral.codes)
             {
@@ -229,7 +237,7 @@ impl Throttles {
             let rank = (mask & mask_of_part(RECIPIENT), mask.count_ones());
             if rank >= best_rank {
                 best_rank = rank;
-                narrowest = Some(number);
+                narrowest = Some(index);
             }
         }
         narrowest
@@ -249,7 +257,7 @@ impl Throttles {
             let deferrals = &throttle.deferred_messages;
             if let Some(deferred) =
                 deferrals.iter().find(|it| it.message == message && it.at <= begun)
-                && now < deferred.at + SOON
+                && now < deferred.at + QUICK_SUCCESS_TIME
                 && !deferred.is_unrelated
             {
                 // This very message was refused a moment ago, so the reply was about the rate.
@@ -283,11 +291,11 @@ impl Throttles {
     pub(super) fn find_or_add(
         &mut self,
         pattern: &MailPattern,
-        overall: &RateLimiter,
+        queue_limiter: &RateLimiter,
         now: Instant,
     ) -> Option<usize> {
-        if let Some(number) = self.throttles.iter().position(|it| it.pattern == *pattern) {
-            return Some(number);
+        if let Some(index) = self.throttles.iter().position(|it| it.pattern == *pattern) {
+            return Some(index);
         }
         let most =
             if pattern.part(RECIPIENT).is_some() { THROTTLES_MAX / 2 } else { THROTTLES_MAX };
@@ -296,7 +304,7 @@ impl Throttles {
         }
         self.throttles.push(Throttle {
             pattern: pattern.clone(),
-            limiter: overall.for_throttle(now),
+            limiter: queue_limiter.for_throttle(now),
             waiting: FairQueues::default(),
             deferred_messages: Vec::new(),
             last_start: now,
@@ -321,7 +329,10 @@ impl Throttles {
                 throttle.limiter.lift_slowdown(now);
             }
             throttle.limiter.slowdown(now).is_some()
-                || throttle.deferred_messages.last().is_some_and(|last| now < last.at + SOON)
+                || throttle
+                    .deferred_messages
+                    .last()
+                    .is_some_and(|last| now < last.at + QUICK_SUCCESS_TIME)
                 || throttle.limiter.needs_announcement()
                 || throttle.waiting.iter().any(|queue| !queue.is_empty())
         });

@@ -97,6 +97,16 @@ impl HostReplies {
         Self::same_for_all(answer, recipients)
     }
 
+    /// Returns the answers for a host that has turned out to be this cluster.
+    fn for_own_cluster(host: &HostAddress, recipients: usize) -> Self {
+        let text =
+            format!("remote host address is the local host: {} greets as this cluster", host.name);
+        let why = Diagnostic::local(Status::LOOP, &text);
+        // It ranks below the failure of any better host.
+        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
+        Self { is_us: true, ..Self::same_for_all(answer, recipients) }
+    }
+
     /// Adds who has asked for the TLS that has failed, which our own policy does not show.
     fn name_tls_policy(&mut self, source: &str) {
         for answer in &mut self.answers {
@@ -255,16 +265,16 @@ impl Transmitter {
         let mut own_preference = None;
 
         loop {
-            let mut asked: Vec<usize> =
+            let mut batch: Vec<usize> =
                 wanted.iter().copied().filter(|index| results[*index].is_open()).collect();
-            if asked.is_empty() {
+            if batch.is_empty() {
                 break;
             }
             let next = tokio::select! {
                 biased;
                 next = self.next_host(transmission, path, &mut picker) => next,
                 () = transmission.fence.broken() => {
-                    for index in &asked {
+                    for index in &batch {
                         results[*index].answer = RecipientResult::Fenced;
                     }
                     break;
@@ -275,55 +285,46 @@ impl Transmitter {
                 raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
 
             // A host that accepts fewer recipients at once gets the message again for the others.
-            let mut batch_size = asked.len();
-            while !asked.is_empty() {
-                let later = asked.split_off(asked.len().min(batch_size));
+            let mut batch_size = batch.len();
+            while !batch.is_empty() {
+                let later = batch.split_off(batch.len().min(batch_size));
                 transmission.fence.settled(&results).await;
-                let HostReplies {
-                    answers,
-                    next_transaction: further,
-                    sends_dsn,
-                    encryption,
-                    is_us,
-                    failure,
-                } = self.transact(transmission, &candidate, connector, path, &asked).await;
+                let replies =
+                    self.transact(transmission, &candidate, connector, path, &batch).await;
 
-                let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
+                let is_unreached =
+                    replies.failure.as_deref().is_some_and(|(_, error)| error.is_unreached());
                 if path == Path::Direct
-                    && let Some(failure) = failure
+                    && let Some(failure) = replies.failure
                 {
                     self.note_failure(transmission, &candidate, *failure);
                 }
-                if is_us {
+                if replies.is_us {
                     picker.end_at(&candidate);
                     own_preference = Some(candidate.preference);
                 }
-                if answers.iter().any(is_without_route) {
+                if replies.answers.iter().any(is_without_route) {
                     picker.give_back(&candidate);
                 }
 
                 let duration = self.clock.instant().saturating_duration_since(begin);
-                for (index, answer) in asked.iter().zip(answers) {
-                    let host = Some(candidate.clone());
-                    let is_mx = Some(candidate.is_mx);
-                    let encryption = encryption.clone();
-                    let sends_dsn =
-                        sends_dsn && asks(&transmission.recipients[*index].notify, Event::Success);
+                for (index, answer) in batch.iter().zip(replies.answers) {
+                    let notify = &transmission.recipients[*index].notify;
                     results[*index].merge(DeliveryAnswer {
-                        host,
-                        is_mx,
+                        host: Some(candidate.clone()),
+                        is_mx: Some(candidate.is_mx),
                         is_unreached,
                         duration,
-                        sends_dsn,
-                        encryption,
+                        sends_dsn: replies.sends_dsn && asks(notify, Event::Success),
+                        encryption: replies.encryption.clone(),
                         ..DeliveryAnswer::new(answer)
                     });
                 }
 
-                let Some(further) = further else { break };
+                let Some(further) = replies.next_transaction else { break };
                 batch_size = further.recipient_limit.unwrap_or(batch_size);
-                let surplus = further.recipients.iter().filter_map(|at| asked.get(*at).copied());
-                asked = surplus.chain(later).collect();
+                let surplus = further.recipients.iter().filter_map(|at| batch.get(*at).copied());
+                batch = surplus.chain(later).collect();
             }
         }
 
@@ -554,17 +555,17 @@ impl Transmitter {
         targets
     }
 
-    /// Runs one transaction with one host, for the recipients at the indexes `asked`.
+    /// Runs one transaction with one host, for the recipients at the indexes `batch`.
     async fn transact(
         &self,
         transmission: &Transmission<'_>,
         candidate: &HostAddress,
         connector: &dyn Connector,
         path: Path,
-        asked: &[usize],
+        batch: &[usize],
     ) -> HostReplies {
         let recipients: Vec<Rcpt> =
-            asked.iter().map(|i| transmission.recipients[*i].clone()).collect();
+            batch.iter().map(|i| transmission.recipients[*i].clone()).collect();
         let connection = match self.connection_key(transmission, candidate, path) {
             Ok(connection) => connection,
             Err(error) => return HostReplies::without_session(&error, recipients.len()),
@@ -593,8 +594,8 @@ impl Transmitter {
         }
 
         // A new session is needed. Idle ones make room if the destination has too many.
-        let counted = (transmission.connection_counter)();
-        while let Some(counter) = &counted
+        let connection_counter = (transmission.connection_counter)();
+        while let Some(counter) = &connection_counter
             && let Some(session) = self.pool.take_surplus(counter)
         {
             session.quit().await;
@@ -607,18 +608,10 @@ impl Transmitter {
         match opened {
             Ok(session) if self.is_us(candidate, &session) => {
                 session.quit().await;
-                let text = format!(
-                    "remote host address is the local host: {} greets as this cluster",
-                    candidate.name
-                );
-                let why = Diagnostic::local(Status::LOOP, &text);
-                // It ranks below the failure of any better host.
-                let answer =
-                    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
-                HostReplies { is_us: true, ..HostReplies::same_for_all(answer, recipients.len()) }
+                HostReplies::for_own_cluster(candidate, recipients.len())
             }
             Ok(mut session) => {
-                session.connection_counter = counted;
+                session.connection_counter = connection_counter;
                 let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
                 if let Some(limit) = limit
                     && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
@@ -660,12 +653,12 @@ impl Transmitter {
         let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
         let transactions_max =
             transmission.destination.client.connection_max_messages.min(announced);
-        let ended = match outcome.session_state {
+        let session_to_quit = match outcome.session_state {
             SessionState::Reusable => self.pool.put(session, transactions_max),
             SessionState::Spent => Some(session),
             SessionState::Over | SessionState::Stale => None,
         };
-        if let Some(session) = ended {
+        if let Some(session) = session_to_quit {
             session.quit().await;
         }
         HostReplies {

@@ -42,6 +42,16 @@ struct PeerDelivery<'a> {
     peer: NodeId,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddressFamily {
+    V4,
+    V6,
+}
+
+fn family_of(host: &HostAddress) -> AddressFamily {
+    if host.address.is_ipv6() { AddressFamily::V6 } else { AddressFamily::V4 }
+}
+
 impl Transmission<'_> {
     fn domain(&self, index: usize) -> &str {
         AddrSpec::new(&self.recipients[index].address).domain()
@@ -80,10 +90,9 @@ impl Transmitter {
         begin: Instant,
     ) -> Vec<DeliveryAnswer> {
         let mut results = self.try_hosts(transmission, hosts, Path::Direct, wanted, begin).await;
-        if let Some(is_ipv6) = results.iter().find_map(is_blocked_over_ipv6) {
+        if let Some(family) = results.iter().find_map(blocked_family) {
             // Boxed, so that the future of every transmission does not grow.
-            Box::pin(self.try_other_family(transmission, hosts, is_ipv6, &mut results, begin))
-                .await;
+            Box::pin(self.try_other_family(transmission, hosts, family, &mut results, begin)).await;
         }
         results
     }
@@ -94,17 +103,17 @@ impl Transmitter {
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
-        is_ipv6: bool,
+        refused_family: AddressFamily,
         results: &mut [DeliveryAnswer],
         begin: Instant,
     ) {
         let mut others = hosts.to_vec();
-        others.retain(|host| host.address.is_ipv6() != is_ipv6);
+        others.retain(|host| family_of(host) != refused_family);
         if others.is_empty() {
             return;
         }
         let mut blocked = Vec::from_iter(0..results.len());
-        blocked.retain(|index| is_blocked_over_ipv6(&results[*index]) == Some(is_ipv6));
+        blocked.retain(|index| blocked_family(&results[*index]) == Some(refused_family));
         transmission.fence.settled(results).await;
         let again = self.try_hosts(transmission, &others, Path::Direct, &blocked, begin).await;
         for index in blocked.into_iter().filter(|index| is_final(&again[*index])) {
@@ -331,11 +340,11 @@ fn obstacle(result: &DeliveryAnswer) -> Option<Obstacle> {
     if why.reply.as_ref()?.blocks_our_address() { Some(Obstacle::Blocked) } else { None }
 }
 
-/// If a recipient has failed for good because of our address, returns whether that is an IPv6 one.
-fn is_blocked_over_ipv6(result: &DeliveryAnswer) -> Option<bool> {
+/// If a recipient has failed for good because of our address, returns the family of that address.
+fn blocked_family(result: &DeliveryAnswer) -> Option<AddressFamily> {
     let RecipientResult::Failed(why) = &result.answer else { return None };
-    let is_ipv6 = result.host.as_ref()?.address.is_ipv6();
-    if why.reply.as_ref()?.blocks_our_address() { Some(is_ipv6) } else { None }
+    let family = family_of(result.host.as_ref()?);
+    if why.reply.as_ref()?.blocks_our_address() { Some(family) } else { None }
 }
 
 /// Whether no other path may be tried, because a server has the message or may have it.
