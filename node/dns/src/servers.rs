@@ -110,26 +110,30 @@ impl Servers {
     }
 
     /// Asks one server after the other, until one returns records or says that there are none. The
-    /// caller limits the time. If `checked` is set, the answer tells whether DNSSEC protects it.
-    pub(super) async fn ask(&self, query: &Query, checked: bool) -> Result<DnsResponse, NetError> {
+    /// caller limits the time. If `wants_dnssec` is set, the answer tells whether DNSSEC protects it.
+    pub(super) async fn ask(
+        &self,
+        query: &Query,
+        wants_dnssec: bool,
+    ) -> Result<DnsResponse, NetError> {
         let begun = SystemClock.instant();
         // A server may leave out the AD bit without EDNS. So a question that is merely slow or
         // difficult, which a stranger can arrange, must not fall back to asking without EDNS.
         let knows_edns = self.has_answered_with_edns(begun);
-        let needs_edns = checked && knows_edns;
-        let mut ways = self.by_standing(begun);
+        let needs_edns = wants_dnssec && knows_edns;
+        let mut ways = self.choose_order(begun);
         ways.retain(|way| way.protocol.has_edns() || !needs_edns);
 
         let mut asked = Vec::new();
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut error = NetError::NoConnections;
         loop {
             if !ways.is_empty() {
                 let way = ways.remove(0);
                 asked.push(way);
-                under_way.push(async move { (way, way.ask(query.clone(), checked).await) });
+                in_flight.push(async move { (way, way.ask(query.clone(), wants_dnssec).await) });
             }
-            match timeout(DNS_ATTEMPT_TIMEOUT, under_way.next()).await {
+            match timeout(DNS_ATTEMPT_TIMEOUT, in_flight.next()).await {
                 Ok(Some((way, Err(e)))) if is_temporary(&e) => {
                     let is_answer = matches!(e, NetError::Dns(_));
                     if is_answer {
@@ -160,15 +164,15 @@ impl Servers {
     /// Whether any server has recently answered a question with EDNS.
     fn has_answered_with_edns(&self, now: Instant) -> bool {
         let ways = self.ways.iter().filter(|way| way.protocol.has_edns());
-        let mut times = ways.filter_map(|way| way.with_standing(|standing| standing.answered));
+        let mut times = ways.filter_map(|way| way.standing.locked().answered);
         times.any(|answered| now < answered + EDNS_PROVEN_FOR)
     }
 
     /// Returns the ways in the order of the configuration, but those that were recently replaced
     /// last.
-    fn by_standing(&self, now: Instant) -> Vec<&Way> {
+    fn choose_order(&self, now: Instant) -> Vec<&Way> {
         let (mut ways, replaced): (Vec<_>, Vec<_>) =
-            self.ways.iter().partition(|way| way.with_standing(|standing| standing.is_good(now)));
+            self.ways.iter().partition(|way| way.standing.locked().claim_priority(now));
         ways.extend(replaced);
         ways
     }
@@ -198,13 +202,13 @@ impl Way {
         Ok(Self { server, protocol, pool, standing: Mutex::default() })
     }
 
-    async fn ask(&self, query: Query, checked: bool) -> Result<DnsResponse, NetError> {
+    async fn ask(&self, query: Query, wants_dnssec: bool) -> Result<DnsResponse, NetError> {
         let mut options = DnsRequestOptions::default();
         options.use_edns = self.protocol.has_edns();
-        options.edns_set_dnssec_ok = checked;
+        options.edns_set_dnssec_ok = wants_dnssec;
         let mut request = DnsRequest::from_query(query, options);
         // Without EDNS, only this bit asks for the DNSSEC state (RFC 6840 §5.7). It is set even if
-        // `checked` is not, because the pool lets questions that differ only in it share an answer.
+        // `wants_dnssec` is not, because the pool lets questions that differ only in it share an answer.
         request.metadata.authentic_data = !self.protocol.has_edns();
         let answer = self.pool.send(request).first_answer().await?;
         match answer.response_code {
@@ -212,15 +216,12 @@ impl Way {
             code => Err(DnsError::ResponseCode(code).into()),
         }
     }
-
-    fn with_standing<T>(&self, work: impl FnOnce(&mut Standing) -> T) -> T {
-        work(&mut self.standing.locked())
-    }
 }
 
 impl Standing {
-    /// Whether to ask this way before those that were replaced.
-    fn is_good(&mut self, now: Instant) -> bool {
+    /// Returns whether the caller may ask this way before those that were replaced. A replaced way
+    /// grants that to one caller in each [`REPLACED_FOR`].
+    fn claim_priority(&mut self, now: Instant) -> bool {
         match self.replaced {
             None => true,
             Some(since) if now.saturating_duration_since(since) < REPLACED_FOR => false,
@@ -253,8 +254,8 @@ fn update_standings(answered: &Way, asked: &[&Way], begun: Instant) {
     let now = SystemClock.instant();
     for way in asked {
         if std::ptr::eq(*way, answered) {
-            way.with_standing(|standing| standing.note_answer(now));
-        } else if way.with_standing(|standing| standing.note_replaced(begun, now)) {
+            way.standing.locked().note_answer(now);
+        } else if way.standing.locked().note_replaced(begun, now) {
             let server = way.server;
             let protocol = way.protocol.name();
             let by = answered.server;
@@ -291,16 +292,16 @@ mod tests {
         let start = SystemClock.instant();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut standing = Standing::default();
-        assert!(standing.is_good(start));
+        assert!(standing.claim_priority(start));
         assert!(standing.note_replaced(start, at(3)));
         assert!(!standing.note_replaced(start, at(3)), "no news");
-        assert!(!standing.is_good(at(62)));
-        assert!(standing.is_good(at(63)));
-        assert!(!standing.is_good(at(63)), "the second question does not wait for it");
+        assert!(!standing.claim_priority(at(62)));
+        assert!(standing.claim_priority(at(63)));
+        assert!(!standing.claim_priority(at(63)), "the second question does not wait for it");
         standing.note_answer(at(64));
-        assert!(standing.is_good(at(64)));
+        assert!(standing.claim_priority(at(64)));
         // The server works, but did not answer a question that began earlier.
         assert!(!standing.note_replaced(at(61), at(65)));
-        assert!(standing.is_good(at(65)));
+        assert!(standing.claim_priority(at(65)));
     }
 }

@@ -41,7 +41,10 @@ use ppsw_sys::{
     contain::{Scope, Task},
     limits,
 };
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{error::Elapsed, timeout},
+};
 
 use super::{
     answers::{Addresses, Answers, Certificates, Hosts, Texts},
@@ -123,7 +126,7 @@ impl Resolver {
     /// Creates a resolver for these servers, the preferred one first. Uses UDP, and TCP for long
     /// answers and where datagrams are lost.
     pub fn new(servers: &[SocketAddr]) -> Result<Self, DnsError> {
-        Upstream::fixed(servers).map(Self::with).map_err(|e| setup_error(&e))
+        Upstream::fixed(servers).map(Self::with_upstream).map_err(|e| setup_error(&e))
     }
 
     /// Creates a resolver for these servers, or for those of the machine if there are none.
@@ -136,10 +139,10 @@ impl Resolver {
 
     /// Creates a resolver for the servers in a `resolv.conf`, and follows the changes of that file.
     pub fn following(path: &Path) -> Result<Self, DnsError> {
-        Upstream::following(path).map(Self::with).map_err(|e| setup_error(&e))
+        Upstream::following(path).map(Self::with_upstream).map_err(|e| setup_error(&e))
     }
 
-    fn with(upstream: Upstream) -> Self {
+    fn with_upstream(upstream: Upstream) -> Self {
         Self {
             upstream,
             questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
@@ -240,21 +243,7 @@ impl Resolver {
         };
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let answer = Box::pin(timeout(DNS_QUESTION_TIMEOUT, question)).await;
-
-        let seconds = SystemClock.instant().saturating_duration_since(start).as_secs_f64();
-        let label = label(kind);
-        metrics::histogram!("ppsw_dns_question_seconds", "type" => label).record(seconds);
-        let result = match &answer {
-            Ok(Ok(_)) => "found",
-            Ok(Err(missing)) => match missing.error {
-                DnsError::NoName => "no_name",
-                DnsError::NoRecord => "no_record",
-                DnsError::Temporary(_) => "failed",
-            },
-            Err(_) => "timed_out",
-        };
-        metrics::counter!("ppsw_dns_questions_total", "type" => label, "result" => result)
-            .increment(1);
+        record_metrics(kind, SystemClock.instant().saturating_duration_since(start), &answer);
 
         let answer = answer.unwrap_or_else(|_| {
             let error = DnsError::Temporary("no answer in time".to_owned());
@@ -350,6 +339,26 @@ fn localhost_fallback(
         _ => return Err(missing),
     };
     Ok(RecordSet { name: name.clone(), records: vec![data], ttl: missing.ttl, signed: false })
+}
+
+fn record_metrics(
+    kind: RecordType,
+    duration: Duration,
+    answer: &Result<Result<RecordSet, NoRecords>, Elapsed>,
+) {
+    let label = label(kind);
+    metrics::histogram!("ppsw_dns_question_seconds", "type" => label)
+        .record(duration.as_secs_f64());
+    let result = match answer {
+        Ok(Ok(_)) => "found",
+        Ok(Err(missing)) => match missing.error {
+            DnsError::NoName => "no_name",
+            DnsError::NoRecord => "no_record",
+            DnsError::Temporary(_) => "failed",
+        },
+        Err(_) => "timed_out",
+    };
+    metrics::counter!("ppsw_dns_questions_total", "type" => label, "result" => result).increment(1);
 }
 
 /// Returns the label of a record type for metrics, from a fixed set.

@@ -59,7 +59,7 @@ const LATE_FOR: Duration = Duration::from_secs(30);
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// How long servers that fail their checks have to answer before the peers are asked.
-const PATIENCE: Duration = Duration::from_secs(1);
+const OWN_SERVERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long other nodes are not asked again about a name that they lack too.
 const AGREED_FOR: Duration = Duration::from_secs(30);
@@ -200,7 +200,7 @@ impl Resolver {
         // Wait for our own servers alone, until they are both silent and unhealthy.
         let is_silent = &self.comparisons.is_silent;
         while !is_silent.load(Ordering::Relaxed) || self.health(peers) == Health::Sound {
-            match timeout(PATIENCE, &mut own).await {
+            match timeout(OWN_SERVERS_TIMEOUT, &mut own).await {
                 Ok(own) => return self.compare_with_peers(peers, query, care, own).await,
                 Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
             }
@@ -266,12 +266,7 @@ impl Resolver {
             self.comparisons.is_silent.store(false, Ordering::Relaxed);
         }
 
-        let lacks_only_ipv6 =
-            question.own == DnsAnswer::NoRecord && query.query_type() == RecordType::AAAA;
-        // A failure may mean that DNSSEC has exposed a forgery, which a peer might not notice.
-        let may_be_forged = question.own == DnsAnswer::Failure && care == Care::Checked;
-        let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
-        if question.own == DnsAnswer::Records || is_final && question.is_believed() {
+        if !needs_second_opinion(query, care, question) {
             return own;
         }
         let key = (query.clone(), care, question.own);
@@ -318,7 +313,8 @@ impl Resolver {
         }
         let servers = self.upstream.servers();
         // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
-        let again = timeout(PATIENCE, servers.ask(query, care == Care::Checked)).await.ok()?;
+        let again =
+            timeout(OWN_SERVERS_TIMEOUT, servers.ask(query, care == Care::Checked)).await.ok()?;
         match answer_of(&again) {
             DnsAnswer::Records if !self.is_invented(&again) => return Some(again),
             DnsAnswer::NoName | DnsAnswer::NoRecord => {
@@ -360,33 +356,33 @@ impl Resolver {
         let begun = SystemClock.instant();
         let is_confirmation = question.is_believed();
         let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
-        let mut waiting = peers.nodes();
+        let mut unanswered = peers.nodes();
         // The quickest peer is asked first, and those that have been late last.
-        waiting.sort_by_key(|node| {
+        unanswered.sort_by_key(|node| {
             let is_late = is_confirmation && self.comparisons.is_late(*node, begun);
             (is_late, *node != quickest)
         });
 
-        let mut unasked = waiting.clone().into_iter();
+        let mut unasked = unanswered.clone().into_iter();
         let mut from_peers = PeerAnswers::default();
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let ask_all = async {
-            while !waiting.is_empty() && !question.is_settled(&from_peers.answers) {
+            while !unanswered.is_empty() && !question.is_settled(&from_peers.answers) {
                 let is_disputed =
                     from_peers.answers.iter().any(|(_, answer)| question.contradicts(*answer));
                 let may_skip_late_peers = is_confirmation && !is_disputed;
                 if may_skip_late_peers
-                    && waiting.iter().all(|node| self.comparisons.is_late(*node, begun))
+                    && unanswered.iter().all(|node| self.comparisons.is_late(*node, begun))
                 {
                     return;
                 }
 
-                under_way.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
+                in_flight.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
                 let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
-                let Ok(Some((node, response))) = timeout(pause, under_way.next()).await else {
+                let Ok(Some((node, response))) = timeout(pause, in_flight.next()).await else {
                     continue;
                 };
-                waiting.retain(|other| *other != node);
+                unanswered.retain(|other| *other != node);
                 if from_peers.answers.is_empty() && response.is_ok() {
                     self.comparisons.quickest.store(node, Ordering::Relaxed);
                 }
@@ -398,7 +394,7 @@ impl Resolver {
         // A name that has failed here is slow everywhere, which says nothing about a peer.
         if timeout(limit, ask_all).await.is_err() && question.own != DnsAnswer::Failure {
             let now = SystemClock.instant();
-            self.comparisons.late.locked().extend(waiting.into_iter().map(|node| (node, now)));
+            self.comparisons.late.locked().extend(unanswered.into_iter().map(|node| (node, now)));
         }
         from_peers
     }
@@ -419,7 +415,9 @@ impl Resolver {
         let response = timeout(PEER_TIMEOUT, servers.ask(&query, request.checked)).await.ok()?;
         // Our servers may have begun to invent addresses since the last check.
         if addresses_in(&response).next().is_some()
-            && timeout(PATIENCE, self.invented()).await.is_ok_and(|invented| !invented.is_empty())
+            && timeout(OWN_SERVERS_TIMEOUT, self.invented())
+                .await
+                .is_ok_and(|invented| !invented.is_empty())
         {
             return None;
         }
@@ -451,6 +449,19 @@ fn describe_question(query: &Query, care: Care, own: DnsAnswer, health: Health) 
     let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);
     let needs_name = needs_records || is_needed && query.query_type() == RecordType::MX;
     Question { own, health, needs_name, needs_records }
+}
+
+/// Whether our own answer should be compared with those of the peers.
+fn needs_second_opinion(query: &Query, care: Care, question: Question) -> bool {
+    if question.own == DnsAnswer::Records {
+        return false;
+    }
+    let lacks_only_ipv6 =
+        question.own == DnsAnswer::NoRecord && query.query_type() == RecordType::AAAA;
+    // A failure may mean that DNSSEC has exposed a forgery, which a peer might not notice.
+    let may_be_forged = question.own == DnsAnswer::Failure && care == Care::Checked;
+    let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
+    !is_final || !question.is_believed()
 }
 
 fn mail_hosts(response: &Response) -> BTreeSet<&Name> {
