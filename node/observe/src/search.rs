@@ -70,10 +70,10 @@ pub struct Searcher {
 }
 
 /// Passes pages on to the caller of a search.
-struct Pages {
+struct PageSender {
     sender: mpsc::Sender<pb::MailLogPage>,
     /// When the caller last got one.
-    last: Mutex<Instant>,
+    last_sent: Mutex<Instant>,
 }
 
 /// One of the two passes of a search.
@@ -153,7 +153,7 @@ impl Searcher {
                 }
             };
 
-            let pages = Pages { sender, last: Mutex::new(SystemClock.instant()) };
+            let pages = PageSender { sender, last_sent: Mutex::new(SystemClock.instant()) };
             let spawned = thread::Builder::new().name("search".to_owned()).spawn(move || {
                 // This affects only the new thread and those that it starts.
                 let _ = rustix::process::nice(SEARCH_NICENESS);
@@ -196,12 +196,13 @@ fn maintain_index(index: &Weak<Index>, is_needed: impl Fn() -> bool) {
     }
 }
 
-impl Pages {
+impl PageSender {
     /// Returns false if nobody reads them any more.
     fn send(&self, page: pb::MailLogPage) -> bool {
         self.sender.blocking_send(page).is_ok()
     }
 
+    /// Sends lines in pages, each of which ends at the first line end after [`PAGE_BYTES`].
     fn send_lines(&self, mut lines: &[u8]) {
         while !lines.is_empty() {
             let line_end = lines.iter().skip(PAGE_BYTES).position(|byte| *byte == b'\n');
@@ -218,9 +219,9 @@ impl Pages {
     /// Shows the caller now and then that the search goes on. Returns false if nobody waits for it.
     fn keep_alive(&self) -> bool {
         let now = SystemClock.instant();
-        let mut last = self.last.locked();
-        if now.saturating_duration_since(*last) >= ALIVE_INTERVAL {
-            *last = now;
+        let mut last_sent = self.last_sent.locked();
+        if now.saturating_duration_since(*last_sent) >= ALIVE_INTERVAL {
+            *last_sent = now;
             // If the channel is full, the pages in it already show that the search is alive.
             let _ = self.sender.try_send(pb::MailLogPage::default());
         }
@@ -230,35 +231,35 @@ impl Pages {
 
 impl Pass {
     /// Searches all sources, and ends with a page that has the ids and the problems.
-    fn run(&self, sources: &[Source], pages: &Pages) {
-        let mut last = pb::MailLogPage::default();
+    fn run(&self, sources: &[Source], pages: &PageSender) {
+        let mut last_page = pb::MailLogPage::default();
         for source in sources {
             if self.request.read {
-                self.read(source, pages, &mut last);
+                self.read_events(source, pages, &mut last_page);
             } else {
-                self.find(source, pages, &mut last);
+                self.find_ids(source, pages, &mut last_page);
             }
         }
 
         if self.request.quick {
             // Each message has matched both kinds of conditions.
-            last.arrived.clone_from(&last.addressed);
+            last_page.arrived.clone_from(&last_page.addressed);
             // The problems name files, which only operators may see.
-            if !last.problems.is_empty() {
-                last.problems = vec![INCOMPLETE.to_owned()];
+            if !last_page.problems.is_empty() {
+                last_page.problems = vec![INCOMPLETE.to_owned()];
             }
         }
-        pages.send(last);
+        pages.send(last_page);
     }
 
     /// Whether there is time left, and the caller still waits.
-    fn should_continue(&self, pages: &Pages) -> bool {
+    fn should_continue(&self, pages: &PageSender) -> bool {
         let is_late = self.request.quick && SystemClock.instant() >= self.requested + PASS_TIME;
         !is_late && pages.keep_alive()
     }
 
     /// Runs the second pass, which sends the events of the requested messages.
-    fn read(&self, source: &Source, pages: &Pages, last: &mut pb::MailLogPage) {
+    fn read_events(&self, source: &Source, pages: &PageSender, last_page: &mut pb::MailLogPage) {
         let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
         let excerpt = match self.queries.first() {
             Some(query) if self.request.quick => Some(query.tokens.as_slice()),
@@ -266,21 +267,21 @@ impl Pass {
         };
         let problems = source
             .read(&ids, excerpt, &|| self.should_continue(pages), &|lines| pages.send_lines(lines));
-        last.problems.extend(problems);
+        last_page.problems.extend(problems);
     }
 
     /// Runs the first pass, which adds the ids of matching messages to the last page.
-    fn find(&self, source: &Source, pages: &Pages, last: &mut pb::MailLogPage) {
+    fn find_ids(&self, source: &Source, pages: &PageSender, last_page: &mut pb::MailLogPage) {
         let (found, problems) = source.find(&self.queries, &|| self.should_continue(pages));
-        last.problems.extend(problems);
+        last_page.problems.extend(problems);
 
         // Refusals have no id, so their lines are sent in the first pass.
         let mut refusals = Vec::new();
         for (hits, field) in found.into_iter().zip(&self.fields) {
-            last.more |= hits.more;
+            last_page.more |= hits.more;
             let ids = match field {
-                IdField::Arrived => &mut last.arrived,
-                IdField::Addressed => &mut last.addressed,
+                IdField::Arrived => &mut last_page.arrived,
+                IdField::Addressed => &mut last_page.addressed,
             };
             for (_, hit) in hits.newest {
                 match hit {

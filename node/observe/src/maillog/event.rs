@@ -69,6 +69,13 @@ pub(super) enum Event {
     Lost { count: u64 },
 }
 
+impl Event {
+    /// Whether the event belongs to the audit trail, which has a file of its own.
+    pub(super) const fn is_audited(&self) -> bool {
+        matches!(self, Self::Helpdesk { .. } | Self::Console { .. })
+    }
+}
+
 /// The client of a session. Unknown fields are empty.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Client {

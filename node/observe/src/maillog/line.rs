@@ -17,8 +17,8 @@ use super::event::{AddressAttempt, Arrival, Client, Delivery, Event, Operator, R
 /// terminal escape.
 pub(super) fn main_line(line: &mut String, event: &Event) {
     let text = match event {
-        Event::Arrival(arrival) => return arrival_line(line, arrival),
-        Event::Delivery(delivery) => return delivery_line(line, delivery),
+        Event::Arrival(arrival) => return push_arrival(line, arrival),
+        Event::Delivery(delivery) => return push_delivery(line, delivery),
         Event::Completion { id, queue_seconds } => {
             push(line, &[id, " Completed QT="]);
             return push_duration(line, *queue_seconds);
@@ -28,18 +28,8 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             clean(old),
             clean(new)
         ),
-        Event::Failure(attempt) => {
-            let host = next_hop_text(attempt);
-            let space = if host.is_empty() { "" } else { " " };
-            let start = attempt_text("**", attempt);
-            format!("{start}{space}{host}: {}", clean(&attempt.text))
-        }
-        Event::Deferral(attempt) => {
-            let host = next_hop_text(attempt);
-            let colon = if host.is_empty() { "" } else { ": " };
-            let start = attempt_text("==", attempt);
-            format!("{start} defer (0){colon}{host}: {}", clean(&attempt.text))
-        }
+        Event::Failure(attempt) => failure_line(attempt),
+        Event::Deferral(attempt) => deferral_line(attempt),
         Event::HostAnswer(attempt) => {
             format!("{} {}: {}", attempt.id, next_hop_text(attempt), clean(&attempt.text))
         }
@@ -86,7 +76,7 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
 }
 
 /// Appends `ID <= SENDER`, the fields about the client and the message, and `for RECIPIENTS`.
-fn arrival_line(line: &mut String, arrival: &Arrival) {
+fn push_arrival(line: &mut String, arrival: &Arrival) {
     push(line, &[&arrival.id, " <= ", &sender_text(&arrival.sender)]);
     if let Some(about) = &arrival.about {
         let _ = write!(line, " R={about}");
@@ -133,7 +123,7 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
 }
 
 /// Appends `ID => ADDRESS`, the route, the host's reply, and the times in the queue and in transit.
-fn delivery_line(line: &mut String, delivery: &Delivery) {
+fn push_delivery(line: &mut String, delivery: &Delivery) {
     let flag = if delivery.further { "->" } else { "=>" };
     let attempt = &delivery.attempt;
     push_attempt(line, flag, attempt);
@@ -152,6 +142,20 @@ fn delivery_line(line: &mut String, delivery: &Delivery) {
     push_duration(line, delivery.queue_seconds);
     line.push_str(" DT=");
     push_duration(line, delivery.delivery_seconds);
+}
+
+fn failure_line(attempt: &AddressAttempt) -> String {
+    let host = next_hop_text(attempt);
+    let space = if host.is_empty() { "" } else { " " };
+    let start = attempt_text("**", attempt);
+    format!("{start}{space}{host}: {}", clean(&attempt.text))
+}
+
+fn deferral_line(attempt: &AddressAttempt) -> String {
+    let host = next_hop_text(attempt);
+    let colon = if host.is_empty() { "" } else { ": " };
+    let start = attempt_text("==", attempt);
+    format!("{start} defer (0){colon}{host}: {}", clean(&attempt.text))
 }
 
 fn operator_line(operator: &Operator) -> String {
@@ -280,9 +284,9 @@ fn in_angle_brackets(address: &str) -> String {
 }
 
 /// Appends a duration as Exim does: `1.234s` below a minute, `2h15m` above.
-fn push_duration(line: &mut String, value: f64) {
-    let time = Duration::try_from_secs_f64(value).unwrap_or_default();
-    if value < 60.0 {
+fn push_duration(line: &mut String, seconds: f64) {
+    let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+    if seconds < 60.0 {
         let rounded = time + Duration::from_micros(500);
         let _ = write!(line, "{}.{:03}s", rounded.as_secs(), rounded.subsec_millis());
     } else {

@@ -273,7 +273,7 @@ impl MailLog {
             self.traffic.discarded(1);
         }
         self.enqueue(Event::Delivery(Delivery {
-            attempt: attempt(event, None),
+            attempt: address_attempt_of(event, None),
             further,
             size,
             queue_seconds: queue_time.as_secs_f64(),
@@ -284,18 +284,18 @@ impl MailLog {
     /// Logs a permanent failure (`**`).
     pub fn failed(&self, event: &AddressEvent<'_>) {
         self.traffic.failed();
-        self.enqueue(Event::Failure(attempt(event, None)));
+        self.enqueue(Event::Failure(address_attempt_of(event, None)));
     }
 
     /// Logs a deferral (`==`).
     pub fn deferred(&self, event: &AddressEvent<'_>, next_due: UnixMs) {
         self.traffic.deferred();
-        self.enqueue(Event::Deferral(attempt(event, Some(next_due))));
+        self.enqueue(Event::Deferral(address_attempt_of(event, Some(next_due))));
     }
 
     /// Logs the answer of a host that has not decided the result.
     pub fn host_answer(&self, event: &AddressEvent<'_>) {
-        self.enqueue(Event::HostAnswer(attempt(event, None)));
+        self.enqueue(Event::HostAnswer(address_attempt_of(event, None)));
     }
 
     /// Logs that all recipients of a message are finished (`Completed`).
@@ -408,8 +408,7 @@ impl MailLog {
 
     /// Queues an event for the writer, or counts it as lost. Only audit events may use the reserve.
     fn enqueue(&self, event: Event) {
-        let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE
-            || matches!(event, Event::Helpdesk { .. } | Event::Console { .. });
+        let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE || event.is_audited();
         let record = Record { time: self.clock.now(), event };
         if !has_room || self.events.try_send(Entry::Event(record)).is_err() {
             self.signals.lost.fetch_add(1, Ordering::Relaxed);
@@ -461,7 +460,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
 }
 
 /// Copies an attempt for the writer thread. Only a deferral has a `next_due`.
-fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
+fn address_attempt_of(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
     let (host, host_address) = event.host.unwrap_or_default();
     AddressAttempt {
         id: event.id.to_string(),

@@ -83,14 +83,14 @@ impl Writer {
         self.json.enforce_limit();
         self.audit.enforce_limit();
 
-        let mut checked = self.clock.instant();
+        let mut last_reopen_check = self.clock.instant();
         let mut ended = false;
-        let mut full = false;
+        let mut is_batch_full = false;
         while !ended && let Some(first) = self.events.blocking_recv() {
             let mut main = String::with_capacity(LOG_BATCH_BYTES);
             let mut json = Vec::with_capacity(LOG_BATCH_BYTES);
             // There is no reason to wait if the last batch was full, or if the log ends.
-            if !full && matches!(first, Entry::Event(_)) {
+            if !is_batch_full && matches!(first, Entry::Event(_)) {
                 std::thread::sleep(LOG_GATHER_TIME);
             }
 
@@ -100,8 +100,8 @@ impl Writer {
                     Entry::Event(record) => self.render(&record, &mut main, &mut json),
                     Entry::End => ended = true,
                 }
-                full = main.len() > LOG_BATCH_BYTES_MAX;
-                next = if ended || full { None } else { self.events.try_recv().ok() };
+                is_batch_full = main.len() > LOG_BATCH_BYTES_MAX;
+                next = if ended || is_batch_full { None } else { self.events.try_recv().ok() };
             }
 
             let lost = self.signals.lost.swap(0, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Writer {
                 self.render(&record, &mut main, &mut json);
             }
 
-            self.reopen(&mut checked);
+            self.reopen_if_due(&mut last_reopen_check);
             self.main.append(main.as_bytes());
             self.json.append(&json);
         }
@@ -133,18 +133,18 @@ impl Writer {
             json.push(b'\n');
         }
 
-        if matches!(event, Event::Helpdesk { .. } | Event::Console { .. }) {
+        if event.is_audited() {
             self.audit.reopen_if_moved();
             self.audit.append(&json[start..]);
         }
     }
 
     /// Checks for renamed files after SIGHUP, or if the last check was long enough ago.
-    fn reopen(&mut self, checked: &mut Instant) {
+    fn reopen_if_due(&mut self, last_reopen_check: &mut Instant) {
         let asked = self.signals.reopen.swap(false, Ordering::Relaxed);
         let now = self.clock.instant();
-        if asked || now.saturating_duration_since(*checked) >= LOG_REOPEN_INTERVAL {
-            *checked = now;
+        if asked || now.saturating_duration_since(*last_reopen_check) >= LOG_REOPEN_INTERVAL {
+            *last_reopen_check = now;
             self.main.reopen_if_moved();
             self.json.reopen_if_moved();
         }
@@ -160,9 +160,9 @@ pub(super) struct LogFile {
     /// `None` if its disk failed when it was opened. The writer tries again regularly.
     open: Option<OpenFile>,
     /// Whether the last write failed. The error is reported only once.
-    failing: bool,
+    is_failing: bool,
     /// Whether the file ends within a line, because a full disk took only a part of it.
-    torn: bool,
+    ends_mid_line: bool,
 }
 
 #[derive(Debug)]
@@ -175,7 +175,7 @@ struct OpenFile {
 impl LogFile {
     /// Returns a log file that is created only when it is needed.
     pub(super) fn unopened(path: &Path, share: Option<Share>) -> Self {
-        Self { path: path.to_owned(), share, open: None, failing: false, torn: false }
+        Self { path: path.to_owned(), share, open: None, is_failing: false, ends_mid_line: false }
     }
 
     /// Opens or creates a log file. If its disk fails, opens it later, because mail must go on.
@@ -202,7 +202,7 @@ impl LogFile {
         match OpenFile::new(&self.path) {
             Ok(open) => {
                 self.open = Some(open);
-                self.torn = false;
+                self.ends_mid_line = false;
             }
             Err(why) => self.report_error(&why),
         }
@@ -238,7 +238,7 @@ impl LogFile {
                 None => 0,
             };
             // A torn line needs one more byte to end it.
-            let used = size + u64::from(self.torn && size > 0);
+            let used = size + u64::from(self.ends_mid_line && size > 0);
             let mut length = share.fitting(used, lines);
             if length > 0 {
                 if size == 0 {
@@ -270,13 +270,13 @@ impl LogFile {
             counter!("ppsw_maillog_errors_total").increment(1);
             return;
         };
-        match write(&mut open.file, self.torn, bytes) {
+        match write(&mut open.file, self.ends_mid_line, bytes) {
             Ok(()) => {
-                self.failing = false;
-                self.torn = false;
+                self.is_failing = false;
+                self.ends_mid_line = false;
             }
-            Err((written, why)) => {
-                self.torn |= written;
+            Err(WriteFailure { is_partial, why }) => {
+                self.ends_mid_line |= is_partial;
                 counter!("ppsw_maillog_errors_total").increment(1);
                 self.report_error(&why);
             }
@@ -285,7 +285,7 @@ impl LogFile {
 
     /// Logs only the first error after a successful write.
     fn report_error(&mut self, why: &io::Error) {
-        if !std::mem::replace(&mut self.failing, true) {
+        if !std::mem::replace(&mut self.is_failing, true) {
             error!(path = %self.path.display(), "cannot write the mail log; mail is still processed: {why}");
         }
     }
@@ -299,21 +299,28 @@ impl OpenFile {
     }
 }
 
-/// Writes all bytes, on a new line if the file ends within one. Errors include whether some bytes
-/// were written before.
-fn write(file: &mut File, torn: bool, bytes: &[u8]) -> Result<(), (bool, io::Error)> {
-    let mut written = false;
-    let chunks = if torn { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };
+struct WriteFailure {
+    /// Some bytes were written before the error.
+    is_partial: bool,
+    why: io::Error,
+}
+
+/// Writes all bytes, on a new line if the file ends within one.
+fn write(file: &mut File, ends_mid_line: bool, bytes: &[u8]) -> Result<(), WriteFailure> {
+    let mut is_partial = false;
+    let chunks = if ends_mid_line { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };
     for mut rest in chunks {
         while !rest.is_empty() {
             match file.write(rest) {
-                Ok(0) => return Err((written, io::ErrorKind::WriteZero.into())),
+                Ok(0) => {
+                    return Err(WriteFailure { is_partial, why: io::ErrorKind::WriteZero.into() });
+                }
                 Ok(count) => {
-                    written = true;
+                    is_partial = true;
                     rest = &rest[count..];
                 }
                 Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
-                Err(why) => return Err((written, why)),
+                Err(why) => return Err(WriteFailure { is_partial, why }),
             }
         }
     }

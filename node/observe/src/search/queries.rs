@@ -124,9 +124,10 @@ fn refusal_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Que
         &conditions.user,
     ]);
     let query = message_query(request, needle, move |event| {
-        let is_wanted = event.kind == Kind::Rejection
-            || includes_connections
-                && matches!(event.kind, Kind::ProtocolError | Kind::ConnectionRefused);
+        let is_about_connection =
+            matches!(event.kind, Kind::ProtocolError | Kind::ConnectionRefused);
+        let is_wanted =
+            event.kind == Kind::Rejection || (includes_connections && is_about_connection);
         is_wanted && conditions.match_origin(event.peer()) && conditions.match_addresses(event)
     });
     let period = request.since_ms..=*query.period.end();
@@ -167,31 +168,31 @@ struct Conditions {
     sender: Option<Pattern>,
     recipient: Option<Pattern>,
     user: Option<Pattern>,
-    client: Option<Client>,
+    client: Option<ClientCondition>,
     message_id: Option<Pattern>,
 }
 
 /// A condition for the client.
-enum Client {
+enum ClientCondition {
     Network(IpNet),
     Name(Pattern),
 }
 
 impl Conditions {
     fn new(query: &pb::MailLogQuery) -> Result<Self, InvalidCondition> {
-        let message_id = checked("message-id", query.message_id.as_deref())?;
+        let message_id = check_length("message-id", query.message_id.as_deref())?;
         Ok(Self {
-            sender: checked("sender", query.sender.as_deref())?.map(Pattern::new),
-            recipient: checked("recipient", query.recipient.as_deref())?.map(Pattern::new),
-            user: checked("user", query.user.as_deref())?.map(Pattern::new),
-            client: checked("client", query.client.as_deref())?.map(Client::new),
+            sender: check_length("sender", query.sender.as_deref())?.map(Pattern::new),
+            recipient: check_length("recipient", query.recipient.as_deref())?.map(Pattern::new),
+            user: check_length("user", query.user.as_deref())?.map(Pattern::new),
+            client: check_length("client", query.client.as_deref())?.map(ClientCondition::new),
             message_id: message_id.map(|text| Pattern::new(without_brackets(text))),
         })
     }
 
     /// Returns the longest text that a line must have to match the client and these patterns.
     fn needle_with_client(&self, patterns: [&Option<Pattern>; 3]) -> Option<Needle> {
-        let of_client = self.client.as_ref().and_then(Client::needle);
+        let of_client = self.client.as_ref().and_then(ClientCondition::needle);
         let needles = patterns.into_iter().flatten().map(needle).chain(of_client);
         needles.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
     }
@@ -236,7 +237,7 @@ impl Conditions {
     }
 }
 
-impl Client {
+impl ClientCondition {
     fn new(text: &str) -> Self {
         let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
         match address.or_else(|_| text.parse()) {
@@ -269,7 +270,7 @@ impl Client {
 }
 
 /// Checks the length of the text that was given for an option, if any.
-fn checked<'a>(
+fn check_length<'a>(
     option: &'static str,
     text: Option<&'a str>,
 ) -> Result<Option<&'a str>, InvalidCondition> {

@@ -14,6 +14,12 @@ pub(crate) const PAGE_NODES_MAX: usize = 50;
 /// Maximum number of reasons that are shown for a node, and of partitions that it leads.
 const PAGE_REASONS_MAX: usize = 8;
 
+/// The id of the control group. All other groups are partitions.
+const CONTROL_GROUP: u32 = 0;
+
+/// The leader of a group that has none.
+const NO_LEADER: u64 = 0;
+
 /// Renders the table of nodes, and says which failures the cluster would survive.
 pub(super) fn table(view: &ClusterView) -> Markup {
     let nodes = &view.status.nodes;
@@ -147,7 +153,7 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
     notes
 }
 
-/// Renders the table of Raft groups. Group 0 is the control group, and leader 0 means none.
+/// Renders the table of Raft groups.
 pub(super) fn groups(view: &ClusterView) -> Markup {
     let groups: Vec<&GroupStatus> =
         view.status.control.iter().chain(&view.status.partitions).collect();
@@ -161,11 +167,11 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
                     @for group in groups.iter().take(PAGE_NODES_MAX) {
                         tr id={ "group-" (group.id) } {
                             th scope="row" {
-                                @if group.id == 0 { "control" } @else { (group_name(group.id)) }
+                                @if group.id == CONTROL_GROUP { "control" } @else { (group_name(group.id)) }
                                 @if group.orphaned { span.note { " its node was removed" } }
                             }
                             td {
-                                @if group.leader == 0 { span.chip.bad { "none" } }
+                                @if group.leader == NO_LEADER { span.chip.bad { "none" } }
                                 @else { "node " (group.leader) }
                             }
                             td.n { (words::count(group.term)) }
@@ -173,8 +179,8 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
                                 span.note { " learners: " (numbers(&group.learners)) }
                             } }
                             td.n {
-                                @if group.id != 0 { (words::count(group.messages)) }
-                                @if group.id != 0 && group.leader == 0 {
+                                @if group.id != CONTROL_GROUP { (words::count(group.messages)) }
+                                @if group.id != CONTROL_GROUP && group.leader == NO_LEADER {
                                     span.note { " unconfirmed" }
                                 }
                             }
@@ -188,7 +194,7 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
 }
 
 pub(super) fn group_name(id: u32) -> String {
-    if id == 0 { "control group".to_owned() } else { format!("partition {id}") }
+    if id == CONTROL_GROUP { "control group".to_owned() } else { format!("partition {id}") }
 }
 
 fn numbers(nodes: &[u64]) -> String {

@@ -186,22 +186,7 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
                     } }
                     tbody {
                         @for domain in domains.iter().take(PAGE_DESTINATIONS_MAX) {
-                            tr {
-                                td.name {
-                                    bdi { (destination(&domain.domain)) }
-                                    @if domain.bounces > 0 {
-                                        div.note { "undeliverable bounces: " (words::count(domain.bounces)) }
-                                    }
-                                }
-                                td.n data-label="recipients" { (words::count(domain.recipients)) }
-                                td.n data-label="deferred" { (words::count(domain.deferred)) }
-                                td.n data-label="oldest" { (age(domain.oldest_ms, view)) }
-                                td.n data-label="next retry" { (retry(domain.next_retry_ms, view)) }
-                                td.why {
-                                    @if domain.last_error.is_empty() { "–" }
-                                    @else { bdi { (words::name(&domain.last_error)) } }
-                                }
-                            }
+                            (destination_row(domain, view))
                         }
                     }
                 }
@@ -212,6 +197,27 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
                     @if !rest.is_empty() { "more than " }
                     (domains.len().saturating_sub(PAGE_DESTINATIONS_MAX)) " other domains"
                 }
+            }
+        }
+    }
+}
+
+fn destination_row(domain: &DomainSummary, view: &ClusterView) -> Markup {
+    html! {
+        tr {
+            td.name {
+                bdi { (destination(&domain.domain)) }
+                @if domain.bounces > 0 {
+                    div.note { "undeliverable bounces: " (words::count(domain.bounces)) }
+                }
+            }
+            td.n data-label="recipients" { (words::count(domain.recipients)) }
+            td.n data-label="deferred" { (words::count(domain.deferred)) }
+            td.n data-label="oldest" { (age(domain.oldest_ms, view)) }
+            td.n data-label="next retry" { (retry(domain.next_retry_ms, view)) }
+            td.why {
+                @if domain.last_error.is_empty() { "–" }
+                @else { bdi { (words::name(&domain.last_error)) } }
             }
         }
     }
