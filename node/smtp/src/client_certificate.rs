@@ -174,6 +174,12 @@ fn read(der: &CertificateDer<'_>) -> ClientCertificate {
         let refused = Some("it cannot be read".to_owned());
         return ClientCertificate { verification_error: refused, ..ClientCertificate::default() };
     };
+    let names = host_names(&certificate);
+    ClientCertificate { subject: subject(certificate.subject()), names, verification_error: None }
+}
+
+/// Returns the DNS names among the subject's alternative names, or else its common name.
+fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let mut names: Vec<String> = alternatives
         .iter()
@@ -188,7 +194,7 @@ fn read(der: &CertificateDer<'_>) -> ClientCertificate {
         let common = certificate.subject().iter_common_name().filter_map(|cn| cn.as_str().ok());
         names.extend(common.filter_map(name_of_host).take(1));
     }
-    ClientCertificate { subject: subject(certificate.subject()), names, verification_error: None }
+    names
 }
 
 /// Returns `name` in lower case, unless its length or characters rule it out as a host name.

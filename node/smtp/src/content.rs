@@ -105,7 +105,7 @@ pub(super) struct Content {
     /// `None` after a failure: the rest of the message is discarded.
     writer: Option<Box<dyn Incoming>>,
     /// Looks for the end of the header.
-    scan: HeaderScan,
+    header_scan: HeaderScan,
     /// The bytes that were collected before the end of the header was found.
     header: Vec<u8>,
     /// The buffer that [`Self::feed`] reuses for the output of the reader.
@@ -125,7 +125,7 @@ pub(super) struct Content {
     /// The number of decoded bytes. After [`Self::finish`], it is the number of stored bytes.
     pub(super) size: u64,
     /// The number of bytes that were written to the spool.
-    stored: u64,
+    stored_bytes: u64,
     pub(super) nul_count: u64,
     pub(super) eight_bit: bool,
     /// If rules inspect the message, its fields stay here. The spool then gets them with the
@@ -145,7 +145,7 @@ impl Content {
         Self {
             reader,
             writer: Some(writer),
-            scan: HeaderScan::default(),
+            header_scan: HeaderScan::default(),
             header: Vec::new(),
             decoded: Vec::new(),
             editor: Some(editor),
@@ -156,7 +156,7 @@ impl Content {
             failure: None,
             ends_with_crlf: true,
             size: 0,
-            stored: 0,
+            stored_bytes: 0,
             nul_count: 0,
             eight_bit: false,
             edited: EditedHeader::default(),
@@ -215,7 +215,7 @@ impl Content {
         if let Some(mut folder) = self.edited.folder.take() {
             self.store(&folder.finish()).await;
         }
-        self.size = self.stored;
+        self.size = self.stored_bytes;
         if self.reader.is_refused() {
             self.fail(Failure::BareLineEnd).await;
         }
@@ -290,7 +290,7 @@ impl Content {
             let (chunk, behind) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
             self.header.extend_from_slice(chunk);
             rest = behind;
-            match self.scan.end(&self.header) {
+            match self.header_scan.end(&self.header) {
                 Some(end) => self.end_header(end).await,
                 None if self.header.len() > HEADER_BYTES_MAX => {
                     self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
@@ -365,7 +365,7 @@ impl Content {
             return;
         }
         let Some(writer) = &mut self.writer else { return };
-        self.stored += bytes.len() as u64;
+        self.stored_bytes += bytes.len() as u64;
         match timeout(COMMIT_DEADLINE, writer.write(bytes)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => self.fail(error.into()).await,

@@ -80,7 +80,7 @@ impl Listener {
         loop {
             match descriptors::accept(&self.socket).await {
                 Ok((stream, client)) => self.handle_connection(&front, stream, client).await,
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if affects_one_connection(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept SMTP connections; retrying");
                     metrics::counter!("ppsw_smtp_accept_errors_total").increment(1);
@@ -110,7 +110,7 @@ impl Listener {
         match &self.balancers {
             None => connection.begin(front),
             Some(balancers) if contains(balancers, client.ip()) => {
-                connection.unwrap_proxy(front).await;
+                connection.begin_behind_proxy(front).await;
             }
             Some(_) => {
                 connection.turn_away(front, "bad_proxy", "421 4.7.0 Connect to the balancer\r\n");
@@ -126,6 +126,7 @@ async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addre
     let Ok(arrived) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
     let mut rest = &buffer[..arrived];
     let Ok(addresses) = proxy::read_header(&mut rest).await else {
+        // The header may be incomplete so far. Peeking has consumed nothing, so start again.
         return proxy::read_header(stream).await;
     };
     let length = arrived - rest.len();
@@ -140,7 +141,7 @@ fn contains(nets: &[IpNet], address: IpAddr) -> bool {
 
 /// Whether only one connection failed, because its client gave up early. Then there is no reason to
 /// wait.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn affects_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -173,7 +174,7 @@ impl Connected {
     }
 
     /// Reads the balancer's PROXY header, and then begins the session.
-    async fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
+    async fn begin_behind_proxy(mut self, front: &Arc<FrontEnd>) {
         // A burst waits in the kernel's queue, because good clients cannot be told from others yet.
         let Ok(permit) = Arc::clone(&front.activity.pending_proxy_headers).acquire_owned().await
         else {
@@ -190,29 +191,42 @@ impl Connected {
                 return self.turn_away(&front, "bad_proxy", "421 4.3.0 Internal error\r\n");
             };
             match header {
-                Ok(Ok(Some(addresses))) => {
-                    self.client = addresses.client;
-                    self.server = addresses.server;
-                    self.begin(&front);
-                }
-                Ok(Ok(None)) => {
-                    self.is_health_check = true;
-                    self.begin(&front);
-                }
-                Ok(Err(ProxyError::Silent)) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(
-                        balancer = %self.client,
-                        %error,
-                        "connection without a valid PROXY header"
-                    );
-                    self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n");
-                }
-                Err(_) => {
-                    self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n")
-                }
+                Ok(header) => self.handle_proxy_header(&front, header),
+                Err(_timed_out) => self.refuse_without_proxy_header(&front),
             }
         });
+    }
+
+    /// Begins the session if the header is valid. One without addresses is a health check.
+    fn handle_proxy_header(
+        mut self,
+        front: &Arc<FrontEnd>,
+        header: Result<Option<proxy::Addresses>, ProxyError>,
+    ) {
+        match header {
+            Ok(Some(addresses)) => {
+                self.client = addresses.client;
+                self.server = addresses.server;
+                self.begin(front);
+            }
+            Ok(None) => {
+                self.is_health_check = true;
+                self.begin(front);
+            }
+            Err(ProxyError::Silent) => {}
+            Err(error) => {
+                tracing::warn!(
+                    balancer = %self.client,
+                    %error,
+                    "connection without a valid PROXY header"
+                );
+                self.refuse_without_proxy_header(front);
+            }
+        }
+    }
+
+    fn refuse_without_proxy_header(self, front: &FrontEnd) {
+        self.turn_away(front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n");
     }
 
     /// Gives the client a session, if it may have one.

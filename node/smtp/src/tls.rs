@@ -97,26 +97,26 @@ struct Store {
     /// The certificates of the cluster. In `by_name`, they take the place of files.
     shared: BTreeMap<String, CertifiedKey>,
     /// The certificates from local files that a shared one currently overrides.
-    displaced: BTreeMap<String, Identity>,
-    keys: Keys,
+    overridden_files: BTreeMap<String, Identity>,
+    keys: SniKeys,
     /// The CAs that verify the certificates of clients.
     clients: Option<Authorities>,
     /// The validity periods of those CAs, for the status report.
-    client_cas: Vec<Validity>,
+    client_ca_validities: Vec<Validity>,
     dir: PathBuf,
     /// Why the files that are there now could not be loaded.
-    refused: Option<String>,
+    reload_error: Option<String>,
 }
 
 /// The keys of all names, for clients that ask for another name than that of the personality.
-type Keys = Arc<RwLock<BTreeMap<String, Arc<SingleCertAndKey>>>>;
+type SniKeys = Arc<RwLock<BTreeMap<String, Arc<SingleCertAndKey>>>>;
 
 /// Chooses the certificate for the name that a client asks for (SNI). Without one, the personality's
 /// own is shown.
 #[derive(Debug)]
 struct SniResolver {
     identity: Arc<SingleCertAndKey>,
-    keys: Keys,
+    keys: SniKeys,
 }
 
 impl ResolvesServerCert for SniResolver {
@@ -138,7 +138,7 @@ struct Identity {
 }
 
 impl Identity {
-    fn new(name: &str, key: CertifiedKey, keys: &Keys) -> Result<Self, Error> {
+    fn new(name: &str, key: CertifiedKey, keys: &SniKeys) -> Result<Self, Error> {
         let validity = Validity::of(key.end_entity_cert()?, name);
         let chain = key.cert.clone();
         let key = Arc::new(SingleCertAndKey::from(key));
@@ -150,13 +150,14 @@ impl Identity {
 impl Store {
     /// Replaces the shared certificates. A name that loses its shared one falls back to its file.
     fn share(&mut self, shared: BTreeMap<String, CertifiedKey>) {
+        // Go back to the files alone, and then put the new shared certificates over them.
         self.by_name.retain(|name, _| !self.shared.contains_key(name));
-        self.by_name.append(&mut self.displaced);
+        self.by_name.append(&mut self.overridden_files);
         for (name, key) in &shared {
             match Identity::new(name, key.clone(), &self.keys) {
                 Ok(identity) => {
                     if let Some(from_file) = self.by_name.insert(name.clone(), identity) {
-                        self.displaced.insert(name.clone(), from_file);
+                        self.overridden_files.insert(name.clone(), from_file);
                     }
                 }
                 Err(error) => tracing::error!(name, %error, "cannot use a TLS certificate"),
@@ -196,7 +197,7 @@ impl Certificates {
     /// clients in `clients.pem`, if it exists. A missing `dir` counts as empty.
     pub fn load(dir: &Path) -> Result<Self, TlsErrors> {
         let all = Self::default();
-        let errors = all.read(dir);
+        let errors = all.load_directory(dir);
         if !errors.is_empty() {
             return Err(TlsErrors { dir: dir.to_owned(), errors });
         }
@@ -205,7 +206,7 @@ impl Certificates {
     }
 
     /// Adds all usable certificates in `dir`, and returns the errors of the others.
-    fn read(&self, dir: &Path) -> Vec<TlsError> {
+    fn load_directory(&self, dir: &Path) -> Vec<TlsError> {
         let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
@@ -254,7 +255,7 @@ impl Certificates {
             Ok(new) => new,
             Err(errors) => {
                 let mut store = self.store.write_locked();
-                store.refused = Some(errors.to_string());
+                store.reload_error = Some(errors.to_string());
                 return Err(errors);
             }
         };
@@ -276,7 +277,7 @@ impl Certificates {
     pub fn report(&self, needed: &BTreeSet<String>, now: UnixMs) -> Vec<CertificateInfo> {
         let store = self.store.read_locked();
         let mut report = Vec::new();
-        if let Some(why) = &store.refused {
+        if let Some(why) = &store.reload_error {
             let problem = format!("{why}. The old ones are in use, and the next start would fail");
             report.push(missing("", problem));
         }
@@ -298,7 +299,7 @@ impl Certificates {
             }
         }
 
-        report.extend(store.client_cas.iter().map(Validity::of_clients));
+        report.extend(store.client_ca_validities.iter().map(Validity::of_clients));
         report
     }
 
@@ -344,7 +345,7 @@ impl Certificates {
         cas: Vec<CertificateDer<'static>>,
     ) -> Result<(), ClientCaError> {
         let mut roots = RootCertStore::empty();
-        let client_cas = cas.iter().map(|ca| Validity::of(ca, "")).collect();
+        let client_ca_validities = cas.iter().map(|ca| Validity::of(ca, "")).collect();
         for ca in cas {
             roots.add(ca)?;
         }
@@ -352,7 +353,7 @@ impl Certificates {
 
         let mut store = self.store.write_locked();
         store.clients = Some(clients);
-        store.client_cas = client_cas;
+        store.client_ca_validities = client_ca_validities;
         Ok(())
     }
 
@@ -439,7 +440,7 @@ fn unusable(name: &str, source: Error) -> TlsError {
 /// Builds a configuration that shows `key`, unless the client asks for another name among `keys`.
 fn server_config(
     key: &Arc<SingleCertAndKey>,
-    keys: &Keys,
+    keys: &SniKeys,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 ) -> Result<ServerConfig, Error> {
     let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))

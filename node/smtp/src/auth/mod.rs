@@ -171,10 +171,7 @@ impl Exchange {
             // `=` is an empty initial response (RFC 4954 §4).
             Some("=") => exchange.respond(b""),
             Some(response) => exchange.respond(response.as_bytes()),
-            None => {
-                let challenge = exchange.challenge();
-                Step::Challenge(exchange, challenge)
-            }
+            None => exchange.into_challenge(),
         }
     }
 
@@ -215,11 +212,7 @@ impl Exchange {
             },
             Self::ScramEnd(challenged) => Step::Proved(challenged, true),
             Self::LoginUser => match parse_user_name(&response) {
-                Ok(user) => {
-                    let exchange = Self::LoginPassword { user };
-                    let challenge = exchange.challenge();
-                    Step::Challenge(exchange, challenge)
-                }
+                Ok(user) => Self::LoginPassword { user }.into_challenge(),
                 Err(reply) => Step::Failed(reply),
             },
             Self::LoginPassword { user } => {
@@ -228,8 +221,9 @@ impl Exchange {
         }
     }
 
-    fn challenge(&self) -> Reply {
-        let text = match self {
+    /// Asks the client for the line that this exchange waits for.
+    fn into_challenge(self) -> Step {
+        let text = match &self {
             Self::Plain
             | Self::External
             | Self::Scram
@@ -238,7 +232,7 @@ impl Exchange {
             Self::LoginUser => STANDARD.encode("Username:"),
             Self::LoginPassword { .. } => STANDARD.encode("Password:"),
         };
-        Reply::plain(334, text)
+        Step::Challenge(self, Reply::plain(334, text))
     }
 }
 
@@ -313,7 +307,7 @@ impl Credentials {
         let user = self.user.clone();
         let options = policy.options();
         let answer = if !options.has_login_server() || policy.password_hash(&user).is_some() {
-            let is_right = self.fits_hash(front, Arc::clone(&policy)).await;
+            let is_right = self.matches_hash(front, Arc::clone(&policy)).await;
             if is_right { Answer::Right(user.clone()) } else { Answer::Wrong }
         } else {
             let password = self.password.as_slice();
@@ -321,7 +315,7 @@ impl Credentials {
             // Boxed, so that it does not enlarge the future of every session.
             let answer = Box::pin(ask_login_server(front, &policy, &request)).await;
             let server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
-            record_check(front, server, &user, &answer);
+            record_server_health(front, server, &user, &answer);
             match answer {
                 // Another spelling of a name must not get around its entry in the table.
                 Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
@@ -340,12 +334,12 @@ impl Credentials {
 
     /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the
     /// event loop, a few at a time.
-    async fn fits_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
+    async fn matches_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
         let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
-        ppsw_sys::blocking::run_at_once(move || self.fits_hash_blocking(&policy)).await
+        ppsw_sys::blocking::run_at_once(move || self.matches_hash_blocking(&policy)).await
     }
 
-    fn fits_hash_blocking(&self, policy: &Configuration) -> bool {
+    fn matches_hash_blocking(&self, policy: &Configuration) -> bool {
         if let Some(hash) = policy.password_hash(&self.user) {
             match password::is_right(&self.password, hash) {
                 Ok(is_right) => return is_right,
@@ -355,6 +349,7 @@ impl Credentials {
                 Err(_) => {}
             }
         }
+        // The result is unused: this only takes as long as a real check.
         let _ = password::is_right(&self.password, DECOY_HASH);
         false
     }
@@ -375,13 +370,14 @@ async fn ask_login_server(
 }
 
 /// Records whether a login server works, judging by its answer.
-fn record_check(front: &FrontEnd, server: &str, user: &str, answer: &Answer) {
+fn record_server_health(front: &FrontEnd, server: &str, user: &str, answer: &Answer) {
     let flow = &front.activity.flow;
     let now = front.clock.now();
     match answer {
         Answer::Right(_) | Answer::Wrong => flow.succeeded(FlowStep::Login, server, now),
         Answer::Unavailable => flow.is_broken(FlowStep::Login, server, now),
         Answer::UnavailableForUser => {
+            // Failures are told apart by user, so that one user cannot make the server look broken.
             let witnesses = [Kind::Message, Kind::Victim].map(|kind| (kind, checksum(user)));
             flow.failed(FlowStep::Login, server, &Failures::one(now, String::new(), &witnesses));
         }

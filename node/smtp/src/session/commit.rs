@@ -46,7 +46,7 @@ impl Session {
         }
         let original = self.original_of(receiving)?;
 
-        let before_edits =
+        let recipients_before_edits =
             if edits.is_empty() { Vec::new() } else { receiving.mail.recipients.clone() };
         let mut changes = match inspection {
             Some(inspection) => {
@@ -55,14 +55,7 @@ impl Session {
             }
             None => Changes::default(),
         };
-        if changes.disposition.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
-            tracing::warn!(
-                "a message that must be held is deferred, because not every node is known to support \
-                 that: a new cluster learns their versions within seconds; otherwise update the nodes \
-                 whose `version` is older in `ppswctl --json status`"
-            );
-            return Err(Failure::Spool(String::new()).reply());
-        }
+        self.check_hold_is_supported(&changes)?;
         if let Some(body) = changes.new_body.take() {
             receiving.replace_body(body).await?;
         }
@@ -72,7 +65,7 @@ impl Session {
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
         envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
-        owners::record(&mut envelope, before_edits, &self.policy());
+        owners::record(&mut envelope, recipients_before_edits, &self.policy());
         if let Some(original) = &original {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
         }
@@ -87,7 +80,7 @@ impl Session {
         } else {
             let begun = self.front.clock.instant();
             receiving.commit(envelope.clone()).await?;
-            commit = self.since(begun);
+            commit = self.elapsed_since(begun);
             self.record_acceptance();
             let client = self.dialogue.connection.client.ip();
             if original.is_none() {
@@ -96,25 +89,50 @@ impl Session {
         }
         self.charges.clear();
 
-        let elapsed = self.since(receiving.since);
-        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
-        let arrival = Arrival {
-            id: receiving.id,
-            envelope: &envelope,
-            size,
-            mechanism: self.dialogue.connection.mechanism,
-            elapsed,
-            commit,
-            discarded: discard,
-            rewritten: &receiving.mail.rewritten,
-        };
-        self.front.events.arrival(&self.peer(), &arrival);
+        self.log_arrival(receiving, &envelope, size, commit, discard);
 
         // For a reinjected message, the decision was made and logged at its first arrival.
         if original.is_none() {
             self.log_signing(receiving, kind, decision, discard);
         }
         Ok(())
+    }
+
+    /// Defers a message that must be held, unless all nodes can hold messages.
+    fn check_hold_is_supported(&self, changes: &Changes) -> Result<(), Reply> {
+        if changes.disposition.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
+            tracing::warn!(
+                "a message that must be held is deferred, because not every node is known to support \
+                 that: a new cluster learns their versions within seconds; otherwise update the nodes \
+                 whose `version` is older in `ppswctl --json status`"
+            );
+            return Err(Failure::Spool(String::new()).reply());
+        }
+        Ok(())
+    }
+
+    /// Reports the arrival, with the addresses that were rewritten in the envelope and the header.
+    fn log_arrival(
+        &self,
+        receiving: &mut Receiving,
+        envelope: &Envelope,
+        size: u64,
+        commit_time: Duration,
+        is_discarded: bool,
+    ) {
+        let elapsed = self.elapsed_since(receiving.since);
+        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
+        let arrival = Arrival {
+            id: receiving.id,
+            envelope,
+            size,
+            mechanism: self.dialogue.connection.mechanism,
+            elapsed,
+            commit: commit_time,
+            discarded: is_discarded,
+            rewritten: &receiving.mail.rewritten,
+        };
+        self.front.events.arrival(&self.peer(), &arrival);
     }
 
     /// Reports whether the message will be signed, and why.
@@ -192,7 +210,7 @@ impl Session {
         (provenance, signing)
     }
 
-    fn since(&self, then: Instant) -> Duration {
+    fn elapsed_since(&self, then: Instant) -> Duration {
         self.front.clock.instant().saturating_duration_since(then)
     }
 
@@ -233,13 +251,7 @@ impl Session {
             message_id_field: content.edited.facts.message_id.clone(),
             received_count: content.edited.facts.received_count,
             quarantine: changes.disposition.quarantine,
-            tls: if mail.parameters.requires_tls {
-                TlsDemand::Required
-            } else if content.edited.facts.tls_optional {
-                TlsDemand::Optional
-            } else {
-                TlsDemand::Published
-            },
+            tls: tls_demand(receiving),
             sender_owner: policy.owner(&mail.facts.sender),
             user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
             replaced: Vec::new(),
@@ -258,5 +270,16 @@ impl Session {
         received: UnixMs,
     ) -> String {
         mail.trace(&self.dialogue, &self.policy(), origin, &self.front.host_name, id, received)
+    }
+}
+
+/// Returns what the sender demands of TLS. `REQUIRETLS` overrides the header (RFC 8689).
+fn tls_demand(receiving: &Receiving) -> TlsDemand {
+    if receiving.mail.parameters.requires_tls {
+        TlsDemand::Required
+    } else if receiving.content.edited.facts.tls_optional {
+        TlsDemand::Optional
+    } else {
+        TlsDemand::Published
     }
 }

@@ -3,8 +3,9 @@
 //! The rules may decide differently for different recipients. Each decision with its recipients is
 //! a [`Part`], and each accepted part becomes a message of its own in the spool.
 //!
-//! A client that uses PRDR gets a reply for each recipient. Any other gets only one reply, so if
-//! some parts are accepted, the sender learns of the refused ones from a bounce.
+//! A client that uses PRDR (per-recipient data responses) gets a reply for each recipient. Any
+//! other gets only one reply, so if some parts are accepted, the sender learns of the refused ones
+//! from a bounce.
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use crate::{content::Failure, new_body::NewBody};
 /// Returns the mildest treatment of any part, in the terms of DMARC. Returns `None` if a part is
 /// deferred, because the client will send the message again.
 fn mildest_treatment(parts: &[Part]) -> Option<Policy> {
+    // `None` sorts before every policy.
     parts.iter().map(treatment_of_part).min()?
 }
 
@@ -150,7 +152,7 @@ impl Session {
             return Err(reply);
         }
 
-        let count = parts.len();
+        let part_count = parts.len();
         parts.sort_by_key(processing_order);
         let mut copies = copy_for_each_part(receiving, inspection, &mut parts).await?.into_iter();
         let recipients = std::mem::take(&mut receiving.mail.recipients);
@@ -170,12 +172,12 @@ impl Session {
                     }
                     let stored = self.accept(receiving, inspection, accepted).await;
                     if uses_prdr && let Err(reply) = &stored {
-                        self.reject_content(receiving, reply);
+                        self.log_content_rejection(receiving, reply);
                     }
                     stored
                 }
                 Err(reply) => {
-                    self.reject_content(receiving, &reply);
+                    self.log_content_rejection(receiving, &reply);
                     if !uses_prdr {
                         self.return_to_sender(receiving, inspection, &reply).await?;
                     }
@@ -191,7 +193,7 @@ impl Session {
                 replies[group] = reply.clone();
             }
         }
-        Ok(receiving.mail.final_replies(count, &replies))
+        Ok(receiving.mail.final_replies(part_count, &replies))
     }
 
     /// Tells the sender that some recipients refuse the message, which was accepted for others.
@@ -265,12 +267,7 @@ async fn copy_for_each_part(
 
     let mut copies = Vec::new();
     for Accepted { edits, .. } in accepted {
-        let replaced = edits.iter().rev().find_map(|edit| match edit {
-            Edit::ReplaceBody(filter) => Some(filter.clone()),
-            _ => None,
-        });
-        edits.retain(|edit| !matches!(edit, Edit::ReplaceBody(_)));
-        let copy = match replaced {
+        let copy = match take_body_replacement(edits) {
             Some(filter) => inspection.copy_new_body(&filter).await,
             None => match receiving.content.so_far().await {
                 Ok(body) => inspection.copy(&*body).await,
@@ -280,4 +277,14 @@ async fn copy_for_each_part(
         copies.push(copy.map_err(|error| Failure::Spool(error.to_string()).reply())?);
     }
     Ok(copies)
+}
+
+/// Removes the edits that replace the body, and returns the name of the last one's filter.
+fn take_body_replacement(edits: &mut Vec<Edit>) -> Option<String> {
+    let filter = edits.iter().rev().find_map(|edit| match edit {
+        Edit::ReplaceBody(filter) => Some(filter.clone()),
+        _ => None,
+    });
+    edits.retain(|edit| !matches!(edit, Edit::ReplaceBody(_)));
+    filter
 }

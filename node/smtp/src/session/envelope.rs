@@ -32,7 +32,7 @@ impl Session {
             Ok(begun) => begun,
             Err(refusal) => return self.refuse(refusal, state).await,
         };
-        self.open = Some(OpenTransaction::new(&self.front));
+        self.open_transaction = Some(OpenTransaction::new(&self.front));
         self.say(reply, State::Envelope(mail)).await
     }
 

@@ -47,7 +47,7 @@ impl Session {
 
     pub(super) fn offers_pipelining(&self) -> bool {
         self.dialogue.personality.role != Role::Submission
-            && !self.pipelining_off
+            && !self.sync.is_pipelining_off
             && !self.dialogue.hides(Extension::Pipelining)
     }
 

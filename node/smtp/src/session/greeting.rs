@@ -27,7 +27,7 @@ use crate::{
     auth::{
         Credentials, EXTERNAL, Exchange, Offers, Step,
         guessing::Guess,
-        scram::{self, Challenged},
+        scram::{self, Challenged, ClientFirst},
     },
     client_certificate::Usage,
     client_name::verified_name,
@@ -107,7 +107,7 @@ impl Session {
         if let Some(addition) = banner_addition {
             banner = format!("{banner}\n{addition}");
         }
-        self.greeted = true;
+        self.has_sent_banner = true;
         self.say(Reply::plain(220, banner), State::Ready).await
     }
 
@@ -258,20 +258,7 @@ impl Session {
                 self.refuse_login(EXTERNAL, &user, None).await
             }
             Step::Trusted(user) => self.accept_login(EXTERNAL, user, Proof::Elsewhere).await,
-            Step::Scram(first) => {
-                let login = self.policy().login_for(&first.user);
-                let hash = self
-                    .policy()
-                    .password_hash(login.as_ref().unwrap_or(&first.user))
-                    .map(str::to_owned);
-                let decoy = self.policy().scram_decoy(&first.user);
-                let Some((challenged, text)) = first.challenge(hash, &decoy) else {
-                    let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
-                    return self.say(reply, State::Ready).await;
-                };
-                let reply = Reply::plain(334, STANDARD.encode(text));
-                self.say(reply, State::Auth(Exchange::ScramProof(Box::new(challenged)))).await
-            }
+            Step::Scram(first) => self.send_scram_challenge(first).await,
             Step::Proved(challenged, is_proof_valid) => {
                 let Challenged { user, hash, .. } = *challenged;
                 let user = self.policy().login_for(&user).unwrap_or(user);
@@ -283,6 +270,20 @@ impl Session {
                 self.refuse_login(scram::NAME, &user, None).await
             }
         }
+    }
+
+    /// Answers the first message of SCRAM. An unknown user gets a decoy, which looks the same.
+    async fn send_scram_challenge(&mut self, first: ClientFirst) -> Result<State, Lost> {
+        let login = self.policy().login_for(&first.user);
+        let user = login.as_ref().unwrap_or(&first.user);
+        let hash = self.policy().password_hash(user).map(str::to_owned);
+        let decoy = self.policy().scram_decoy(&first.user);
+        let Some((challenged, text)) = first.challenge(hash, &decoy) else {
+            let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
+            return self.say(reply, State::Ready).await;
+        };
+        let reply = Reply::plain(334, STANDARD.encode(text));
+        self.say(reply, State::Auth(Exchange::ScramProof(Box::new(challenged)))).await
     }
 
     /// Logs the user in, and tells the client.

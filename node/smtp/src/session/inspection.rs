@@ -27,7 +27,9 @@ use crate::{
 };
 
 /// A message whose content has arrived.
-pub(super) struct Inspection(Arc<MessageChecks>);
+pub(super) struct Inspection {
+    checks: Arc<MessageChecks>,
+}
 
 /// Changes of a message by rules and filters, besides those of its envelope.
 #[derive(Default)]
@@ -65,7 +67,7 @@ impl Session {
         inspection: &Inspection,
         treatment: ppsw_auth::dmarc::Policy,
     ) {
-        for row in inspection.0.sender.rows() {
+        for row in inspection.checks.sender.rows() {
             self.front.dmarc_results.add(Subject {
                 day: self.front.clock.now().0 / DAY_MS,
                 domain: row.author.clone(),
@@ -124,34 +126,34 @@ impl Session {
             milters: Mutex::default(),
             recipients: std::sync::Mutex::default(),
         };
-        Some(Inspection(Arc::new(checks)))
+        Some(Inspection { checks: Arc::new(checks) })
     }
 }
 
 impl Inspection {
     pub(super) fn checks(&self) -> Arc<dyn Checks> {
-        Arc::clone(&self.0) as Arc<dyn Checks>
+        Arc::clone(&self.checks) as Arc<dyn Checks>
     }
 
     /// Returns the fields of the message, before any changes.
     pub(super) fn header(&self) -> Vec<u8> {
-        self.0.header.as_bytes().to_vec()
+        self.checks.header.as_bytes().to_vec()
     }
 
     /// Copies a body, as a new message.
     pub(super) async fn copy(&self, body: &dyn StoredBody) -> Result<NewBody, BodyError> {
-        self.0.filtering.new_bodies.copy(body).await
+        self.checks.filtering.new_bodies.copy(body).await
     }
 
     /// Copies the body that a filter has sent.
     pub(super) async fn copy_new_body(&self, filter: &str) -> Result<NewBody, BodyError> {
-        let body = self.0.filtering.new_bodies.so_far(filter).await?;
+        let body = self.checks.filtering.new_bodies.so_far(filter).await?;
         self.copy(&*body).await
     }
 
     /// Whether rules may ask a milter.
     pub(super) fn has_milters(&self) -> bool {
-        self.0.filtering.has_milters()
+        self.checks.filtering.has_milters()
     }
 
     /// Applies changes to the envelope, and returns the others. Addresses without a domain get
@@ -162,7 +164,7 @@ impl Inspection {
         mail: &mut MailTransaction,
         qualify_domain: &str,
     ) -> Changes {
-        let Self(checks) = self;
+        let checks = &self.checks;
         let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
         let changes_author = edits.iter().any(changes_author);
         let is_sealable = edits.contains(&Edit::AuthenticationResults);
@@ -203,23 +205,23 @@ fn changes_author(edit: &Edit) -> bool {
 #[async_trait]
 impl RecipientFilters for Inspection {
     fn decide_for(&self, recipients: Vec<usize>) {
-        *self.0.recipients.locked() = recipients;
+        *self.checks.recipients.locked() = recipients;
     }
 
     async fn has_refused(&self) -> bool {
-        let milters = self.0.milters.lock().await;
-        let first = self.0.recipients.locked().first().copied();
-        let mut refused = milters.iter().flat_map(|(_, opinion)| &opinion.refused);
+        let milters = self.checks.milters.lock().await;
+        let first = self.checks.recipients.locked().first().copied();
+        let mut refused = milters.iter().flat_map(|(_, result)| &result.refused);
         refused.any(|(number, _)| Some(*number) == first)
     }
 
     async fn split(&self, groups: &mut Groups, group: usize) {
-        let milters = self.0.milters.lock().await;
-        if milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) {
+        let milters = self.checks.milters.lock().await;
+        if milters.iter().any(|(_, result)| !result.refused.is_empty()) {
             groups.split(group, |recipient| {
                 milters
                     .iter()
-                    .map(|(_, opinion)| refusal_name(opinion, recipient))
+                    .map(|(_, result)| refusal_name(result, recipient))
                     .collect::<Vec<_>>()
             });
         }
@@ -227,7 +229,7 @@ impl RecipientFilters for Inspection {
 }
 
 /// Returns the name of the verdict with which a milter has refused the recipient with this number.
-fn refusal_name(opinion: &MilterResult, recipient: usize) -> Option<&'static str> {
-    let (_, refusal) = opinion.refused.iter().find(|(number, _)| *number == recipient)?;
+fn refusal_name(result: &MilterResult, recipient: usize) -> Option<&'static str> {
+    let (_, refusal) = result.refused.iter().find(|(number, _)| *number == recipient)?;
     Some(refusal.verdict.name())
 }

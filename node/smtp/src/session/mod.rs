@@ -104,6 +104,20 @@ impl State {
     }
 }
 
+/// Tracks whether the client waits for replies where SMTP requires it (RFC 2920 §3.1).
+#[derive(Default)]
+struct Synchronization {
+    /// A rule has disabled PIPELINING.
+    is_pipelining_off: bool,
+    /// A rule has disabled the check that the client waits.
+    is_check_off: bool,
+    /// The client must wait for the reply to the command that is being executed.
+    /// [`Session::handle_line`] sets this, and [`Session::say`] enforces it.
+    client_must_wait: bool,
+    /// The client has sent something without waiting for a reply.
+    sent_early_input: bool,
+}
+
 /// One session.
 struct Session {
     /// What all sessions of this node share.
@@ -114,25 +128,16 @@ struct Session {
     /// The state of the protocol and the facts about the client, as the policy sees them.
     dialogue: Dialogue,
     /// Set during a transaction, which a drain waits for.
-    open: Option<OpenTransaction>,
+    open_transaction: Option<OpenTransaction>,
     /// Started at the first accepted recipient, if rules may need its result.
     spf: Option<SpfCheck>,
     /// The client is a balancer that has sent no more than a greeting.
     is_health_check: bool,
-    /// A rule disabled PIPELINING.
-    pipelining_off: bool,
-    /// A rule disabled the check that the client waits for replies.
-    sync_off: bool,
-    /// The client must wait for the reply to the current command.
-    waits: bool,
-    /// The client has sent something without waiting for a reply.
-    sent_early_input: bool,
+    sync: Synchronization,
     /// The events that rates have counted for the current message.
     charges: Vec<Charge>,
-    /// The banner was sent.
-    greeted: bool,
-    /// The client sent QUIT.
-    quit: bool,
+    has_sent_banner: bool,
+    has_received_quit: bool,
     login: Option<Login>,
     /// Set once a milter takes part in the session.
     milters: Option<SharedMilters>,
@@ -164,33 +169,13 @@ async fn serve_connection(
     connection: Connection,
     is_health_check: bool,
 ) {
-    let mut session = Session {
-        tap: Tap::new(front.tracer.clone(), Direction::In, connection.client.ip()),
-        front,
-        wire: Wire::new(stream),
-        dialogue: Dialogue::new(connection),
-        open: None,
-        spf: None,
-        is_health_check,
-        pipelining_off: false,
-        sync_off: false,
-        waits: false,
-        sent_early_input: false,
-        charges: Vec::new(),
-        greeted: false,
-        quit: false,
-        login: None,
-        milters: None,
-        milter_refusal: None,
-        auth_failures: 0,
-        verb: "connect",
-    };
+    let mut session = Session::new(front, stream, connection, is_health_check);
 
     let ended = {
         let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
         Scope::of(Task::Session).catch(run).await
     };
-    session.open = None;
+    session.open_transaction = None;
     let last_reply = match ended {
         Ok(Ok(())) => None,
         Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
@@ -210,6 +195,32 @@ async fn serve_connection(
 }
 
 impl Session {
+    fn new(
+        front: Arc<FrontEnd>,
+        stream: Box<dyn Transport>,
+        connection: Connection,
+        is_health_check: bool,
+    ) -> Self {
+        Self {
+            tap: Tap::new(front.tracer.clone(), Direction::In, connection.client.ip()),
+            front,
+            wire: Wire::new(stream),
+            dialogue: Dialogue::new(connection),
+            open_transaction: None,
+            spf: None,
+            is_health_check,
+            sync: Synchronization::default(),
+            charges: Vec::new(),
+            has_sent_banner: false,
+            has_received_quit: false,
+            login: None,
+            milters: None,
+            milter_refusal: None,
+            auth_failures: 0,
+            verb: "connect",
+        }
+    }
+
     /// Greets the client, and handles its commands until the session ends.
     async fn run(&mut self) {
         Dialogue::look_up_ends(self);
@@ -219,30 +230,43 @@ impl Session {
         };
 
         while !matches!(state, State::Closed) {
-            let in_transaction = state.in_transaction();
+            let was_in_transaction = state.in_transaction();
             let next = self.step(state).await;
-            let is_outside_transaction = !next.as_ref().is_ok_and(State::in_transaction);
-            if self.open.is_some() && is_outside_transaction {
-                self.open = None;
-                self.spf = None;
-            }
-            if !self.charges.is_empty() && is_outside_transaction {
-                self.refund(0).await;
+
+            // What a transaction holds is released however it ends, even by a lost connection.
+            let is_in_transaction = next.as_ref().is_ok_and(State::in_transaction);
+            if !is_in_transaction {
+                self.close_transaction();
+                // Accepting a message clears its charges, so these are for one that has failed.
+                if !self.charges.is_empty() {
+                    self.refund(0).await;
+                }
             }
 
             state = match next {
                 Ok(state) => state,
-                Err(lost) => return self.handle_lost_input(&lost, in_transaction).await,
+                Err(lost) => return self.handle_lost_input(&lost, was_in_transaction).await,
             };
-            if in_transaction && matches!(state, State::Ready) {
-                self.dialogue.connection.forget_message();
-            }
+
+            // The session goes on, so rules and milters must be ready for another message.
             if matches!(state, State::Ready) {
+                if was_in_transaction {
+                    self.dialogue.connection.forget_message();
+                }
+                // Milters may have seen a MAIL that was refused, and so began no transaction.
                 self.end_message_of_milters().await;
             }
         }
-        if self.greeted && !self.quit {
+        if self.has_sent_banner && !self.has_received_quit {
             self.check(Stage::NotQuit, &Transaction::default()).await;
+        }
+    }
+
+    /// Ends the open transaction, if any, so that a drain no longer waits for it.
+    fn close_transaction(&mut self) {
+        if self.open_transaction.is_some() {
+            self.open_transaction = None;
+            self.spf = None;
         }
     }
 
@@ -252,23 +276,7 @@ impl Session {
             // The work on content needs by far the largest future. Boxed, it is not copied for each
             // command.
             State::Data(receiving) => Box::pin(self.data(receiving)).await,
-            State::Auth(exchange) => {
-                let strict = self.is_strict();
-                let mut line = match self.wire.line(strict).await? {
-                    Line::Whole(line) => line,
-                    Line::TooLong => {
-                        let reply = Reply::new(500, reply::AUTH_LINE, "Response is too long");
-                        return self.protocol_error(reply, State::Ready).await;
-                    }
-                    other => return self.refuse_bad_line(&other, State::Ready).await,
-                };
-                if self.tap.is_on() {
-                    self.tap.heard_secret(names(&self.dialogue.connection));
-                }
-                let next = self.auth_step(exchange.respond(&line)).await;
-                line.zeroize();
-                next
-            }
+            State::Auth(exchange) => self.read_auth_response(exchange).await,
             State::Ready => {
                 let strict = self.is_strict();
                 let mut draining = self.front.activity.draining.subscribe();
@@ -293,6 +301,25 @@ impl Session {
         }
     }
 
+    /// Reads and handles the next line of an AUTH exchange, which is kept out of traces.
+    async fn read_auth_response(&mut self, exchange: Exchange) -> Result<State, Lost> {
+        let strict = self.is_strict();
+        let mut line = match self.wire.line(strict).await? {
+            Line::Whole(line) => line,
+            Line::TooLong => {
+                let reply = Reply::new(500, reply::AUTH_LINE, "Response is too long");
+                return self.protocol_error(reply, State::Ready).await;
+            }
+            other => return self.refuse_bad_line(&other, State::Ready).await,
+        };
+        if self.tap.is_on() {
+            self.tap.heard_secret(names(&self.dialogue.connection));
+        }
+        let next = self.auth_step(exchange.respond(&line)).await;
+        line.zeroize();
+        next
+    }
+
     /// Parses a command line and executes it.
     async fn handle_line(&mut self, line: Line, state: State) -> Result<State, Lost> {
         if self.login.as_ref().is_some_and(Login::has_expired) {
@@ -310,9 +337,9 @@ impl Session {
         let verb = self.verb;
         let next = match Dialogue::parse(self, verb, &line).await {
             Ok(command) => {
-                self.waits = self.must_wait(&command);
+                self.sync.client_must_wait = self.must_wait(&command);
                 let next = self.execute(command, state).await;
-                self.waits = false;
+                self.sync.client_must_wait = false;
                 next
             }
             Err(refusal) => self.refuse(refusal, state).await,
@@ -347,7 +374,7 @@ impl Session {
                 self.say(Dialogue::inform(&command), state).await
             }
             Command::Quit => {
-                self.quit = true;
+                self.has_received_quit = true;
                 self.check(Stage::Quit, &Transaction::default()).await;
                 let text = format!("{} closing connection", self.front.host_name);
                 self.say(Reply::new(221, reply::OK, text).closing(), State::Closed).await
@@ -403,13 +430,18 @@ impl Session {
     }
 
     /// Sends a reply, and continues with `next`, or ends if the reply closes the session.
+    /// A client that should have waited for it may get a refusal instead: see [`Synchronization`].
     async fn say(&mut self, reply: Reply, next: State) -> Result<State, Lost> {
         // Checked after the rules, so that this also catches clients that talk during a delay.
-        let early = self.waits && !reply.closes() && self.wire.has_early_input();
+        let early = self.sync.client_must_wait && !reply.closes() && self.wire.has_early_input();
         // Boxed, so that the future of every reply does not grow.
         let reply = if early { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
         let mut reply = self.soften(reply);
-        if self.sent_early_input && self.waits && self.verb == "DATA" && reply.is_error() {
+        if self.sync.sent_early_input
+            && self.sync.client_must_wait
+            && self.verb == "DATA"
+            && reply.is_error()
+        {
             // The content follows anyway, and its lines must not be executed as commands.
             reply = reply.closing();
         }
@@ -442,8 +474,8 @@ impl Session {
             ..Decision::default()
         });
 
-        self.pipelining_off |= decision.pipelining_off;
-        self.sync_off |= decision.enforce_sync_off;
+        self.sync.is_pipelining_off |= decision.pipelining_off;
+        self.sync.is_check_off |= decision.enforce_sync_off;
         self.charges.extend_from_slice(&decision.rate_charges);
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
@@ -473,7 +505,7 @@ impl Session {
 
     /// Handles an unexpected end of the input.
     async fn handle_lost_input(&mut self, lost: &Lost, in_transaction: bool) {
-        if self.greeted {
+        if self.has_sent_banner {
             self.check(Stage::NotQuit, &Transaction::default()).await;
         }
         if !self.is_health_check {

@@ -36,6 +36,12 @@ use crate::{
 /// minute.
 const DATA_TIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
+/// Why the reading of content after DATA has stopped.
+enum DataEnd {
+    FinalDot,
+    FarOverLimit,
+}
+
 /// A transaction whose content arrives.
 pub(super) struct Receiving {
     pub(super) mail: Box<MailTransaction>,
@@ -115,16 +121,16 @@ impl Session {
                 self.wire.consume(used);
                 self.tap.count(used);
                 if receiving.content.is_far_over_limit() {
-                    return Ok::<_, Lost>(false);
+                    return Ok::<_, Lost>(DataEnd::FarOverLimit);
                 }
             }
-            Ok(true)
+            Ok(DataEnd::FinalDot)
         };
-        let is_complete = timeout(DATA_TIME_MAX, read_all).await.map_err(|_| Lost::TimedOut)??;
-        if !is_complete {
-            return self.close_oversized(receiving).await;
+        let end = timeout(DATA_TIME_MAX, read_all).await.map_err(|_| Lost::TimedOut)??;
+        match end {
+            DataEnd::FinalDot => self.finish_message(receiving).await,
+            DataEnd::FarOverLimit => self.close_oversized(receiving).await,
         }
-        self.finish_message(receiving).await
     }
 
     /// Handles the BDAT command. Its octets follow even if it is refused (RFC 3030 §2).
@@ -316,7 +322,7 @@ impl Session {
         reply
     }
 
-    pub(super) fn reject_content(&self, receiving: &Receiving, reply: &Reply) {
+    pub(super) fn log_content_rejection(&self, receiving: &Receiving, reply: &Reply) {
         self.log_rejection(
             "data",
             &receiving.mail,
@@ -353,7 +359,7 @@ impl Session {
         receiving.abort().await;
         let failure = receiving.content.failure().unwrap_or(&Failure::Limit(ExceededLimit::Size));
         let reply = failure.reply().closing();
-        self.reject_content(&receiving, &reply);
+        self.log_content_rejection(&receiving, &reply);
         self.say(reply, State::Closed).await
     }
 
@@ -384,7 +390,7 @@ impl Session {
             Ok(answer) => answer,
             Err(reply) => {
                 receiving.abort().await;
-                self.reject_content(&receiving, &reply);
+                self.log_content_rejection(&receiving, &reply);
                 reply.into()
             }
         };

@@ -40,8 +40,8 @@ impl Session {
 
     /// Notes that the client has not waited for a reply, and returns whether that is tolerated.
     pub(super) async fn tolerates_early_input(&mut self) -> bool {
-        self.sent_early_input = true;
-        self.sync_off || Dialogue::tolerates(self, Tolerance::Sync, None).await
+        self.sync.sent_early_input = true;
+        self.sync.is_check_off || Dialogue::tolerates(self, Tolerance::Sync, None).await
     }
 
     /// Returns the reply to a command for which the client has not waited.
