@@ -92,12 +92,12 @@ impl Hashes {
 
 /// A hash in progress.
 #[derive(Clone)]
-struct Progress {
+struct RunningHash {
     context: Context,
     length: u64,
 }
 
-impl Progress {
+impl RunningHash {
     fn add(&mut self, bytes: &[u8]) {
         self.context.update(bytes);
         self.length += bytes.len() as u64;
@@ -111,19 +111,25 @@ impl Progress {
 struct Hasher {
     form: Form,
     /// The hash of everything so far, including the line ends after the last text.
-    all: Progress,
+    all: RunningHash,
     /// The hash without those line ends, which counts if the body ends here.
-    up_to_last_text: Progress,
+    up_to_last_text: RunningHash,
     /// White space has been read that counts only if text follows on its line.
-    holds_space: bool,
+    has_pending_space: bool,
     /// The last byte was a CR, which is text unless LF follows.
-    holds_cr: bool,
+    has_pending_cr: bool,
 }
 
 impl Hasher {
     fn new(form: Form) -> Self {
-        let all = Progress { context: Context::new(&SHA256), length: 0 };
-        Self { form, up_to_last_text: all.clone(), all, holds_space: false, holds_cr: false }
+        let all = RunningHash { context: Context::new(&SHA256), length: 0 };
+        Self {
+            form,
+            up_to_last_text: all.clone(),
+            all,
+            has_pending_space: false,
+            has_pending_cr: false,
+        }
     }
 
     /// Hashes the next bytes. `canonical` is a scratch buffer for their canonical form.
@@ -132,20 +138,21 @@ impl Hasher {
         canonical.reserve(bytes.len() + 2);
         let mut text_end = 0;
         while let Some((&first, rest)) = bytes.split_first() {
-            let after_cr = std::mem::take(&mut self.holds_cr);
+            let after_cr = std::mem::take(&mut self.has_pending_cr);
             match first {
                 b'\n' if after_cr => {
                     canonical.extend_from_slice(b"\r\n");
-                    self.holds_space = false;
+                    self.has_pending_space = false;
                     bytes = rest;
                 }
+                // The CR was text. `first` is not consumed, so the next round handles it.
                 _ if after_cr => text_end = self.write_text(b"\r", canonical),
                 b'\r' => {
-                    self.holds_cr = true;
+                    self.has_pending_cr = true;
                     bytes = rest;
                 }
                 b' ' | b'\t' if self.form == Form::Relaxed => {
-                    self.holds_space = true;
+                    self.has_pending_space = true;
                     bytes = rest;
                 }
                 _ => {
@@ -166,7 +173,7 @@ impl Hasher {
 
     /// Appends text, and returns where it ends.
     fn write_text(&mut self, text: &[u8], canonical: &mut Vec<u8>) -> usize {
-        if std::mem::take(&mut self.holds_space) {
+        if std::mem::take(&mut self.has_pending_space) {
             canonical.push(b' ');
         }
         canonical.extend_from_slice(text);
@@ -174,7 +181,7 @@ impl Hasher {
     }
 
     fn finish(mut self) -> Hash {
-        if self.holds_cr {
+        if self.has_pending_cr {
             // A CR at the very end is text, which a line end after it brings out.
             self.add(b"\r\n", &mut Vec::new());
         }
@@ -188,6 +195,9 @@ impl Hasher {
 
 /// Returns the length of the text at the start of `bytes` that is canonical already. It may span many
 /// lines, but does not end in white space or a line end, whose fate depends on what follows.
+///
+/// For `one two\r\n`, the simple form gives 7. The relaxed form is checked only in whole runs of
+/// [`RUN_BYTES`], so it gives 3: the first word always counts, which lets the caller advance.
 fn unchanged_length(bytes: &[u8], form: Form) -> usize {
     // A bare LF is text, but the search below would skip it like a line end.
     if bytes.starts_with(b"\n") {

@@ -179,12 +179,29 @@ async fn validate(
     let mut keys = Keys { dns, known: Vec::new() };
     keys.verify(&signature.signed_text(&index), &signature.signer).await?;
 
-    // Each seal signs a prefix of what the next one signs, so the text is only ever shortened.
+    let mut sealers = verify_seals(&mut keys, &sets, signers).await?;
+
+    // If `From` is not signed, the chain is valid, but says nothing about the visible author.
+    if signature.check_authors(&index).is_err() {
+        sealers.clear();
+    }
+    Ok(sealers)
+}
+
+/// Verifies the seal of each set, whose signer has the same index. Returns the newest sealer first.
+async fn verify_seals(
+    keys: &mut Keys<'_>,
+    sets: &[Set<'_>],
+    signers: Vec<Signer>,
+) -> Result<Vec<Sealer>, SignatureError> {
+    // A seal signs all fields of the sets up to itself. So all sets are written once, and the text
+    // is then cut back to each seal in turn.
     let mut text = Vec::new();
     let mut seal_starts = Vec::new();
-    for set in &sets {
+    for set in sets {
         seal_starts.push(set.write(&mut text));
     }
+
     let mut sealers = Vec::new();
     for ((set, signer), start) in sets.iter().zip(signers).zip(seal_starts).rev() {
         text.truncate(start);
@@ -192,11 +209,6 @@ async fn validate(
         keys.verify(&text, &signer).await?;
         let confirmed = results::confirmed_authors(set.sealed_results());
         sealers.push(Sealer { domain: signer.domain, confirmed });
-    }
-
-    // If `From` is not signed, the chain is valid, but says nothing about the visible author.
-    if signature.check_authors(&index).is_err() {
-        sealers.clear();
     }
     Ok(sealers)
 }

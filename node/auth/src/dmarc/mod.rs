@@ -248,45 +248,58 @@ async fn check_author(
     spf: &Spf,
     signatures: &[Signature],
 ) -> Dmarc {
-    let mut published = None;
-    // The strictest policy that may still apply. Each answer narrows it down, so that it is up to
-    // date whenever a query fails or the time runs out.
-    let mut at_worst = Some(Policy::Reject);
-    let evaluate = async {
-        let mut tree = Tree::new(dns, author);
-        let Some(applicable) = tree.applicable().await? else { return Ok((DmarcResult::None, "")) };
-        let record = applicable.record;
-        at_worst = applicable.strictest().map(|policy| record.applied(policy));
-        let policy = match tree.choose(applicable).await {
-            Ok(None) => return Ok((DmarcResult::None, "")),
-            Ok(Some(policy)) => {
-                published = Some(policy);
-                at_worst = Some(record.applied(policy));
-                Ok(record.applied(policy))
-            }
-            // The error is returned later, because the alignment can still narrow `at_worst`.
-            Err(error) => Err(error),
-        };
-
-        let identifiers = identifiers(author, &record, spf, signatures);
-        if has_aligned_pass(&mut tree, author, &identifiers).await? {
-            at_worst = None;
-            return policy.map(|_| (DmarcResult::Pass, ""));
-        }
-        let why = if record.is_testing { "the domain is testing its policy" } else { "" };
-        Ok((DmarcResult::Fail(policy?), why))
-    };
-
-    let (result, why) = match within(CHECK_TIME_MAX, evaluate).await {
+    let mut known = KnownPolicy { published: None, at_worst: Some(Policy::Reject) };
+    let evaluation = evaluate_author(dns, author, spf, signatures, &mut known);
+    let (result, why) = match within(CHECK_TIME_MAX, evaluation).await {
         Ok((result, why)) => (result, why.to_owned()),
         Err(error) => {
             if has_exact_pass(author, spf, signatures) {
-                at_worst = None;
+                known.at_worst = None;
             }
-            (DmarcResult::TempError(at_worst), error.to_string())
+            (DmarcResult::TempError(known.at_worst), error.to_string())
         }
     };
-    Dmarc { result, domain: author.to_owned(), published, why }
+    Dmarc { result, domain: author.to_owned(), published: known.published, why }
+}
+
+/// What is known of an author's policy so far. Each answer of the DNS updates it, so that it is
+/// current whenever a query fails or the time runs out.
+struct KnownPolicy {
+    published: Option<Policy>,
+    /// The strictest policy that may still apply, or `None` if the message can no longer fail.
+    at_worst: Option<Policy>,
+}
+
+/// Finds the policy and tests the alignment. Returns the result with its explanation.
+async fn evaluate_author(
+    dns: &dyn Lookup,
+    author: &str,
+    spf: &Spf,
+    signatures: &[Signature],
+    known: &mut KnownPolicy,
+) -> Result<(DmarcResult, &'static str), LookupError> {
+    let mut tree = Tree::new(dns, author);
+    let Some(applicable) = tree.applicable().await? else { return Ok((DmarcResult::None, "")) };
+    let record = applicable.record;
+    known.at_worst = applicable.strictest().map(|policy| record.applied(policy));
+    let policy = match tree.choose_policy(applicable).await {
+        Ok(None) => return Ok((DmarcResult::None, "")),
+        Ok(Some(policy)) => {
+            known.published = Some(policy);
+            known.at_worst = Some(record.applied(policy));
+            Ok(record.applied(policy))
+        }
+        // The error is returned later, because the alignment can still narrow `at_worst`.
+        Err(error) => Err(error),
+    };
+
+    let identifiers = identifiers(author, &record, spf, signatures);
+    if has_aligned_pass(&mut tree, author, &identifiers).await? {
+        known.at_worst = None;
+        return policy.map(|_| (DmarcResult::Pass, ""));
+    }
+    let why = if record.is_testing { "the domain is testing its policy" } else { "" };
+    Ok((DmarcResult::Fail(policy?), why))
 }
 
 /// Tells whether the author's own domain has passed, which is aligned whatever a record says.

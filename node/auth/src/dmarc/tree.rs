@@ -36,6 +36,23 @@ impl Applicable {
     }
 }
 
+/// The records that a walk has seen below the name that it has reached.
+#[derive(Default)]
+struct RecordsBelow {
+    /// The record that is nearest to the root.
+    highest: Option<Record>,
+    /// The record of the previous name in the walk.
+    child: Option<Record>,
+}
+
+impl RecordsBelow {
+    /// Moves up past a name, which has this record.
+    fn climb(&mut self, record: Option<Record>) {
+        self.highest = record.or(self.highest);
+        self.child = record;
+    }
+}
+
 impl<'a> Tree<'a> {
     pub(super) const fn new(dns: &'a dyn Lookup, author: &'a str) -> Self {
         Self { dns, author, cached: Vec::new() }
@@ -44,7 +61,7 @@ impl<'a> Tree<'a> {
     /// Returns the record that applies to the author, and its policy for them (RFC 9989 §4.10.1).
     pub(super) async fn policy(&mut self) -> Result<Option<(Record, Policy)>, LookupError> {
         let Some(applicable) = self.applicable().await? else { return Ok(None) };
-        let policy = self.choose(applicable).await?;
+        let policy = self.choose_policy(applicable).await?;
         Ok(policy.map(|policy| (applicable.record, policy)))
     }
 
@@ -65,33 +82,33 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the policy for the author. It asks whether their domain exists only if that matters.
-    pub(super) async fn choose(&self, found: Applicable) -> Result<Option<Policy>, LookupError> {
+    pub(super) async fn choose_policy(
+        &self,
+        found: Applicable,
+    ) -> Result<Option<Policy>, LookupError> {
         let is_missing = found.if_missing != found.if_existing && !self.author_exists().await?;
         Ok(if is_missing { found.if_missing } else { found.if_existing })
     }
 
     /// Returns the record of the organizational domain, or else that of the public suffix.
     async fn inherited(&mut self) -> Result<Option<Record>, LookupError> {
-        // The topmost record so far, and the record of the previous name in the walk.
-        let mut highest = None;
-        let mut directly_below = None;
+        let mut below = RecordsBelow::default();
         for parent in walk(self.author).skip(1) {
-            let found = match self.record(parent).await {
-                // A top-level domain is no organization, so its record could not replace this one.
-                Err(_) if directly_below.is_some() && name::labels(parent) == 1 => break,
-                found => found?,
+            let record = match self.record(parent).await {
+                Ok(record) => record,
+                // A top-level domain is no organization, so its child's record would win anyway.
+                Err(_) if below.child.is_some() && is_top_level(parent) => break,
+                Err(error) => return Err(error),
             };
-            match found.and_then(|record| record.boundary) {
-                Some(Boundary::Organization) => return Ok(found),
-                Some(Boundary::PublicSuffix) => return Ok(directly_below.or(found)),
-                None if name::labels(parent) == 1 => return Ok(highest.or(found)),
-                None => {
-                    highest = found.or(highest);
-                    directly_below = found;
-                }
+            match record.and_then(|record| record.boundary) {
+                Some(Boundary::Organization) => return Ok(record),
+                // The organization is the name directly below the suffix.
+                Some(Boundary::PublicSuffix) => return Ok(below.child.or(record)),
+                None if is_top_level(parent) => return Ok(below.highest.or(record)),
+                None => below.climb(record),
             }
         }
-        Ok(highest)
+        Ok(below.highest)
     }
 
     async fn author_exists(&self) -> Result<bool, LookupError> {
@@ -108,6 +125,8 @@ impl<'a> Tree<'a> {
     /// Tells whether another domain has the author's organizational domain (RFC 9989 §4.10.2).
     ///
     /// That is so if a common parent has a record, and no record below it declares a boundary.
+    /// For example, `a.example.org` and `b.example.org` share two labels. They belong together if
+    /// `example.org` is within an organization, and neither of them declares a boundary.
     ///
     /// The names that only `other` has are queried last, because a forger may own them. By then an
     /// answer could give the forger a pass anyway, so nothing is gained by causing a timeout.
@@ -116,7 +135,7 @@ impl<'a> Tree<'a> {
         other: &'a str,
     ) -> Result<bool, LookupError> {
         let shared = name::shared_labels(self.author, other).min(PARENT_LABELS_MAX);
-        if shared < 2 || !self.is_united(shared).await? {
+        if shared < 2 || !self.is_suffix_in_organization(shared).await? {
             return Ok(false);
         }
         for domain in walk(self.author).chain(walk(other)) {
@@ -130,12 +149,13 @@ impl<'a> Tree<'a> {
     }
 
     /// Tells whether the author's last labels, `shared` in number, are within one organization.
-    async fn is_united(&mut self, shared: usize) -> Result<bool, LookupError> {
+    async fn is_suffix_in_organization(&mut self, shared: usize) -> Result<bool, LookupError> {
         for domain in walk(self.author) {
             let labels = name::labels(domain);
             if labels <= shared
                 && let Some(record) = self.record(domain).await?
             {
+                // The names directly below a public suffix are different organizations.
                 return Ok(labels < shared || record.boundary != Some(Boundary::PublicSuffix));
             }
         }
@@ -153,15 +173,7 @@ impl<'a> Tree<'a> {
         }
 
         let found = match self.dns.texts(&name).await {
-            Ok(texts) => {
-                let mut records = texts.iter().filter_map(|text| Record::parse(text));
-                match records.next() {
-                    Some(record) if records.next().is_none() => {
-                        Ok(Some(Record { owner_labels: name::labels(domain), ..record }))
-                    }
-                    _ => Ok(None),
-                }
-            }
+            Ok(texts) => Ok(only_record(domain, &texts)),
             Err(LookupError::NoName | LookupError::NoRecord) => Ok(None),
             Err(error) => Err(error),
         };
@@ -170,7 +182,22 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// Returns the names that a walk visits, beginning with the domain itself.
+/// Returns the DMARC record among the TXT records for `domain`, if there is exactly one.
+fn only_record(domain: &str, texts: &[String]) -> Option<Record> {
+    let mut records = texts.iter().filter_map(|text| Record::parse(text));
+    let record = records.next()?;
+    if records.next().is_some() {
+        return None;
+    }
+    Some(Record { owner_labels: name::labels(domain), ..record })
+}
+
+fn is_top_level(domain: &str) -> bool {
+    name::labels(domain) == 1
+}
+
+/// Returns the names that a walk visits, beginning with the domain itself. From a domain of ten
+/// labels, it skips two parents, and continues with those of seven labels down to one.
 fn walk(domain: &str) -> impl Iterator<Item = &str> {
     let skipped = name::labels(domain).saturating_sub(PARENT_LABELS_MAX + 1);
     iter::once(domain).chain(name::parents(domain).skip(skipped))

@@ -72,7 +72,7 @@ impl<'a> Evaluation<'a> {
         domain: &'b str,
     ) -> BoxFuture<'b, Result<SpfResult, SpfError>> {
         Box::pin(async move {
-            let texts = ask(domain, |name| self.dns.texts(name)).await?;
+            let texts = query_records(domain, |name| self.dns.texts(name)).await?;
             let mut records = texts.iter().filter_map(|text| record::terms(text));
             let Some(terms) = records.next() else { return Ok(SpfResult::None) };
             if records.next().is_some() {
@@ -126,7 +126,8 @@ impl<'a> Evaluation<'a> {
             }
             Mechanism::Exists(spec) => {
                 let target = self.begin_term(Some(spec), domain).await?;
-                let addresses = ask(&target, |name| self.dns.addresses(name, Family::V4)).await?;
+                let addresses =
+                    query_records(&target, |name| self.dns.addresses(name, Family::V4)).await?;
                 self.count_if_void(&addresses)?;
                 Ok(!addresses.is_empty())
             }
@@ -135,7 +136,7 @@ impl<'a> Evaluation<'a> {
 
     /// Whether the client is in the network of one of the domain's MX hosts.
     async fn is_mail_host(&mut self, domain: String, prefixes: Prefixes) -> Result<bool, SpfError> {
-        let hosts = ask(&domain, |name| self.dns.mail_hosts(name)).await?;
+        let hosts = query_records(&domain, |name| self.dns.mail_hosts(name)).await?;
         self.count_if_void(&hosts)?;
         if hosts.len() > HOSTS_MAX {
             return Err(SpfError::TooManyHosts(domain));
@@ -183,7 +184,7 @@ impl<'a> Evaluation<'a> {
 
     /// Returns the addresses of a host in the family of the client.
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, SpfError> {
-        ask(host, |name| self.dns.addresses(name, self.family())).await
+        query_records(host, |name| self.dns.addresses(name, self.family())).await
     }
 
     const fn family(&self) -> Family {
@@ -219,7 +220,7 @@ impl<'a> Evaluation<'a> {
 }
 
 /// Makes a query. A name that cannot exist has no records, like one that does not exist.
-async fn ask<'a, T>(
+async fn query_records<'a, T>(
     name: &'a str,
     query: impl FnOnce(&'a str) -> BoxFuture<'a, Result<Vec<T>, LookupError>>,
 ) -> Result<Vec<T>, SpfError> {

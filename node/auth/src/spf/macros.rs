@@ -36,8 +36,8 @@ enum Piece<'a> {
 struct Macro<'a> {
     variable: Variable,
     is_url_escaped: bool,
-    /// The number of parts to keep, from the right. `usize::MAX` keeps all.
-    parts: usize,
+    /// The number of parts to keep, from the right: `%{d2}` turns `a.b.c` into `b.c`.
+    parts_max: Option<usize>,
     is_reversed: bool,
     delimiters: &'a str,
 }
@@ -144,7 +144,8 @@ fn first_piece(text: &str) -> Option<(Piece<'_>, &str)> {
 }
 
 impl<'a> Macro<'a> {
-    /// Parses the text between the braces.
+    /// Parses the text between the braces, such as `l2r-`: a letter, and then optionally a number
+    /// of parts, `r` for reversal, and delimiters.
     fn parse(text: &'a str) -> Option<Self> {
         let (letter, rest) = text.split_at_checked(1)?;
         let letter = letter.bytes().next()?;
@@ -171,7 +172,7 @@ impl<'a> Macro<'a> {
         Some(Self {
             variable,
             is_url_escaped: letter.is_ascii_uppercase(),
-            parts: parts.unwrap_or(usize::MAX),
+            parts_max: parts,
             is_reversed: reversed.is_some(),
             delimiters: if delimiters.is_empty() { "." } else { delimiters },
         })
@@ -183,16 +184,22 @@ impl<'a> Macro<'a> {
         if self.is_reversed {
             parts.reverse();
         }
-        let value = parts[parts.len().saturating_sub(self.parts)..].join(".");
-        if !self.is_url_escaped {
-            return text.push_str(&value);
+        let dropped = self.parts_max.map_or(0, |max| parts.len().saturating_sub(max));
+        let value = parts[dropped..].join(".");
+        if self.is_url_escaped {
+            write_url_escaped(&value, text);
+        } else {
+            text.push_str(&value);
         }
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                text.push(char::from(byte));
-            } else {
-                _ = write!(text, "%{byte:02X}");
-            }
+    }
+}
+
+fn write_url_escaped(value: &str, text: &mut String) {
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            text.push(char::from(byte));
+        } else {
+            _ = write!(text, "%{byte:02X}");
         }
     }
 }
