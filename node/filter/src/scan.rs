@@ -47,11 +47,11 @@ pub struct Filters {
     dialer: Arc<dyn Dialer>,
     servers: Cache<(Protocol, String), AnyServer>,
     /// See [`Self::with_tasks`].
-    wrap: Option<fn(Check) -> Check>,
+    wrap: Option<fn(CheckFuture) -> CheckFuture>,
 }
 
 /// The task that talks to a filter about one message.
-type Check = BoxFuture<'static, FilterResult>;
+type CheckFuture = BoxFuture<'static, FilterResult>;
 
 /// A server with either kind of connection.
 #[derive(Clone, Debug)]
@@ -86,7 +86,7 @@ impl Filters {
     /// Passes each task through `wrap` before it is spawned, so that it can become a part of the
     /// caller's work.
     #[must_use]
-    pub fn with_tasks(self, wrap: fn(Check) -> Check) -> Self {
+    pub fn with_tasks(self, wrap: fn(CheckFuture) -> CheckFuture) -> Self {
         Self { wrap: Some(wrap), ..self }
     }
 
@@ -101,13 +101,13 @@ impl Filters {
         body: Arc<dyn StoredBody>,
     ) -> Scan {
         let (sender, check) = self.prepare(filter, facts, header);
-        let owned = Arc::clone(filter);
+        let task_filter = Arc::clone(filter);
         let check = async move {
             // The filter may decide before it has read the whole body.
             match select(check, pin!(feed(&*body, &sender))).await {
                 Either::Left((filter_result, _)) => filter_result,
                 Either::Right((Ok(()), check)) => check.await,
-                Either::Right((Err(failure), _)) => failure.filter_result(&owned),
+                Either::Right((Err(failure), _)) => failure.filter_result(&task_filter),
             }
         };
         self.spawn(filter, None, Box::pin(check))
@@ -122,7 +122,12 @@ impl Filters {
     }
 
     /// Returns the channel for the body, and the check that reads from it.
-    fn prepare(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> (Sender, Check) {
+    fn prepare(
+        &self,
+        filter: &Arc<Filter>,
+        facts: &Arc<Facts>,
+        header: &[u8],
+    ) -> (Sender, CheckFuture) {
         // SpamAssassin takes the sender from this field, and ClamAV recognizes mail by it.
         let return_path = format!("Return-Path: <{}>\r\n", facts.sender.address);
         let header = Bytes::from([return_path.as_bytes(), header].concat());
@@ -131,7 +136,7 @@ impl Filters {
         (sender, Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), chunks)))
     }
 
-    fn spawn(&self, filter: &Arc<Filter>, sender: Option<Sender>, check: Check) -> Scan {
+    fn spawn(&self, filter: &Arc<Filter>, sender: Option<Sender>, check: CheckFuture) -> Scan {
         let task = tokio::spawn(match self.wrap {
             Some(wrap) => wrap(check),
             None => check,
@@ -339,7 +344,7 @@ async fn ask_servers(
 }
 
 /// Calls a method of the server, whatever its connections are.
-macro_rules! each {
+macro_rules! with_server {
     ($any:expr, $server:ident => $call:expr) => {
         match $any {
             AnyServer::Plain($server) => $call,
@@ -350,23 +355,23 @@ macro_rules! each {
 
 impl AnyServer {
     fn connections_max(&self) -> usize {
-        each!(self, server => server.connections_max)
+        with_server!(self, server => server.connections_max)
     }
 
     fn has_failed(&self) -> bool {
-        each!(self, server => server.has_failed())
+        with_server!(self, server => server.has_failed())
     }
 
     fn may_ask(&self) -> bool {
-        each!(self, server => server.may_ask())
+        with_server!(self, server => server.may_ask())
     }
 
     fn succeeded(&self) {
-        each!(self, server => server.succeeded());
+        with_server!(self, server => server.succeeded());
     }
 
     fn failed(&self) {
-        each!(self, server => server.failed());
+        with_server!(self, server => server.failed());
     }
 
     async fn ask(

@@ -63,6 +63,16 @@ struct OpenLink {
     next_position: usize,
 }
 
+/// What follows from a milter's decision about one command.
+enum AfterDecision {
+    /// The remaining commands are still sent.
+    Continue,
+    /// The decision is about the session or the message, and has been stored.
+    Stop,
+    /// The milter refuses the recipient that the client is asking about.
+    RefuseRecipient(FilterResult),
+}
+
 /// The connection of a session to one milter, and what the milter has decided so far.
 #[derive(Debug)]
 pub(super) struct Conversation {
@@ -140,15 +150,15 @@ impl Conversation {
         event: Event<'_>,
         facts: &Facts,
     ) -> Result<Option<FilterResult>, FilterError> {
-        let mut waiting = self.servers.clone();
+        let mut untried = self.servers.clone();
         let mut last_failure = FilterError::CircuitOpen;
         loop {
             let open = self.open.take();
             let was_open = open.is_some();
             let server = match &open {
                 Some(open) => Arc::clone(&open.server),
-                None if waiting.is_empty() => return Err(last_failure),
-                None => waiting.remove(0),
+                None if untried.is_empty() => return Err(last_failure),
+                None => untried.remove(0),
             };
             if !was_open && !server.may_ask() {
                 continue;
@@ -161,7 +171,7 @@ impl Conversation {
                     if !matches!(failure, FilterError::Busy) {
                         server.failed();
                     }
-                    waiting.retain(|other| !Arc::ptr_eq(other, &server));
+                    untried.retain(|other| !Arc::ptr_eq(other, &server));
                     failure
                 }
                 result => {
@@ -234,32 +244,53 @@ impl Conversation {
             }
 
             open.next_position = position + 1;
-            let Some(decided) = open.link.ask(macros, &data).await? else { continue };
-            let decided = self.with_explanation(decided);
-            let is_refusal = matches!(decided.verdict, Verdict::Deny(_) | Verdict::Defer(_));
-            match macros.step {
-                Step::Connect | Step::Helo if decided.verdict == Verdict::Discard => {
-                    tracing::warn!(filter = self.filter.name, "\"discard\" before MAIL is ignored");
-                    continue;
-                }
-                Step::Connect | Step::Helo => self.session_decision = Some(decided),
-                Step::Rcpt if is_refusal => {
-                    if position == last {
-                        return Ok(Some(decided));
-                    }
-                    self.refused.push((position - FIRST_RECIPIENT, decided));
-                    continue;
-                }
-                _ => self.message_decision = Some(decided),
+            let Some(decision) = open.link.ask(macros, &data).await? else { continue };
+            match self.record_decision(decision, macros.step, position, last) {
+                AfterDecision::Continue => {}
+                AfterDecision::Stop => return Ok(None),
+                AfterDecision::RefuseRecipient(refusal) => return Ok(Some(refusal)),
             }
-            return Ok(None);
         }
 
         if let Event::Message(message) = event {
-            let decided = open.link.content(&self.filter, facts, message).await?;
-            self.message_decision = Some(self.with_explanation(decided));
+            let decision = open.link.content(&self.filter, facts, message).await?;
+            self.message_decision = Some(self.with_explanation(decision));
         }
         Ok(None)
+    }
+
+    /// Records the decision about the command at `position`. The client has already had its replies
+    /// to the commands before `current_position`.
+    fn record_decision(
+        &mut self,
+        decision: FilterResult,
+        step: Step,
+        position: usize,
+        current_position: usize,
+    ) -> AfterDecision {
+        let decision = self.with_explanation(decision);
+        let is_refusal = matches!(decision.verdict, Verdict::Deny(_) | Verdict::Defer(_));
+        match step {
+            Step::Connect | Step::Helo if decision.verdict == Verdict::Discard => {
+                tracing::warn!(filter = self.filter.name, "\"discard\" before MAIL is ignored");
+                AfterDecision::Continue
+            }
+            Step::Connect | Step::Helo => {
+                self.session_decision = Some(decision);
+                AfterDecision::Stop
+            }
+            Step::Rcpt if is_refusal => {
+                if position == current_position {
+                    return AfterDecision::RefuseRecipient(decision);
+                }
+                self.refused.push((position - FIRST_RECIPIENT, decision));
+                AfterDecision::Continue
+            }
+            _ => {
+                self.message_decision = Some(decision);
+                AfterDecision::Stop
+            }
+        }
     }
 
     /// Returns the first refusal, if the milter has refused every recipient.
@@ -271,12 +302,12 @@ impl Conversation {
     }
 
     /// Gives a decision an explanation that names the filter.
-    fn with_explanation(&self, decided: FilterResult) -> FilterResult {
-        let result = match &decided.verdict {
+    fn with_explanation(&self, decision: FilterResult) -> FilterResult {
+        let result = match &decision.verdict {
             Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text) => text.as_str(),
             verdict => verdict.name(),
         };
-        FilterResult { why: format!("{}: {result}", self.filter.name), ..decided }
+        FilterResult { why: format!("{}: {result}", self.filter.name), ..decision }
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct Link {
     /// The milter wants no more commands of this kind, until one of another kind has been sent.
     skipped: Option<Step>,
     /// See [`Filter::macros`].
-    configured: Vec<(String, Option<String>)>,
+    configured_macros: Vec<(String, Option<String>)>,
 }
 
 impl Link {
@@ -65,7 +65,7 @@ impl Link {
             connection,
             negotiated: Negotiated::default(),
             skipped: None,
-            configured: filter.macros.clone(),
+            configured_macros: filter.macros.clone(),
         };
         link.send(NEGOTIATE, &Negotiated::offer()).await?;
         let (kind, data) = link.receive().await?;
@@ -133,9 +133,9 @@ impl Link {
         message: Message<'_>,
     ) -> Result<Option<FilterResult>, FilterError> {
         let mut size = message.header.len() as u64;
-        let mut waiting = Vec::new();
+        let mut unsent = Vec::new();
         // The empty line after the header is not part of the body.
-        let mut separator = "\r\n".len();
+        let mut separator_left = "\r\n".len();
         for number in 0.. {
             let part = message.body.part(number).await.map_err(FilterError::unreadable)?;
             let Some(part) = part else { break };
@@ -144,18 +144,18 @@ impl Link {
                 return Err(FilterError::larger_than(size_max));
             }
 
-            let skipped = part.len().min(separator);
-            separator -= skipped;
-            waiting.extend_from_slice(&part[skipped..]);
-            let complete = waiting.len() - waiting.len() % BODY_CHUNK_BYTES_MAX;
-            for chunk in waiting[..complete].chunks(BODY_CHUNK_BYTES_MAX) {
+            let skipped = part.len().min(separator_left);
+            separator_left -= skipped;
+            unsent.extend_from_slice(&part[skipped..]);
+            let whole_chunks_end = unsent.len() - unsent.len() % BODY_CHUNK_BYTES_MAX;
+            for chunk in unsent[..whole_chunks_end].chunks(BODY_CHUNK_BYTES_MAX) {
                 if let Some(decided) = self.ask(macros, chunk).await? {
                     return Ok(Some(decided));
                 }
             }
-            waiting.drain(..complete);
+            unsent.drain(..whole_chunks_end);
         }
-        if waiting.is_empty() { Ok(None) } else { self.ask(macros, &waiting).await }
+        if unsent.is_empty() { Ok(None) } else { self.ask(macros, &unsent).await }
     }
 
     /// Reads the changes and the decision after the end of the message.
@@ -165,16 +165,16 @@ impl Link {
         new_bodies: &dyn NewBodies,
     ) -> Result<FilterResult, FilterError> {
         let mut edits = Vec::new();
-        let mut has_body = false;
-        let end = Instant::now() + ANSWER_TIME_MAX;
+        let mut has_new_body = false;
+        let deadline = Instant::now() + ANSWER_TIME_MAX;
         let decided = loop {
             let (kind, data) = match self.receive().await {
-                Ok(_) if Instant::now() > end => break Err(FilterError::TimedOut),
+                Ok(_) if Instant::now() > deadline => break Err(FilterError::TimedOut),
                 Ok(packet) => packet,
                 Err(failure) => break Err(failure),
             };
             if kind == response::REPLACE_BODY {
-                has_body = true;
+                has_new_body = true;
                 let stored = new_bodies.add(&filter.name, Bytes::from(data)).await;
                 if let Err(error) = stored {
                     break Err(FilterError::Skipped(error));
@@ -186,7 +186,7 @@ impl Link {
                 }
                 edits.push(edit);
             } else if matches!(kind, response::CONTINUE | response::ACCEPT | response::SKIP) {
-                if has_body {
+                if has_new_body {
                     edits.push(Edit::ReplaceBody(filter.name.clone()));
                 }
                 break Ok(FilterResult { edits, ..FilterResult::default() });
@@ -197,7 +197,7 @@ impl Link {
 
         match decided {
             // No other server is asked, because its body would be appended to this one.
-            Err(failure) if has_body => {
+            Err(failure) if has_new_body => {
                 Err(FilterError::Skipped(format!("in its new body: {failure}")))
             }
             decided => decided,
@@ -222,7 +222,8 @@ impl Link {
         let mut packets = Vec::new();
         if self.negotiated.gets_macros(step) {
             let mut list = vec![step.letter()];
-            for (name, value) in macros.list(self.negotiated.macros(step), &self.configured) {
+            for (name, value) in macros.list(self.negotiated.macros(step), &self.configured_macros)
+            {
                 list.extend(texts([name, &value]));
             }
             packets = packet(DEFINE_MACROS, &list);
@@ -239,7 +240,7 @@ impl Link {
 
     /// Returns the kind and the data of the next packet. Progress packets extend the timeout.
     async fn receive(&mut self) -> Result<(u8, Vec<u8>), FilterError> {
-        let end = Instant::now() + ANSWER_TIME_MAX;
+        let deadline = Instant::now() + ANSWER_TIME_MAX;
         loop {
             self.connection.renew_deadline();
             let length = self.connection.read_exact(4).await?;
@@ -252,7 +253,7 @@ impl Link {
             if kind != response::PROGRESS {
                 return Ok((kind, data));
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 return Err(FilterError::TimedOut);
             }
         }

@@ -63,48 +63,52 @@ pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResul
 }
 
 impl RspamdAnswer<'_> {
-    fn filter_result(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
+    /// Returns the score and the findings, without a verdict or edits.
+    fn findings(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
         let points = number(score);
         let score = points.and_then(hundredths);
         let points = points.map_or_else(String::new, |points| format!(", {points} points"));
         let why =
             format!("{}: {action}{points} ({})", self.name, self.top_rules()).replace(" ()", "");
-        let spam = matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
+        let found_spam =
+            matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
         let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
         let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
-        let filter_result = FilterResult {
-            why: why.clone(),
-            found_spam: spam,
-            score,
-            hints_at_virus,
-            ..FilterResult::default()
-        };
+        FilterResult { why, found_spam, score, hints_at_virus, ..FilterResult::default() }
+    }
+
+    fn filter_result(&self, reply: &MinimalReply) -> FilterResult {
+        let findings = self.findings(reply);
 
         // The site's rules can choose another way to carry out `reject`, and only that action.
         let action = match self.json["milter"]["reject"].as_str() {
-            Some(instead @ ("discard" | "quarantine")) if action == "reject" => instead,
-            _ => action.as_str(),
+            Some(instead @ ("discard" | "quarantine")) if reply.action == "reject" => instead,
+            _ => reply.action.as_str(),
         };
         match action {
             "reject" => {
                 let verdict = Verdict::Deny(self.reply_text_or("Message looks like spam"));
-                return FilterResult { verdict, codes: Codes::of(REFUSED), ..filter_result };
+                FilterResult { verdict, codes: Codes::of(REFUSED), ..findings }
             }
             "soft reject" => {
                 let verdict = Verdict::Defer(self.reply_text_or("Try again later"));
-                return FilterResult { verdict, codes: Codes::of(REFUSED_LATER), ..filter_result };
+                FilterResult { verdict, codes: Codes::of(REFUSED_LATER), ..findings }
             }
-            "discard" => return FilterResult { verdict: Verdict::Discard, ..filter_result },
-            _ => {}
+            "discard" => FilterResult { verdict: Verdict::Discard, ..findings },
+            _ => FilterResult { edits: self.edits(action, &findings), ..findings },
         }
+    }
 
+    /// Returns the changes to a message that `action` accepts.
+    fn edits(&self, action: &str, findings: &FilterResult) -> Vec<Edit> {
         let mut edits = self.removals();
         edits.extend(self.changes());
         let subject = self.json["subject"].as_str().unwrap_or_default();
         match action {
             "quarantine" => {
-                let is_spam = !hints_at_virus;
-                edits.push(Edit::Hold { reason: why, score, recheck: None, is_spam });
+                let is_spam = !findings.hints_at_virus;
+                let reason = findings.why.clone();
+                edits.push(Edit::Hold { reason, score: findings.score, recheck: None, is_spam });
             }
             "add header" => edits.extend(mark()),
             "rewrite subject" if !subject.is_empty() => {
@@ -114,7 +118,7 @@ impl RspamdAnswer<'_> {
             // `no action`, `greylist` (which asks for nothing yet), and the site's own.
             _ => {}
         }
-        FilterResult { edits, ..filter_result }
+        edits
     }
 
     /// Returns the text that rspamd wants in the SMTP reply, or else `default`.
@@ -157,12 +161,7 @@ impl RspamdAnswer<'_> {
 
             let values: Vec<&[u8]> = field_values(self.header, name).collect();
             for number in numbers {
-                let distance = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
-                let at = if number > 0 {
-                    Some(distance - 1)
-                } else {
-                    values.len().checked_sub(distance)
-                };
+                let at = field_index(number, values.len());
                 if let Some(value) = at.and_then(|at| values.get(at)) {
                     edits.push(Edit::RemoveField { name: name.clone(), value: value.to_vec() });
                 }
@@ -227,6 +226,13 @@ impl RspamdAnswer<'_> {
         let shown = FilterError::answer(value.to_string().as_bytes());
         tracing::warn!(filter = self.name, "a change of the message is ignored: {shown}");
     }
+}
+
+/// Turns a field's number, which must not be 0, into an index. Among three fields, both 1 and -3
+/// give the index 0.
+fn field_index(number: i64, field_count: usize) -> Option<usize> {
+    let distance = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
+    if number > 0 { Some(distance - 1) } else { field_count.checked_sub(distance) }
 }
 
 /// Returns an edit that puts a field at the top of the header.
