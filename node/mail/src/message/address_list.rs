@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Fields that contain addresses, also with the prefix `Resent-`.
-const FIELDS: [&str; 11] = [
+const ADDRESS_FIELDS: [&str; 11] = [
     "From",
     "Sender",
     "Reply-To",
@@ -149,7 +149,7 @@ pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String
 }
 
 fn has_addresses(name: &[u8]) -> bool {
-    is_one_of(name, &FIELDS)
+    is_one_of(name, &ADDRESS_FIELDS)
 }
 
 /// Whether a field name is among `fields`, with or without the prefix `Resent-`.
@@ -171,7 +171,7 @@ fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Ve
     }
 
     // The list is read backwards, because only what follows a word shows that it is part of a name.
-    let mut certain = Vec::new();
+    let mut certain_addresses = Vec::new();
     let mut may_be_name = false;
     let mut lacks_comma_after = false;
     for listed in all.into_iter().rev() {
@@ -185,11 +185,11 @@ fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Ve
         };
         lacks_comma_after = lacks_comma_before;
         if listed.is_in_brackets || (!is_author && !may_be_name) {
-            certain.push(ListedAddress { missing_comma: None, ..listed });
+            certain_addresses.push(ListedAddress { missing_comma: None, ..listed });
         }
     }
-    certain.reverse();
-    certain
+    certain_addresses.reverse();
+    certain_addresses
 }
 
 const fn is_word(token: Token) -> bool {
@@ -227,7 +227,7 @@ struct Splitter {
     found: Vec<ListedAddress>,
     words: Vec<Word>,
     /// One of the words is an `@`.
-    has_at: bool,
+    has_at_sign: bool,
     in_brackets: bool,
     has_unquoted_name: bool,
     /// The end of the previous address, unless a separator has followed it.
@@ -255,9 +255,9 @@ impl Splitter {
                 self.previous_end = None;
             }
             // The end of a source route, or of the name of a group.
-            Token::Special(b':') if in_route || !self.has_at => self.drop_words(),
+            Token::Special(b':') if in_route || !self.has_at_sign => self.drop_words(),
             token => {
-                self.has_at |= token == Token::Special(b'@');
+                self.has_at_sign |= token == Token::Special(b'@');
                 self.words.push((token, range));
             }
         }
@@ -265,7 +265,7 @@ impl Splitter {
 
     fn drop_words(&mut self) {
         self.words.clear();
-        self.has_at = false;
+        self.has_at_sign = false;
     }
 
     /// Turns the collected words into addresses. Outside of brackets, a word that directly follows
@@ -274,7 +274,7 @@ impl Splitter {
         let is_in_brackets = std::mem::take(&mut self.in_brackets);
         let has_unquoted_name = std::mem::take(&mut self.has_unquoted_name);
         let words = std::mem::take(&mut self.words);
-        self.has_at = false;
+        self.has_at_sign = false;
         for words in words.chunk_by(|a, b| is_in_brackets || !(is_word(a.0) && is_word(b.0))) {
             let end = words.last().map(|(_, last)| last.end);
             let missing_comma = std::mem::replace(&mut self.previous_end, end);

@@ -207,7 +207,7 @@ fn separating_commas(value: &[u8]) -> Vec<usize> {
 /// comment, a quoted string or a literal is not closed.
 pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
     let mut found = Vec::new();
-    let mut mailbox = Mailbox::default();
+    let mut mailbox = MailboxTokens::default();
     let mut tokens = Tokens { text: value, at: 0 };
     while let Some(token) = tokens.next() {
         let (token, range) = token.ok()?;
@@ -220,10 +220,10 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
             }
             Token::Special(b':') if !mailbox.in_brackets => {
                 // The words before the colon were the name of a group.
-                if mailbox.closed {
+                if mailbox.is_closed {
                     found.push(Entry::Malformed);
                 }
-                mailbox = Mailbox::default();
+                mailbox = MailboxTokens::default();
                 continue;
             }
             _ => mailbox.push(token, range),
@@ -238,7 +238,7 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
 
 /// Collects the tokens between two commas.
 #[derive(Default)]
-struct Mailbox {
+struct MailboxTokens {
     /// The range of all tokens so far.
     whole: Option<Range<usize>>,
     /// Words of the address. An opening bracket discards those before it: they are the display
@@ -247,43 +247,43 @@ struct Mailbox {
     comments: Vec<Range<usize>>,
     in_brackets: bool,
     /// A closing bracket was seen.
-    closed: bool,
+    is_closed: bool,
     /// A bracket is misplaced, or a word follows the closing one.
-    broken: bool,
+    is_malformed: bool,
 }
 
-impl Mailbox {
+impl MailboxTokens {
     fn push(&mut self, token: Token, range: Range<usize>) {
         let whole = self.whole.get_or_insert_with(|| range.clone());
         whole.end = range.end;
         match token {
             Token::Comment => self.comments.push(range),
             Token::Special(b'<') => {
-                self.broken |= self.in_brackets || self.closed;
+                self.is_malformed |= self.in_brackets || self.is_closed;
                 self.in_brackets = true;
                 self.words.clear();
             }
             Token::Special(b'>') => {
-                self.broken |= !self.in_brackets;
+                self.is_malformed |= !self.in_brackets;
                 self.in_brackets = false;
-                self.closed = true;
+                self.is_closed = true;
             }
             // The end of a source route (RFC 5322 §4.4).
             Token::Special(b':') => self.words.clear(),
             token => {
-                self.broken |= self.closed;
+                self.is_malformed |= self.is_closed;
                 self.words.push((token, range));
             }
         }
     }
 
-    fn has_at(&self) -> bool {
+    fn has_at_sign(&self) -> bool {
         self.words.iter().any(|(token, _)| *token == Token::Special(b'@'))
     }
 
     /// Returns the range of the words so far, if one of them is an `@`.
     fn name_with_at(&self) -> Option<Range<usize>> {
-        if self.closed || !self.has_at() {
+        if self.is_closed || !self.has_at_sign() {
             return None;
         }
         let (_, first) = self.words.first()?;
@@ -293,7 +293,7 @@ impl Mailbox {
 
     /// Returns `None` for mere words, such as the first half of `Smith, John <j@example.org>`.
     fn entry(self, value: &[u8]) -> Option<Entry> {
-        if !self.has_at() && !self.in_brackets && !self.closed {
+        if !self.has_at_sign() && !self.in_brackets && !self.is_closed {
             return None;
         }
         Some(self.item(value).map_or(Entry::Malformed, Entry::Address))
@@ -305,7 +305,7 @@ impl Mailbox {
         let local = &self.words[..at];
         let domain = &self.words[at + 1..];
         let one_literal = matches!(domain, [(Token::Literal, _)]);
-        let is_valid = !self.broken
+        let is_valid = !self.is_malformed
             && !self.in_brackets
             && is_local_part(local)
             && (one_literal || is_domain_name(domain));
@@ -396,8 +396,8 @@ impl Tokens<'_> {
         Some(token.map(|token| (token, start..self.at)))
     }
 
-    /// Moves past the closing delimiter `end`. If pairs may be nested, `nests` is the opening one.
-    fn skip_past(&mut self, end: u8, nests: Option<u8>) -> Result<(), Unclosed> {
+    /// Moves past the closing delimiter `end`. Each `nested_start` opens a nested pair.
+    fn skip_past(&mut self, end: u8, nested_start: Option<u8>) -> Result<(), Unclosed> {
         let mut depth = 1_usize;
         while let Some(byte) = self.text.get(self.at) {
             self.at += 1;
@@ -408,7 +408,7 @@ impl Tokens<'_> {
                 if depth == 0 {
                     return Ok(());
                 }
-            } else if Some(*byte) == nests {
+            } else if Some(*byte) == nested_start {
                 depth += 1;
             }
         }

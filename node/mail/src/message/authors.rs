@@ -51,6 +51,13 @@ pub struct Authors {
     claimed: Vec<String>,
 }
 
+/// The kind of text in which claims are looked for.
+#[derive(Clone, Copy)]
+enum ClaimSource {
+    DisplayName,
+    UnreadableField,
+}
+
 impl Authors {
     /// Reads the `From` fields of a header.
     #[must_use]
@@ -115,7 +122,7 @@ impl Authors {
         let repaired = without_stray_quote(value);
         if !self.add_addresses(repaired.as_deref().unwrap_or(value)) {
             self.worsen(FromForm::Unreadable);
-            self.add_claims(&decoded(value), false);
+            self.add_claims(&decoded(value), ClaimSource::UnreadableField);
         }
         if self.addresses.len() > 1 || !self.claimed.is_empty() {
             self.enforce_limit();
@@ -138,7 +145,10 @@ impl Authors {
                 },
                 // `anna@bank.example <x@other.example>` is common, although it needs quotes.
                 Entry::NameWithAt(range) => {
-                    self.add_claims(&String::from_utf8_lossy(&value[range]), true);
+                    self.add_claims(
+                        &String::from_utf8_lossy(&value[range]),
+                        ClaimSource::DisplayName,
+                    );
                 }
                 Entry::Malformed => is_clear = false,
             }
@@ -156,14 +166,17 @@ impl Authors {
     }
 
     /// Adds the domain after each `@` of a text. In a display name, `Team @ Acme` claims nothing.
-    fn add_claims(&mut self, text: &str, is_name: bool) {
+    fn add_claims(&mut self, text: &str, source: ClaimSource) {
         for after in text.split('@').skip(1) {
             let word =
                 after.trim_start().split(ends_domain).next().unwrap_or_default().to_lowercase();
             let domain = longest_domain_suffix(word.trim_end_matches(|c| !is_domain_char(c)));
-            let counts = if is_name { domain.contains('.') } else { !domain.is_empty() };
+            let is_claim = match source {
+                ClaimSource::DisplayName => domain.contains('.'),
+                ClaimSource::UnreadableField => !domain.is_empty(),
+            };
             let is_new = !self.claimed.iter().any(|known| known == domain);
-            if counts && is_new && self.claimed.len() <= AUTHORS_MAX {
+            if is_claim && is_new && self.claimed.len() <= AUTHORS_MAX {
                 self.claimed.push(domain.to_owned());
             }
         }
@@ -217,6 +230,7 @@ fn normalised(mut address: String) -> Option<String> {
 }
 
 /// Returns the longest run of labels at the end of a text that is a valid domain.
+/// For `a!b.example.org`, that is `example.org`.
 fn longest_domain_suffix(text: &str) -> &str {
     let mut length = 0;
     for label in text.rsplit('.') {

@@ -36,8 +36,10 @@ const RECIPIENT_OVERHEAD_BYTES: usize = 400;
 
 /// Lines are wrapped at this length, unless a single word is longer.
 const LINE_BYTES: usize = 76;
+/// The input for one line of Base64, which writes four characters for three bytes.
+const BASE64_LINE_INPUT_BYTES: usize = LINE_BYTES / 4 * 3;
 /// Longer words are cut, because a line may have at most 998 bytes (RFC 5322 §2.1.1).
-const WORD_BYTES: usize = 900;
+const WORD_BYTES_MAX: usize = 900;
 
 /// Maximum number of lines of a program's output that a report quotes.
 const OUTPUT_LINES: usize = 200;
@@ -213,7 +215,7 @@ impl Report<'_> {
         let mut status_part = HeaderBuilder::part(&boundary);
         if self.recipients.iter().all(Reported::is_ascii) {
             status_part.content(&["message/delivery-status"], "7bit");
-            out += &status_part.body(&self.status_fields(ascii));
+            out += &status_part.body(&self.status_fields(escaped_ascii));
         } else {
             status_part.content(&["message/global-delivery-status"], "8bit");
             out += &status_part.body(&self.status_fields(plain));
@@ -242,7 +244,7 @@ impl Report<'_> {
         let mut part = HeaderBuilder::part(boundary);
         if !returned::needs_no_encoding(original) {
             out.extend_from_slice(part.content(&[kind], "base64").body("").as_bytes());
-            for line in original.chunks(LINE_BYTES / 4 * 3) {
+            for line in original.chunks(BASE64_LINE_INPUT_BYTES) {
                 out.extend_from_slice(STANDARD.encode(line).as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
@@ -276,7 +278,7 @@ impl Report<'_> {
             return self.write_closing(out);
         };
         for line in self.with_deadline(&wording.text).lines() {
-            if line.len() > WORD_BYTES {
+            if line.len() > WORD_BYTES_MAX {
                 out.push_str(&wrap(line, "", ""));
             } else {
                 out.extend([line, "\r\n"]);
@@ -465,7 +467,7 @@ impl Reported {
 
 /// Converts a text to a single line of ASCII. Escapes other characters as RFC 6533 §3 does in
 /// addresses.
-fn ascii(text: &str) -> String {
+fn escaped_ascii(text: &str) -> String {
     let line = plain(text);
     if line.is_ascii() {
         return line;
@@ -485,18 +487,18 @@ fn ascii(text: &str) -> String {
 pub fn wrap(text: &str, first: &str, other: &str) -> String {
     let mut out = String::new();
     let mut line = first.to_owned();
-    let mut empty = true;
+    let mut is_first_word = true;
     for word in text.split(' ').filter(|word| !word.is_empty()) {
         for piece in split_long_word(word) {
-            if !empty && line.len() + 1 + piece.len() > LINE_BYTES {
+            if !is_first_word && line.len() + 1 + piece.len() > LINE_BYTES {
                 out.push_str(&line);
                 out.push_str("\r\n");
                 other.clone_into(&mut line);
-            } else if !empty {
+            } else if !is_first_word {
                 line.push(' ');
             }
             line.push_str(piece);
-            empty = false;
+            is_first_word = false;
         }
     }
     out.push_str(&line);
@@ -504,12 +506,12 @@ pub fn wrap(text: &str, first: &str, other: &str) -> String {
     out
 }
 
-/// Cuts a word into pieces of at most [`WORD_BYTES`].
+/// Cuts a word into pieces of at most [`WORD_BYTES_MAX`].
 fn split_long_word(word: &str) -> Vec<&str> {
     let mut out = Vec::new();
     let mut rest = word;
-    while rest.len() > WORD_BYTES {
-        let (piece, more) = rest.split_at(rest.floor_char_boundary(WORD_BYTES));
+    while rest.len() > WORD_BYTES_MAX {
+        let (piece, more) = rest.split_at(rest.floor_char_boundary(WORD_BYTES_MAX));
         out.push(piece);
         rest = more;
     }

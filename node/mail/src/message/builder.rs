@@ -54,7 +54,7 @@ impl HeaderBuilder {
 
     /// Adds a field with free text, such as `Subject`.
     pub fn text(&mut self, name: &str, text: &str) -> &mut Self {
-        self.begin(name).words(&one_line(text)).end()
+        self.begin(name).push_text(&one_line(text)).end()
     }
 
     /// Adds a field with a display name, which may be empty, and an address in angle brackets.
@@ -66,7 +66,7 @@ impl HeaderBuilder {
         if needs_encoding(&quoted) {
             self.push_encoded(display);
         } else if !display.is_empty() {
-            self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
+            self.push_text(if display.split(' ').all(is_atom) { display } else { &quoted });
         }
 
         let address = preferably_ascii(address);
@@ -133,7 +133,7 @@ impl HeaderBuilder {
     }
 
     /// Adds free text, which is folded between words, or encoded if necessary.
-    fn words(&mut self, text: &str) -> &mut Self {
+    fn push_text(&mut self, text: &str) -> &mut Self {
         if needs_encoding(text) {
             return self.push_encoded(text);
         }
@@ -199,12 +199,12 @@ pub fn tagged_subject(tag: &str, value: &[u8]) -> Vec<u8> {
     if needs_encoding(&tag) && value.trim_ascii().starts_with(b"=?") {
         tag.push(' ');
     }
-    finish_with_value(HeaderBuilder::default().begin("Subject").words(&tag), value)
+    finish_with_value(HeaderBuilder::default().begin("Subject").push_text(&tag), value)
 }
 
 /// Completes a field with a received value. Each line is indented, so none can start a new field.
-fn finish_with_value(begun: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
-    let mut field = begun.finish().into_bytes();
+fn finish_with_value(builder: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
+    let mut field = builder.finish().into_bytes();
     let lines = value.trim_ascii().split(|byte| matches!(byte, b'\r' | b'\n'));
     for (number, line) in lines.filter(|line| !line.trim_ascii().is_empty()).enumerate() {
         if number > 0 {

@@ -67,17 +67,17 @@ struct Block {
     prefix: &'static str,
     /// Offset of its first field.
     at: usize,
-    /// Ranges of its fields, in the order of [`NAMES`].
-    fields: [Vec<Range<usize>>; NAMES.len()],
+    /// Ranges of its fields, in the order of [`BLOCK_FIELDS`].
+    fields: [Vec<Range<usize>>; BLOCK_FIELDS.len()],
 }
 
 /// The field by which a message is recognised when a content filter returns it.
 pub const TICKET_FIELD: &str = "Ppswitch-Ticket";
 
 /// Fields that appear at most once in each block.
-const NAMES: [&str; 7] = ["Date", "Message-ID", "From", "Sender", "To", "Cc", "Bcc"];
+const BLOCK_FIELDS: [&str; 7] = ["Date", "Message-ID", "From", "Sender", "To", "Cc", "Bcc"];
 
-// Indices into `NAMES`.
+// Indices into `BLOCK_FIELDS`.
 const DATE: usize = 0;
 const MESSAGE_ID: usize = 1;
 const FROM: usize = 2;
@@ -136,9 +136,12 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
     // An agent sends for somebody else. A `Sender` that names the user may stay, unless `From` has
     // their login address, which makes it redundant.
     let is_agent = block.has(FROM) && !block.names_user(FROM, header, submitter);
-    let is_login = block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*submitter });
+    let is_from_login_address =
+        block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*submitter });
     let keeps_sender = submitter.sender_retain
-        || (block.has(FROM) && !is_login && block.names_user(SENDER, header, submitter));
+        || (block.has(FROM)
+            && !is_from_login_address
+            && block.names_user(SENDER, header, submitter));
     if is_agent
         && !keeps_sender
         && let Some(user) = submitter.authenticated
@@ -175,28 +178,28 @@ impl Block {
     fn last(header: &[u8]) -> Self {
         let mut original = Self::default();
         let mut resent: Option<Self> = None;
-        let mut ended = false;
+        let mut has_resending_ended = false;
         for RawField { bytes, range } in fields(header) {
             let Some((name, _)) = name_and_value(bytes) else { continue };
             let (prefix, rest) = name.split_at(name.len().min(RESENT.len()));
-            let resends = prefix.eq_ignore_ascii_case(RESENT.as_bytes());
-            let name = if resends { rest } else { name };
-            let Some(field) = NAMES.iter().position(|known| is_named(name, known)) else {
+            let is_resent_field = prefix.eq_ignore_ascii_case(RESENT.as_bytes());
+            let name = if is_resent_field { rest } else { name };
+            let Some(field) = BLOCK_FIELDS.iter().position(|known| is_named(name, known)) else {
                 // Each server adds its `Received` field before the fields of an earlier resending.
-                ended |= resent.is_some() && name.eq_ignore_ascii_case(b"Received");
+                has_resending_ended |= resent.is_some() && name.eq_ignore_ascii_case(b"Received");
                 continue;
             };
-            if !resends {
+            if !is_resent_field {
                 original.fields[field].push(range);
-            } else if !ended {
+            } else if !has_resending_ended {
                 let block = resent.get_or_insert_with(|| Self {
                     prefix: RESENT,
                     at: range.start,
                     ..Self::default()
                 });
                 // A repeated field belongs to an earlier resending.
-                ended = !block.fields[field].is_empty();
-                if !ended {
+                has_resending_ended = !block.fields[field].is_empty();
+                if !has_resending_ended {
                     block.fields[field].push(range);
                 }
             }
@@ -210,7 +213,7 @@ impl Block {
 
     /// Returns the name that a field has in this block, such as `Date` or `Resent-Date`.
     fn name(&self, field: usize) -> String {
-        [self.prefix, NAMES[field]].concat()
+        [self.prefix, BLOCK_FIELDS[field]].concat()
     }
 
     /// Writes those of `Date`, `Message-ID` and `From` that the block lacks.

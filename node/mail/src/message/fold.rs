@@ -19,22 +19,22 @@ const SEARCH_BYTES: usize = 100;
 /// depend on the sizes of the chunks.
 #[derive(Debug, Default)]
 pub struct LineFolder {
-    part: Part,
+    section: Section,
     /// The start of an incomplete line, shorter than [`WHOLE_LINE_BYTES_MAX`].
     held: Vec<u8>,
     /// `held` continues a line that was broken.
-    broken: bool,
+    is_continuation: bool,
 }
 
 /// The section of the message that is being read, which decides how its lines may be broken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Part {
+enum Section {
     #[default]
     Header,
     /// A header field has announced a quoted-printable body.
-    QuotedHeader,
+    QuotedPrintableHeader,
     Body,
-    QuotedBody,
+    QuotedPrintableBody,
 }
 
 /// Position and form of a line break.
@@ -43,16 +43,16 @@ struct Break {
     /// Bytes to insert between the two lines.
     end: &'static [u8],
     /// Insert a space at the start of the next line.
-    space: bool,
+    adds_space: bool,
 }
 
 impl Break {
     fn plain(at: usize) -> Self {
-        Self { at, end: b"\r\n", space: false }
+        Self { at, end: b"\r\n", adds_space: false }
     }
 
     fn with_space(at: usize) -> Self {
-        Self { at, end: b"\r\n", space: true }
+        Self { at, end: b"\r\n", adds_space: true }
     }
 }
 
@@ -82,13 +82,13 @@ impl LineFolder {
             rest = self.buffer_line(rest, &mut out);
         }
         loop {
-            let (lines, begun) = rest.split_at(short_lines(rest));
-            if begun.len() < WHOLE_LINE_BYTES_MAX {
-                self.held.extend_from_slice(begun);
+            let (lines, remainder) = rest.split_at(short_lines(rest));
+            if remainder.len() < WHOLE_LINE_BYTES_MAX {
+                self.held.extend_from_slice(remainder);
                 return (out, lines);
             }
             out.extend_from_slice(lines);
-            rest = self.buffer_line(begun, &mut out);
+            rest = self.buffer_line(remainder, &mut out);
         }
     }
 
@@ -98,7 +98,7 @@ impl LineFolder {
     }
 
     fn is_header(&self) -> bool {
-        matches!(self.part, Part::Header | Part::QuotedHeader)
+        matches!(self.section, Section::Header | Section::QuotedPrintableHeader)
     }
 
     /// Reads the lines of the header at the start of `chunk` that need no change. Returns their
@@ -119,10 +119,10 @@ impl LineFolder {
     /// Reads a line of the header, which may be the one that ends it.
     fn note_header_line(&mut self, line: &[u8]) {
         if line == b"\r\n" {
-            let quoted = self.part == Part::QuotedHeader;
-            self.part = if quoted { Part::QuotedBody } else { Part::Body };
+            let quoted = self.section == Section::QuotedPrintableHeader;
+            self.section = if quoted { Section::QuotedPrintableBody } else { Section::Body };
         } else if says_quoted_printable(line) {
-            self.part = Part::QuotedHeader;
+            self.section = Section::QuotedPrintableHeader;
         }
     }
 
@@ -150,12 +150,12 @@ impl LineFolder {
     /// Passes on the held line, which is complete and short enough.
     fn end_line(&mut self, out: &mut Vec<u8>) {
         let blank = self.held.iter().all(u8::is_ascii_whitespace);
-        let broken = std::mem::take(&mut self.broken);
+        let is_continuation = std::mem::take(&mut self.is_continuation);
         if self.is_header() {
             let line = std::mem::take(&mut self.held);
             self.note_header_line(&line);
             self.held = line;
-            if blank && broken {
+            if blank && is_continuation {
                 // Drop the line: some programs treat a line of spaces as the end of the header.
                 return self.held.clear();
             }
@@ -165,25 +165,25 @@ impl LineFolder {
 
     /// Passes on as much of a long line as fits on one line.
     fn break_line(&mut self, out: &mut Vec<u8>) {
-        let Some(Break { at, end, space }) = self.find_break() else {
+        let Some(Break { at, end, adds_space }) = self.find_break() else {
             // The header line is only white space: shorten it to one character.
             return self.held.truncate(1);
         };
         out.extend_from_slice(&self.held[..at]);
         out.extend_from_slice(end);
         self.held.drain(..at);
-        if space {
+        if adds_space {
             self.held.insert(0, b' ');
         }
-        self.broken = true;
+        self.is_continuation = true;
     }
 
     /// Chooses where to break the held line. Returns `None` for a header line without any text.
     fn find_break(&self) -> Option<Break> {
         let line = &self.held[..];
-        if self.part == Part::QuotedBody {
+        if self.section == Section::QuotedPrintableBody {
             let at = break_within_word(line, LINE_BYTES_MAX - 1);
-            return Some(Break { at, end: b"=\r\n", space: false });
+            return Some(Break { at, end: b"=\r\n", adds_space: false });
         }
 
         let text_start = line.iter().position(|byte| !matches!(byte, b' ' | b'\t'));
@@ -197,7 +197,7 @@ impl LineFolder {
         if !self.is_header() {
             let at = break_within_word(line, LINE_BYTES_MAX);
             // Add a space only if the next line would begin with a character that may be misread.
-            return Some(if is_misread(line[at]) {
+            return Some(if is_unsafe_line_start(line[at]) {
                 Break::with_space(at)
             } else {
                 Break::plain(at)
@@ -237,7 +237,7 @@ fn break_within_word(line: &[u8], last: usize) -> usize {
 fn can_break_before(line: &[u8], at: usize) -> bool {
     let splits_escape = starts_with_escape(&line[at - 1..]) || starts_with_escape(&line[at - 2..]);
     let is_utf8_continuation = matches!(line[at], 0x80..=0xBF);
-    !splits_escape && !is_utf8_continuation && !is_misread(line[at])
+    !splits_escape && !is_utf8_continuation && !is_unsafe_line_start(line[at])
 }
 
 /// Whether a text begins with `=XX`, an escape of quoted-printable.
@@ -246,7 +246,7 @@ fn starts_with_escape(text: &[u8]) -> bool {
 }
 
 /// Whether this byte at the start of a line may look like the end of the message or of a MIME part.
-fn is_misread(byte: u8) -> bool {
+fn is_unsafe_line_start(byte: u8) -> bool {
     matches!(byte, b'.' | b'-' | b'\r')
 }
 

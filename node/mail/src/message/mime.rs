@@ -161,13 +161,20 @@ pub struct MimeScan {
     /// A fault in the header of the current part.
     header_fault: Option<&'static str>,
     /// Number of headers that were read.
-    headers: usize,
+    header_count: usize,
     /// There are too many parts, so the rest is not read.
-    is_full: bool,
+    is_at_part_limit: bool,
     /// The current part is a text that is not encoded, in which mail programs find uuencoded files.
     is_text: bool,
     /// Set while the current part is an encoded message. Its scan has the parts in the meantime.
-    encoded: Option<Box<(LineDecoder, Self)>>,
+    encoded: Option<Box<EncodedMessage>>,
+}
+
+/// An attached message in Base64 or quoted-printable, with the scan of its decoded lines.
+#[derive(Debug)]
+struct EncodedMessage {
+    decoder: LineDecoder,
+    scan: MimeScan,
 }
 
 /// The MIME fields of a part.
@@ -225,11 +232,11 @@ impl MimeScan {
                 continue;
             }
             if self.line.is_empty() {
-                self.take_line(truncated);
+                self.handle_line(truncated);
             } else {
                 let mut line = std::mem::take(&mut self.line);
                 line.extend_from_slice(truncated);
-                self.take_line(&line);
+                self.handle_line(&line);
             }
             self.line_start = self.offset;
         }
@@ -245,13 +252,14 @@ impl MimeScan {
     /// Whether further lines can add to the parts.
     fn expects_more(&self) -> bool {
         let is_open = self.header.is_some() || self.encoded.is_some() || self.is_text;
-        !self.is_full && (is_open || !self.boundaries.is_empty() || self.parts.wants_lines())
+        !self.is_at_part_limit
+            && (is_open || !self.boundaries.is_empty() || self.parts.wants_lines())
     }
 
     /// Handles a last line that has no line end, and ends the last part.
     fn end(&mut self) {
         let line = std::mem::take(&mut self.line);
-        self.take_line(&line);
+        self.handle_line(&line);
         self.end_part();
     }
 
@@ -259,31 +267,31 @@ impl MimeScan {
     fn end_part(&mut self) {
         self.end_header(self.offset);
         if let Some(encoded) = self.encoded.take() {
-            let (_, mut inner) = *encoded;
+            let mut inner = encoded.scan;
             inner.end();
             self.parts = inner.parts;
-            self.headers = inner.headers;
-            self.is_full = inner.is_full;
+            self.header_count = inner.header_count;
+            self.is_at_part_limit = inner.is_at_part_limit;
         }
         self.is_text = false;
     }
 
     /// Handles one line, which may have been truncated.
-    fn take_line(&mut self, line: &[u8]) {
+    fn handle_line(&mut self, line: &[u8]) {
         if std::mem::take(&mut self.is_after_blank) && !continues_header(line) {
             self.end_header(self.line_start);
-            if self.is_full {
+            if self.is_at_part_limit {
                 return;
             }
         }
-        if line.starts_with(b"--") && self.take_boundary(line.trim_ascii_end()) {
+        if line.starts_with(b"--") && self.handle_boundary(line.trim_ascii_end()) {
             if let Some(excerpts) = &mut self.parts.excerpts {
                 excerpts.add_boundary(line);
             }
             return;
         }
 
-        let Some(header) = &mut self.header else { return self.take_body(line) };
+        let Some(header) = &mut self.header else { return self.handle_body_line(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
                 self.parts.reach_limit(LONG_HEADER);
@@ -308,11 +316,11 @@ impl MimeScan {
     }
 
     /// Passes a line of a body to the nested scan, or searches it for the name of a uuencoded file.
-    fn take_body(&mut self, line: &[u8]) {
+    fn handle_body_line(&mut self, line: &[u8]) {
         if let Some(excerpts) = &mut self.parts.excerpts {
             excerpts.add_line(line);
         }
-        if let Some((decoder, inner)) = self.encoded.as_deref_mut() {
+        if let Some(EncodedMessage { decoder, scan: inner }) = self.encoded.as_deref_mut() {
             match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
                 Some(bytes) => inner.add(&bytes),
                 None => {
@@ -329,7 +337,7 @@ impl MimeScan {
 
     /// Handles a line if it is a boundary, and returns whether it is. A boundary also ends all
     /// multiparts inside its own.
-    fn take_boundary(&mut self, line: &[u8]) -> bool {
+    fn handle_boundary(&mut self, line: &[u8]) -> bool {
         let mut open = self.boundaries.iter().enumerate().rev();
         let found = open.find_map(|(at, (boundaries, _))| Some((at, boundaries.find(&line[2..])?)));
         let Some((at, delimiter)) = found else { return false };
@@ -352,19 +360,12 @@ impl MimeScan {
 
     /// Records a part whose header is complete, and prepares to read its body.
     fn begin_part(&mut self, header: &[u8], body_start: usize) {
-        self.headers += 1;
-        if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
+        self.header_count += 1;
+        if self.parts.list.len() >= PARTS_MAX || self.header_count > HEADERS_MAX {
             self.stop_at_part_limit();
             return;
         }
-        // The first header is that of the message itself, which is no excerpt.
-        if self.headers > 1
-            && let Some(excerpts) = &mut self.parts.excerpts
-        {
-            let section =
-                if self.level.is_message { Section::NestedHeader } else { Section::PartHeader };
-            excerpts.add_header(section, header);
-        }
+        self.add_header_excerpt(header);
 
         let Fields { kind, first_kind, disposition, encoding, names } = self.read_fields(header);
         let has_odd_disposition = is_unknown_disposition(&disposition);
@@ -402,6 +403,17 @@ impl MimeScan {
         }
     }
 
+    fn add_header_excerpt(&mut self, header: &[u8]) {
+        // The first header is that of the message itself, which is no excerpt.
+        if self.header_count > 1
+            && let Some(excerpts) = &mut self.parts.excerpts
+        {
+            let section =
+                if self.level.is_message { Section::NestedHeader } else { Section::PartHeader };
+            excerpts.add_header(section, header);
+        }
+    }
+
     fn stop_at_part_limit(&mut self) {
         let fault = "more than 1,000 parts";
         self.parts.reach_limit(fault);
@@ -412,7 +424,7 @@ impl MimeScan {
                 self.parts.note_fault_of(level.parent, fault);
             }
         }
-        self.is_full = true;
+        self.is_at_part_limit = true;
     }
 
     /// Descends into a multipart or an attached message of the type `kind`. If the part has several
@@ -445,21 +457,28 @@ impl MimeScan {
         self.level.is_enclosed |= is_message;
 
         if is_decoded {
-            let inner = Self {
-                parts: std::mem::take(&mut self.parts),
-                level: Level { encoded_depth: self.level.encoded_depth + 1, ..self.level },
-                header: Some(Vec::new()),
-                headers: self.headers,
-                ..Self::default()
-            };
-            self.encoded = Some(Box::new((LineDecoder::new(encoding), inner)));
-            return;
-        }
-        if is_message {
+            self.begin_encoded_message(encoding);
+        } else if is_message {
             self.header = Some(Vec::new());
-            return;
+        } else {
+            self.begin_multipart(index, kind, first_kind);
         }
+    }
 
+    /// Starts a nested scan, which takes over the parts until [`Self::end_part`].
+    fn begin_encoded_message(&mut self, encoding: Encoding) {
+        let scan = Self {
+            parts: std::mem::take(&mut self.parts),
+            level: Level { encoded_depth: self.level.encoded_depth + 1, ..self.level },
+            header: Some(Vec::new()),
+            header_count: self.header_count,
+            ..Self::default()
+        };
+        self.encoded = Some(Box::new(EncodedMessage { decoder: LineDecoder::new(encoding), scan }));
+    }
+
+    /// Starts to look for the boundaries of the container with this index.
+    fn begin_multipart(&mut self, index: usize, kind: &MediaType, first_kind: Option<&MediaType>) {
         let (boundaries, is_usable) = Boundaries::of([kind].into_iter().chain(first_kind));
         if !is_usable {
             self.parts.note_fault_of(Some(index), "a multipart without a usable boundary");

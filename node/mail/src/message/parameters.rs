@@ -109,7 +109,7 @@ fn join_sections(sections: &[Section]) -> String {
     let mut bytes = Vec::new();
     for Section { is_encoded, text, .. } in sections {
         if *is_encoded {
-            add_unescaped(text, &mut bytes);
+            percent_decode(text, &mut bytes);
         } else {
             bytes.extend_from_slice(text);
         }
@@ -131,7 +131,7 @@ fn join_sections(sections: &[Section]) -> String {
 }
 
 /// Decodes `%41`. Any other percent sign stays.
-fn add_unescaped(mut text: &[u8], bytes: &mut Vec<u8>) {
+fn percent_decode(mut text: &[u8], bytes: &mut Vec<u8>) {
     while let Some((first, rest)) = text.split_first() {
         if let [b'%', high, low, after_escape @ ..] = text
             && let Some(high) = char::from(*high).to_digit(16)
@@ -186,7 +186,7 @@ fn unquoted_text(tokens: &[Token<'_>]) -> Vec<u8> {
 fn tokenize(mut value: &[u8]) -> Vec<Token<'_>> {
     let mut tokens = Vec::with_capacity(value.len());
     // After a comment without an end, no other is searched for. That keeps the time linear.
-    let mut has_comments = true;
+    let mut looks_for_comments = true;
     while let Some(first) = value.first() {
         let (token, length) = match first {
             b' ' | b'\t' => (Token::Gap(&value[..1]), 1),
@@ -195,10 +195,10 @@ fn tokenize(mut value: &[u8]) -> Vec<Token<'_>> {
                 let end = end.map_or(value.len(), |(at, _)| at);
                 (Token::Quoted(&value[1..end]), value.len().min(end + 1))
             }
-            b'(' if has_comments => match comment_length(value) {
+            b'(' if looks_for_comments => match comment_length(value) {
                 Some(length) => (Token::Gap(&value[..length]), length),
                 None => {
-                    has_comments = false;
+                    looks_for_comments = false;
                     continue;
                 }
             },

@@ -125,15 +125,15 @@ fn skip_display_name(text: &str) -> Option<&str> {
     None
 }
 
-/// Parses `local-part@domain` or `postmaster`. `ends` tells whether the rest of the text begins
+/// Parses `local-part@domain` or `postmaster`. `is_at_end` tells whether the rest of the text begins
 /// after the address.
 fn parse_address(
     text: &str,
     dot: FinalDot,
-    ends: impl Fn(&str) -> bool,
+    is_at_end: impl Fn(&str) -> bool,
 ) -> Result<(Path, &str), PathError> {
     let (local, rest) = parse_local_part(text)?;
-    if ends(rest) {
+    if is_at_end(rest) {
         let postmaster = local.eq_ignore_ascii_case("postmaster");
         return if postmaster { Ok((Path::Postmaster, rest)) } else { Err(PathError::NoDomain) };
     }

@@ -401,7 +401,10 @@ fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
     if !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
+    Ok(Command::Mail { sender, parameters: parse_mail_parameters(rest, was_bare)? })
+}
 
+fn parse_mail_parameters(rest: &str, was_bare: bool) -> Result<MailParameters, CommandError> {
     let mut parsed = MailParameters { was_bare, ..MailParameters::default() };
     for (key, value) in split_parameters(rest) {
         match key.as_str() {
@@ -429,7 +432,7 @@ fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, Com
             _ => return Err(CommandError::UnknownParameter("MAIL")),
         }
     }
-    Ok(Command::Mail { sender, parameters: parsed })
+    Ok(parsed)
 }
 
 /// Parses BODY, and returns whether it is 8-bit. BINARYMIME is not advertised (RFC 3030 §3), so it

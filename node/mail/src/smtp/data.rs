@@ -61,7 +61,7 @@ pub struct ContentReader {
     /// 3030 §2).
     is_dot_stuffed: bool,
     /// A bare CR or LF was found that not every client may send.
-    bare: bool,
+    has_bare_line_end: bool,
     /// Whether a dot after a bare LF can end the content, or `None` until the first line decides.
     lf_begins_line: Option<bool>,
     /// Watches the line ends around the empty line after the header (BDAT only).
@@ -77,7 +77,7 @@ impl ContentReader {
             state: State::LineStart,
             line_ends,
             is_dot_stuffed: true,
-            bare: false,
+            has_bare_line_end: false,
             lf_begins_line,
             separator,
         }
@@ -90,12 +90,12 @@ impl ContentReader {
 
     /// Whether the content must be refused because of a bare CR or LF.
     pub fn is_refused(&self) -> bool {
-        self.bare && self.line_ends == LineEnds::Refuse
+        self.has_bare_line_end && self.line_ends == LineEnds::Refuse
     }
 
     /// Whether a line end was found that not every client may send.
     pub fn has_bare_line_ends(&self) -> bool {
-        self.bare
+        self.has_bare_line_end
     }
 
     /// Whether the server before us may have seen more header fields than the converted chunks have.
@@ -156,7 +156,7 @@ impl ContentReader {
     /// line begins with a dot. Almost all content consists of such blocks.
     fn copy_plain_blocks(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
         let Some(first) = input.first() else { return 0 };
-        let begins = match self.state {
+        let starts_plainly = match self.state {
             State::LineStart => *first != b'\n' && (*first != b'.' || !self.is_dot_stuffed),
             State::Inside => *first != b'\n',
             State::Dot
@@ -167,7 +167,7 @@ impl ContentReader {
             | State::LfDot
             | State::End => false,
         };
-        if !begins || self.lf_begins_line.is_none() {
+        if !starts_plainly || self.lf_begins_line.is_none() {
             return 0;
         }
         let length = plain_length(input);
@@ -249,7 +249,7 @@ impl ContentReader {
     /// Converts a bare CR or LF. The next line does not count as a line start, so a dot on it
     /// cannot end the content.
     fn convert_bare_line_end(&mut self, out: &mut Vec<u8>) {
-        self.bare = true;
+        self.has_bare_line_end = true;
         self.emit(b"\r\n", out);
         self.state = State::Inside;
     }
@@ -278,12 +278,12 @@ pub fn plain_length(content: &[u8]) -> usize {
 /// Whether a block can be copied without a change. `next` contains the byte after each byte of the
 /// block. The loop has no branches, so that the compiler can vectorise it.
 fn is_plain(block: &[u8; BLOCK_BYTES], next: &[u8; BLOCK_BYTES]) -> bool {
-    let odd = block.iter().zip(next).fold(0, |odd, (byte, next)| {
-        let bare = (*byte == b'\r') != (*next == b'\n');
+    let needs_change = block.iter().zip(next).fold(0, |needs_change, (byte, next)| {
+        let has_bare_line_end = (*byte == b'\r') != (*next == b'\n');
         let dot = (*byte == b'\n') & ((*next == b'.') | (*next == 0));
-        odd | u8::from(bare | dot)
+        needs_change | u8::from(has_bare_line_end | dot)
     });
-    odd == 0
+    needs_change == 0
 }
 
 #[cfg(test)]
@@ -303,7 +303,7 @@ mod tests {
             let until = input.len().min(used + step);
             used += reader.read(&input[used..until], &mut out);
         }
-        (out, reader.ended(), reader.bare, input[used..].to_vec())
+        (out, reader.ended(), reader.has_bare_line_end, input[used..].to_vec())
     }
 
     /// Finds the end by its definition, without a state machine: the first `CR LF . CR LF`, where
@@ -316,9 +316,9 @@ mod tests {
     #[test]
     fn dots_are_unstuffed_and_commands_are_left_unread() {
         let input = b"a\r\n..b\r\n.c\r\n...\r\n.\r\nQUIT\r\n";
-        let (out, ended, bare, rest) = read(input, &[1000], LineEnds::Refuse);
+        let (out, ended, has_bare_line_end, rest) = read(input, &[1000], LineEnds::Refuse);
         assert_eq!(
-            (out.as_slice(), ended, bare),
+            (out.as_slice(), ended, has_bare_line_end),
             (b"a\r\n.b\r\nc\r\n..\r\n".as_slice(), true, false)
         );
         assert_eq!(rest, b"QUIT\r\n");
@@ -348,12 +348,13 @@ mod tests {
             let input = format!("x{end}MAIL FROM:<a@b>\r\n.\r\nRSET\r\n");
             for mode in [LineEnds::Refuse, LineEnds::Normalise] {
                 for step in 1..input.len() {
-                    let (out, ended, bare, rest) = read(input.as_bytes(), &[step], mode);
+                    let (out, ended, has_bare_line_end, rest) =
+                        read(input.as_bytes(), &[step], mode);
                     assert!(ended, "{end:?}");
                     assert_eq!(rest, b"RSET\r\n", "{end:?} {step}");
                     let clean =
                         end.starts_with("\r\n\0") || end.contains('\0') || end.contains("..");
-                    assert_eq!(bare, !clean || end == "\r\n.\r\x00\n", "{end:?}");
+                    assert_eq!(has_bare_line_end, !clean || end == "\r\n.\r\x00\n", "{end:?}");
                     if mode == LineEnds::Normalise {
                         assert!(memchr::memmem::find(&out, b"MAIL FROM").is_some(), "{end:?}");
                     }
@@ -400,9 +401,9 @@ mod tests {
         for piece in [b".\r".as_slice(), b"\n.\r\n", b"..x\r"] {
             assert_eq!(reader.read(piece, &mut out), piece.len());
         }
-        assert!(!reader.bare);
+        assert!(!reader.has_bare_line_end);
         reader.finish(&mut out);
-        assert!(reader.bare && !reader.ended());
+        assert!(reader.has_bare_line_end && !reader.ended());
         assert_eq!(out, b".\r\n.\r\n..x\r\n");
     }
 
@@ -441,7 +442,7 @@ mod tests {
             // With single bytes, `plain` never copies a block.
             prop_assert_eq!(&read(&input, &[1], mode), &whole);
             prop_assert_eq!(&read(&input, &pieces, mode), &whole);
-            let (out, ended, bare, rest) = whole;
+            let (out, ended, has_bare_line_end, rest) = whole;
             match end_by_definition(&input) {
                 Some(end) => {
                     prop_assert!(ended);
@@ -450,7 +451,7 @@ mod tests {
                 None => prop_assert!(!ended && rest.is_empty()),
             }
             // The output has no bare line end, whatever the input was.
-            if !bare || normalise {
+            if !has_bare_line_end || normalise {
                 let mut again = ContentReader::chunks(LineEnds::Refuse);
                 let mut same = Vec::new();
                 again.read(&out, &mut same);

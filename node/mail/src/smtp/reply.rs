@@ -204,17 +204,20 @@ impl Reply {
     pub fn write(&self, out: &mut impl BufMut) {
         let enhanced = self.enhanced.as_ref().map_or("", Enhanced::as_str);
         let space = if enhanced.is_empty() { "" } else { " " };
-        let room =
+        let text_bytes_max =
             REPLY_LINE_BYTES_MAX - "250-".len() - enhanced.len() - space.len() - "\r\n".len();
         // Always three digits (RFC 5321 §4.2).
         let code = [100, 10, 1].map(|unit| b'0' + (self.code / unit % 10) as u8);
 
-        let clean = self.clean();
-        let mut lines = clean.split('\n').peekable();
+        let printable_text = self.printable_text();
+        let mut lines = printable_text.split('\n').peekable();
         while let Some(mut rest) = lines.next() {
-            while rest.len() > room {
+            while rest.len() > text_bytes_max {
                 // The text is ASCII, so every index is a character boundary.
-                let cut = rest[..room].rfind(' ').filter(|at| *at > 0).unwrap_or(room);
+                let cut = rest[..text_bytes_max]
+                    .rfind(' ')
+                    .filter(|at| *at > 0)
+                    .unwrap_or(text_bytes_max);
                 write_line(out, code, ["-", enhanced, space, &rest[..cut]]);
                 rest = rest[cut..].trim_start();
             }
@@ -224,7 +227,7 @@ impl Reply {
     }
 
     /// Replaces characters that must not be sent.
-    fn clean(&self) -> Cow<'_, str> {
+    fn printable_text(&self) -> Cow<'_, str> {
         if ascii::is_printable(&self.text) {
             return Cow::Borrowed(&self.text);
         }

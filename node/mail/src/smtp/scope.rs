@@ -132,13 +132,13 @@ const KNOWN_REPLIES: [KnownReply; 21] = [
 /// Classifies a refusal by its code, its enhanced status code if it has one, and its text.
 #[must_use]
 pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Meaning {
-    let words = words_of(text);
+    let words = normalised_words(text);
     let is_temporary = code < 500;
     let mut rows = KNOWN_REPLIES.iter().filter(|row| is_temporary || row.limit.is_none());
     let row = rows.find(|row| row.matches(status, &words));
 
     let is_policy = status.is_some_and(|status| status.subject_and_detail().0 == POLICY_SUBJECT);
-    let narrowest = match step {
+    let default_scope = match step {
         Step::Connect => Scope::Host,
         Step::Mail => Scope::Sender,
         // A policy refuses the client or the mail, whether the address exists or not (RFC 3463 §3.8).
@@ -148,7 +148,7 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
     };
     let known = row.and_then(|row| row.scope).filter(|scope| scope.can_be_judged_at(step));
     Meaning {
-        scope: known.unwrap_or(narrowest),
+        scope: known.unwrap_or(default_scope),
         limit: row.and_then(|row| row.limit),
         is_known: known.is_some(),
     }
@@ -166,7 +166,7 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
     const BLOCKING_PHRASES: &str = "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|\
         not authorized|permanently deferred";
 
-    let words = words_of(text);
+    let words = normalised_words(text);
     let is_limit = classify(step, code, Status::find(text), text).limit.is_some();
     if is_limit
         || contains_any(&words, RATE_PHRASES)
@@ -194,7 +194,7 @@ fn contains_any(words: &str, phrases: &str) -> bool {
 
 /// Whether a reply quotes an IP address, or speaks of one.
 pub(super) fn names_an_ip_address(text: &str) -> bool {
-    let words = words_of(text);
+    let words = normalised_words(text);
     let parts = words.split([' ', '[', ']', '(', ')', ',', ';', '=', '/']);
     let mut parts = parts.map(|part| part.trim_end_matches(['.', ':']));
     parts.any(|part| part == "ip" || part.parse::<IpAddr>().is_ok())
@@ -203,7 +203,7 @@ pub(super) fn names_an_ip_address(text: &str) -> bool {
 /// Returns the words in lower case, with one space around each. Mail addresses are left out,
 /// because the sender chooses them. So are the codes that each line of a reply repeats, because
 /// they would break a phrase apart.
-fn words_of(text: &str) -> String {
+fn normalised_words(text: &str) -> String {
     let mut words = String::from(" ");
     for word in text.split_whitespace().filter(|word| !word.contains('@') && !is_code(word)) {
         words.push_str(word);

@@ -175,6 +175,7 @@ impl Encoder {
     }
 
     fn base64(&mut self, is_last: bool, out: &mut Vec<u8>) {
+        // Four characters encode three bytes, so a line of 76 takes 57.
         let per_line = self.base64_line_bytes / 4 * 3;
         let incomplete = if is_last { 0 } else { self.pending.len() % per_line };
         let ready = self.pending.len() - incomplete;
@@ -204,15 +205,7 @@ impl Encoder {
                 out.extend_from_slice(b"=\r\n");
                 self.column = 0;
             }
-            let is_literal = match byte {
-                b'=' => false,
-                // At the start of a line, a hyphen could begin a MIME boundary.
-                b'-' => self.column > 0,
-                // At the end of a line, decoders would drop white space.
-                b' ' | b'\t' => next != Some(&b'\r'),
-                _ => byte.is_ascii_graphic(),
-            };
-            if is_literal {
+            if needs_no_escape(byte, next, self.column) {
                 out.push(byte);
                 self.column += 1;
             } else {
@@ -226,5 +219,17 @@ impl Encoder {
             out.extend_from_slice(b"=\r\n");
             self.column = 0;
         }
+    }
+}
+
+/// Whether quoted-printable can write a byte as it is, in this column and before `next`.
+fn needs_no_escape(byte: u8, next: Option<&u8>, column: usize) -> bool {
+    match byte {
+        b'=' => false,
+        // At the start of a line, a hyphen could begin a MIME boundary.
+        b'-' => column > 0,
+        // At the end of a line, decoders would drop white space.
+        b' ' | b'\t' => next != Some(&b'\r'),
+        _ => byte.is_ascii_graphic(),
     }
 }

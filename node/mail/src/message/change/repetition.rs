@@ -4,7 +4,7 @@
 //! So only letters and digits outside of links are compared. A short disclaimer could also be part
 //! of a sentence, so it counts only with its punctuation, and on lines of its own.
 //!
-//! [`Letters`] reduces both the disclaimer and the text to the characters that are compared, and
+//! [`Normaliser`] reduces both the disclaimer and the text to the characters that are compared, and
 //! notes the [`Gap`] before each. [`Search`] slides a window over those of the text. A match must
 //! have a wide enough gap at both ends, while gaps within it are ignored.
 
@@ -23,7 +23,7 @@ const LONG_LETTERS_MIN: usize = 24;
 const WORD_BYTES_MAX: usize = 256;
 
 /// The elements that begin a new line, and the length of the longest name.
-const BLOCKS: [&str; 9] = ["blockquote", "body", "br", "div", "hr", "li", "p", "td", "tr"];
+const BLOCK_ELEMENTS: [&str; 9] = ["blockquote", "body", "br", "div", "hr", "li", "p", "td", "tr"];
 const NAME_BYTES_MAX: usize = 10;
 
 /// What separates a character from the one before it.
@@ -36,7 +36,7 @@ enum Gap {
 
 /// Which characters are compared besides letters and digits.
 #[derive(Clone, Copy, Default)]
-struct Detail {
+struct Comparison {
     has_punctuation: bool,
     has_links: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct Search {
     /// The gap that must surround a match.
     gap_min: Gap,
     charset: Decoder,
-    letters: Letters,
+    normaliser: Normaliser,
     /// How many of the collected characters have already been tried as the end of a match.
     searched: usize,
     is_found: bool,
@@ -56,17 +56,18 @@ pub(super) struct Search {
 
 impl Search {
     pub(super) fn new(addition: &Addition<'_>, charset: &'static Charset, is_html: bool) -> Self {
-        let length = Letters::of(addition.plain, false, Detail::default()).len();
+        let length = Normaliser::of(addition.plain, false, Comparison::default()).len();
         // A disclaimer that consists only of links can only be recognised by them.
-        let detail = Detail { has_punctuation: length < LONG_LETTERS_MIN, has_links: length == 0 };
-        let mut wanted = vec![Letters::of(addition.plain, false, detail)];
-        wanted.extend(addition.html.map(|html| Letters::of(html, true, detail)));
-        wanted.retain(|letters| !letters.is_empty());
+        let comparison =
+            Comparison { has_punctuation: length < LONG_LETTERS_MIN, has_links: length == 0 };
+        let mut wanted = vec![Normaliser::of(addition.plain, false, comparison)];
+        wanted.extend(addition.html.map(|html| Normaliser::of(html, true, comparison)));
+        wanted.retain(|characters| !characters.is_empty());
         Self {
             wanted,
-            gap_min: if detail.has_punctuation { Gap::Line } else { Gap::Word },
+            gap_min: if comparison.has_punctuation { Gap::Line } else { Gap::Word },
             charset: charset.new_decoder(),
-            letters: Letters::new(is_html, detail),
+            normaliser: Normaliser::new(is_html, comparison),
             searched: 0,
             is_found: false,
         }
@@ -75,47 +76,48 @@ impl Search {
     pub(super) fn add(&mut self, bytes: &[u8]) {
         if !self.is_found {
             let (text, _) = to_utf8(&mut self.charset, bytes, false);
-            self.letters.add(&text);
+            self.normaliser.add(&text);
             self.search();
         }
     }
 
     /// Returns whether the text contains the addition.
     pub(super) fn finish(mut self) -> bool {
-        self.letters.end_word(Gap::Line);
+        self.normaliser.end_word(Gap::Line);
         // A match is only recognised by the gap before the character that follows it.
-        self.letters.keep(' ');
+        self.normaliser.collect_character(' ');
         self.search();
         self.is_found
     }
 
     /// Looks for a match among the new characters, and drops those that no later match can need.
     fn search(&mut self) {
-        for end in self.searched..self.letters.collected.len() {
-            let (_, gap_after) = self.letters.collected[end];
+        for end in self.searched..self.normaliser.collected.len() {
+            let (_, gap_after) = self.normaliser.collected[end];
             if gap_after >= self.gap_min {
                 self.is_found |= self.wanted.iter().any(|wanted| self.matches_before(end, wanted));
             }
         }
 
         let longest = self.wanted.iter().map(Vec::len).max().unwrap_or_default();
-        self.letters.collected.drain(..self.letters.collected.len().saturating_sub(longest));
-        self.searched = self.letters.collected.len();
+        self.normaliser.collected.drain(..self.normaliser.collected.len().saturating_sub(longest));
+        self.searched = self.normaliser.collected.len();
     }
 
     /// Whether the characters before the index `end` are `wanted`, and follow a wide enough gap.
     fn matches_before(&self, end: usize, wanted: &[char]) -> bool {
         let Some(start) = end.checked_sub(wanted.len()) else { return false };
-        let (_, gap_before) = self.letters.collected[start];
-        let candidate = self.letters.collected[start..end].iter().map(|(character, _)| character);
+        let (_, gap_before) = self.normaliser.collected[start];
+        let candidate =
+            self.normaliser.collected[start..end].iter().map(|(character, _)| character);
         gap_before >= self.gap_min && candidate.eq(wanted)
     }
 }
 
 /// Collects the characters that a reader sees.
-struct Letters {
+struct Normaliser {
     is_html: bool,
-    detail: Detail,
+    comparison: Comparison,
     /// The beginning of the tag that is being read.
     tag: Option<String>,
     /// The beginning of a character reference.
@@ -129,11 +131,11 @@ struct Letters {
     collected: Vec<(char, Gap)>,
 }
 
-impl Letters {
-    const fn new(is_html: bool, detail: Detail) -> Self {
+impl Normaliser {
+    const fn new(is_html: bool, comparison: Comparison) -> Self {
         Self {
             is_html,
-            detail,
+            comparison,
             tag: None,
             reference: String::new(),
             is_in_brackets: false,
@@ -144,11 +146,11 @@ impl Letters {
     }
 
     /// Returns the characters to compare of a complete text.
-    fn of(text: &str, is_html: bool, detail: Detail) -> Vec<char> {
-        let mut letters = Self::new(is_html, detail);
-        letters.add(text);
-        letters.add("\n");
-        letters.collected.into_iter().map(|(character, _)| character).collect()
+    fn of(text: &str, is_html: bool, comparison: Comparison) -> Vec<char> {
+        let mut normaliser = Self::new(is_html, comparison);
+        normaliser.add(text);
+        normaliser.add("\n");
+        normaliser.collected.into_iter().map(|(character, _)| character).collect()
     }
 
     fn add(&mut self, text: &str) {
@@ -196,7 +198,7 @@ impl Letters {
     fn end_tag(&mut self) {
         let tag = self.tag.take().unwrap_or_default();
         let name = tag.trim_start_matches('/').split(|c: char| !c.is_ascii_alphanumeric()).next();
-        if name.is_some_and(|name| BLOCKS.contains(&name)) {
+        if name.is_some_and(|name| BLOCK_ELEMENTS.contains(&name)) {
             self.add_shown('\n');
         }
     }
@@ -218,7 +220,7 @@ impl Letters {
     /// Passes on the current word unless it is an ignored link, and notes the gap after it.
     fn end_word(&mut self, gap: Gap) {
         let word = std::mem::take(&mut self.word);
-        if self.detail.has_links || !is_link(&word) {
+        if self.comparison.has_links || !is_link(&word) {
             for character in word.chars() {
                 self.add_compared(character);
             }
@@ -233,15 +235,15 @@ impl Letters {
         }
         // Programs mark quotations and emphasis with these.
         let is_punctuation =
-            self.detail.has_punctuation && !matches!(character, '|' | '*' | '\u{feff}');
+            self.comparison.has_punctuation && !matches!(character, '|' | '*' | '\u{feff}');
         if character.is_alphanumeric() || is_punctuation {
-            self.keep(character);
+            self.collect_character(character);
         } else {
             self.gap = self.gap.max(Gap::Word);
         }
     }
 
-    fn keep(&mut self, character: char) {
+    fn collect_character(&mut self, character: char) {
         self.collected.push((character, self.gap));
         self.gap = Gap::None;
     }

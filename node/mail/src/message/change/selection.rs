@@ -97,30 +97,30 @@ impl<'a> Selection<'a> {
             self.texts.push(part);
         } else if part.content_type == "text/calendar" {
             self.claims.push(Claim::of_invitation(part));
-        } else if is_sealed(&part.content_type) {
+        } else if is_signed_or_encrypted(&part.content_type) {
             self.fallback_obstacle = Some(AdditionError::Protected);
         }
         Ok(())
     }
 
-    /// Adds the body within a multipart. One whose `inner` parts do not fit its type is treated as
+    /// Adds the body within a multipart. One whose `subparts` do not fit its type is treated as
     /// `multipart/mixed`.
     fn add_multipart(
         &mut self,
         parts: &'a Parts,
         multipart: &Part,
-        inner: Vec<Node<'a>>,
+        subparts: Vec<Node<'a>>,
     ) -> Result<(), AdditionError> {
-        if inner.is_empty() {
+        if subparts.is_empty() {
             self.obstacle.get_or_insert(AdditionError::Structure("a multipart without parts"));
         }
-        match (&*multipart.content_type, inner.as_slice()) {
-            ("multipart/alternative", _) => return self.add_alternatives(parts, inner),
+        match (&*multipart.content_type, subparts.as_slice()) {
+            ("multipart/alternative", _) => return self.add_alternatives(parts, subparts),
             ("multipart/signed", [_, signature, ..]) if is_signature(signature.part) => {
                 self.claims.push(Claim::of_signature(signature.part));
             }
             ("multipart/encrypted", [first, second])
-                if is_sealed(&first.part.content_type) && !is_text(second.part) =>
+                if is_signed_or_encrypted(&first.part.content_type) && !is_text(second.part) =>
             {
                 return Err(AdditionError::Protected);
             }
@@ -135,7 +135,7 @@ impl<'a> Selection<'a> {
             }
             _ => {}
         }
-        self.add_leading_text(parts, &inner)
+        self.add_leading_text(parts, &subparts)
     }
 
     /// Adds every alternative, whatever its name, except for the attachments that careless programs
@@ -143,9 +143,9 @@ impl<'a> Selection<'a> {
     fn add_alternatives(
         &mut self,
         parts: &'a Parts,
-        inner: Vec<Node<'a>>,
+        subparts: Vec<Node<'a>>,
     ) -> Result<(), AdditionError> {
-        for node in inner {
+        for node in subparts {
             let part = node.part;
             let is_calendar = part.content_type == "text/calendar";
             let is_attached = if is_calendar {
@@ -160,15 +160,15 @@ impl<'a> Selection<'a> {
         Ok(())
     }
 
-    /// Adds only the first text among `inner`. Apple Mail splits a text around its attachments, and
+    /// Adds only the first text among `subparts`. Apple Mail splits a text around its attachments, and
     /// other programs show only the first piece.
     fn add_leading_text(
         &mut self,
         parts: &'a Parts,
-        inner: &[Node<'a>],
+        subparts: &[Node<'a>],
     ) -> Result<(), AdditionError> {
         let mut found = Self::default();
-        let mut rest = inner.iter();
+        let mut rest = subparts.iter();
         while !found.has_body()
             && let Some(node) = rest.next()
         {
@@ -188,7 +188,7 @@ impl<'a> Selection<'a> {
         }
         if !found.texts.is_empty() {
             // A calendar before the text is an attachment.
-            found.claims.retain(|claim| !claim.is_calendar_in(inner[0].part.body.parent));
+            found.claims.retain(|claim| !claim.is_calendar_in(subparts[0].part.body.parent));
         }
 
         self.texts.extend(found.texts);
@@ -202,7 +202,7 @@ impl<'a> Selection<'a> {
 /// Refuses a message that is nothing but a signed or encrypted object, or a fragment.
 fn check_whole_message(root: &Part) -> Result<(), AdditionError> {
     match &*root.content_type {
-        kind if is_sealed(kind) => Err(AdditionError::Protected),
+        kind if is_signed_or_encrypted(kind) => Err(AdditionError::Protected),
         // RFC 8551 §3.10
         "application/octet-stream" if root.names.iter().any(|name| name.ends_with(".p7m")) => {
             Err(AdditionError::Protected)
@@ -266,7 +266,7 @@ fn is_signature(part: &Part) -> bool {
 }
 
 /// Whether a type stands for an opaque signed or encrypted object.
-fn is_sealed(content_type: &str) -> bool {
+fn is_signed_or_encrypted(content_type: &str) -> bool {
     matches!(
         content_type,
         "application/pkcs7-mime"

@@ -72,9 +72,9 @@ pub(super) struct TextPart {
     /// Finds the place for an addition at the bottom of HTML.
     bottom: Bottom,
     /// Looks for the end of a block of inline PGP.
-    pgp: Marks,
+    pgp_end: Marks,
     /// Looks for an earlier copy of a disclaimer.
-    search: Option<Search>,
+    disclaimer_search: Option<Search>,
 }
 
 impl TextPart {
@@ -84,14 +84,7 @@ impl TextPart {
         boundaries: Vec<Vec<u8>>,
     ) -> Result<Self, AdditionError> {
         let body = &part.body;
-        if body.encoding == Encoding::Unknown {
-            return Err(AdditionError::Text("an unknown transfer encoding"));
-        }
-        if body.end.is_some_and(|end| end < body.start)
-            || body.start - body.header_start > HEADER_BYTES_MAX
-        {
-            return Err(FAULTY_HEADER);
-        }
+        check_part(part)?;
 
         // The line break before a boundary belongs to that boundary (RFC 2046 §5.1.1).
         let end = body.end.map_or(usize::MAX, |end| end.saturating_sub(2).max(body.start));
@@ -105,11 +98,11 @@ impl TextPart {
                 Some(declared.reading().ok_or(AdditionError::Text("an unknown character set"))?);
         }
 
-        let mut search = None;
+        let mut disclaimer_search = None;
         if addition.purpose == Purpose::Disclaimer {
             let decoded_as = if old_charset.is_some() { Declared::Ascii } else { declared };
             let charset = decoded_as.reading().unwrap_or(WINDOWS_1252);
-            search = Some(Search::new(addition, charset, is_html));
+            disclaimer_search = Some(Search::new(addition, charset, is_html));
         }
 
         Ok(Self {
@@ -128,8 +121,8 @@ impl TextPart {
             non_ascii_bytes: 0,
             has_open_line: false,
             bottom: Bottom::default(),
-            pgp: Marks::new(PGP_ENDS),
-            search,
+            pgp_end: Marks::new(PGP_ENDS),
+            disclaimer_search,
         })
     }
 
@@ -148,12 +141,12 @@ impl TextPart {
         self.length += text.len();
         self.non_ascii_bytes += text.iter().filter(|byte| !byte.is_ascii()).count();
         self.has_open_line = *last != b'\n';
-        self.pgp.add(&text);
+        self.pgp_end.add(&text);
         if self.is_html {
             self.bottom.add(&text);
         }
-        if let Some(search) = &mut self.search {
-            search.add(&text);
+        if let Some(disclaimer_search) = &mut self.disclaimer_search {
+            disclaimer_search.add(&text);
         }
     }
 
@@ -165,7 +158,7 @@ impl TextPart {
     ) -> Result<Option<TextEdit>, AdditionError> {
         self.scan_content(&[], true);
         self.check_content()?;
-        if self.search.take().is_some_and(Search::finish) {
+        if self.disclaimer_search.take().is_some_and(Search::finish) {
             return Ok(None);
         }
 
@@ -206,7 +199,7 @@ impl TextPart {
     fn check_content(&self) -> Result<(), AdditionError> {
         // Mail programs warn of any text outside of inline PGP.
         let start = self.beginning.trim_ascii_start();
-        if self.pgp.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
+        if self.pgp_end.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
             return Err(AdditionError::Protected);
         }
 
@@ -221,7 +214,7 @@ impl TextPart {
 
     /// Refuses a text that must not be recoded.
     fn check_recoding(&self, purpose: Purpose) -> Result<(), AdditionError> {
-        if self.pgp.is_found {
+        if self.pgp_end.is_found {
             return Err(AdditionError::Text("a PGP block, and would have to be recoded"));
         }
         if purpose == Purpose::Footer && self.length > RECODED_POST_BYTES_MAX {
@@ -233,9 +226,9 @@ impl TextPart {
     /// Returns the addition in the character set of the changed text.
     fn render_addition(&self, addition: &Addition<'_>, at: usize) -> Vec<u8> {
         // Markup in UTF-8 must not turn a 7-bit text into an 8-bit one.
-        let is_raw = self.encoding == Encoding::Identity;
+        let is_unencoded = self.encoding == Encoding::Identity;
         let takes_utf8 = self.old_charset.is_some()
-            || self.declared.is_utf8() && (!is_raw || self.non_ascii_bytes > 0);
+            || self.declared.is_utf8() && (!is_unencoded || self.non_ascii_bytes > 0);
         let mut text = if self.is_html {
             html::markup(addition, takes_utf8)
         } else if addition.purpose == Purpose::Banner {
@@ -245,7 +238,7 @@ impl TextPart {
         } else {
             format!("\r\n{}", addition.lines())
         };
-        if is_raw {
+        if is_unencoded {
             text = with_short_lines(&text);
             // The rest of a line that is split must not become a boundary.
             let (before, after) = self.beginning.split_at(at.min(self.beginning.len()));
@@ -274,14 +267,15 @@ impl TextPart {
 
     /// Chooses the transfer encoding of the changed text. The old one stays if it can.
     fn choose_encoding(&self, inserted: &[u8]) -> Encoding {
-        let needs_none = self.old_charset.is_none()
+        let needs_no_encoding = self.old_charset.is_none()
             && (inserted.is_ascii() || self.non_ascii_bytes > 0)
             && !inserted.split(|byte| *byte == b'\n').any(|line| self.is_boundary(line));
         match self.encoding {
-            Encoding::Identity if needs_none => Encoding::Identity,
+            Encoding::Identity if needs_no_encoding => Encoding::Identity,
             Encoding::QuotedPrintable if self.old_charset.is_none() => Encoding::QuotedPrintable,
             Encoding::Base64 => Encoding::Base64,
-            // Quoted-printable would be longer, because it needs three bytes for each of these.
+            // Quoted-printable adds two bytes for each of these, and Base64 a third of the length.
+            // So Base64 is shorter once they are more than a sixth of the text.
             _ if self.non_ascii_bytes > self.length / 6 => Encoding::Base64,
             _ => Encoding::QuotedPrintable,
         }
@@ -316,6 +310,20 @@ impl TextPart {
         }
         [header.as_bytes(), new.finish().as_bytes()].concat()
     }
+}
+
+/// Refuses a part whose encoding is unknown, or whose header is incomplete or too long.
+fn check_part(part: &Part) -> Result<(), AdditionError> {
+    let body = &part.body;
+    if body.encoding == Encoding::Unknown {
+        return Err(AdditionError::Text("an unknown transfer encoding"));
+    }
+    if body.end.is_some_and(|end| end < body.start)
+        || body.start - body.header_start > HEADER_BYTES_MAX
+    {
+        return Err(FAULTY_HEADER);
+    }
+    Ok(())
 }
 
 /// Breaks the lines that are too long for SMTP, at a space if there is one.
