@@ -78,11 +78,11 @@ pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>)
     let mut listed = list(place);
     for _ in 0..LISTINGS_MAX {
         let opened = open_listed(&listed, since);
-        let now = list(place);
-        if now == listed {
+        let listed_again = list(place);
+        if listed_again == listed {
             return opened;
         }
-        listed = now;
+        listed = listed_again;
     }
     open_listed(&listed, since)
 }
@@ -159,8 +159,8 @@ impl EventFile {
 
         let bytes = metadata.len();
         if !compressed {
-            let place = find_time(&file, bytes, since.0)?;
-            file.seek(SeekFrom::Start(place))?;
+            let offset = find_time(&file, bytes, since.0)?;
+            file.seek(SeekFrom::Start(offset))?;
         }
         Ok(Some(Self { path: path.to_owned(), file, bytes, compressed, modified }))
     }

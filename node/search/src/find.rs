@@ -112,7 +112,7 @@ impl Source {
         send: &(dyn Fn(&[u8]) + Sync),
     ) -> Vec<String> {
         let messages =
-            ids.iter().map(|id| (*id, Message::new(*id, ATTEMPTS_MAX / ids.len()))).collect();
+            ids.iter().map(|id| (*id, WantedMessage::new(*id, ATTEMPTS_MAX / ids.len()))).collect();
         let collector = Collector { messages, excerpt, unsent: Mutex::default(), send };
         let first = ids.iter().filter_map(|id| id.received_ms()).min().unwrap_or(0);
         let mut problems = self.feed(Since::new(first), &collector, should_continue);
@@ -162,7 +162,7 @@ impl Hits {
     }
 
     /// Whether a hit is recent enough to be kept, and is not known yet.
-    fn lacks(&self, hit: &(u64, Hit)) -> bool {
+    fn would_keep(&self, hit: &(u64, Hit)) -> bool {
         self.is_recent(hit.0) && !self.newest.contains(hit)
     }
 
@@ -199,7 +199,8 @@ impl Reader for Finder<'_> {
             // Once the newest lines have reached the limit, older ones need not be parsed.
             for line in lines.into_iter().rev() {
                 if (query.tokens.is_empty() || filter.passes(line))
-                    && let Some(hit) = query.candidate(line).filter(|hit| hits.locked().lacks(hit))
+                    && let Some(hit) =
+                        query.candidate(line).filter(|hit| hits.locked().would_keep(hit))
                     && Event::parse(line).is_some_and(|event| (query.matches)(&event))
                 {
                     hits.locked().add(hit, query.limit);
@@ -211,7 +212,7 @@ impl Reader for Finder<'_> {
 
 /// The second pass, which collects the lines of the wanted messages.
 struct Collector<'a> {
-    messages: HashMap<Id, Message>,
+    messages: HashMap<Id, WantedMessage>,
     /// For an excerpt, the tokens of the attempts that must not be left out.
     excerpt: Option<&'a [Token]>,
     unsent: Mutex<Vec<u8>>,
@@ -219,40 +220,41 @@ struct Collector<'a> {
 }
 
 /// A message whose lines are collected.
-struct Message {
+struct WantedMessage {
     /// The token of its lines other than deliveries and deferrals.
-    main: Token,
+    main_token: Token,
     /// The token of its deliveries and deferrals.
-    attempts: Token,
+    attempts_token: Token,
     /// The number of attempts for which an excerpt still has room.
-    room: AtomicUsize,
+    attempts_left: AtomicUsize,
 }
 
-impl Message {
-    fn new(id: Id, room: usize) -> Self {
+impl WantedMessage {
+    fn new(id: Id, attempts_left: usize) -> Self {
         Self {
-            main: Token::message(id, false),
-            attempts: Token::message(id, true),
-            room: AtomicUsize::new(room),
+            main_token: Token::message(id, false),
+            attempts_token: Token::message(id, true),
+            attempts_left: AtomicUsize::new(attempts_left),
         }
     }
 
     /// Uses up the room for one attempt. Returns false if there is none left.
-    fn take_room(&self) -> bool {
-        self.room.try_update(Relaxed, Relaxed, |room| room.checked_sub(1)).is_ok()
+    fn try_count_attempt(&self) -> bool {
+        self.attempts_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 }
 
 impl Collector<'_> {
     /// Whether a block has lines of a message that would be sent.
-    fn has_wanted_lines(&self, block: &Block, message: &Message) -> bool {
-        if block.has(message.main) {
+    fn has_wanted_lines(&self, block: &Block, message: &WantedMessage) -> bool {
+        if block.has(message.main_token) {
             return true;
         }
-        if !block.has(message.attempts) {
+        if !block.has(message.attempts_token) {
             return false;
         }
-        message.room.load(Relaxed) > 0 || self.excerpt.is_some_and(|tokens| block.has_any(tokens))
+        message.attempts_left.load(Relaxed) > 0
+            || self.excerpt.is_some_and(|tokens| block.has_any(tokens))
     }
 }
 
@@ -270,7 +272,7 @@ impl Reader for Collector<'_> {
                 continue;
             };
             let needs_room = filter.as_mut().is_some_and(|filter| filter.is_other_attempt(line));
-            if !needs_room || message.take_room() {
+            if !needs_room || message.try_count_attempt() {
                 selected.push(line);
             }
         }

@@ -58,7 +58,7 @@ pub struct History {
     /// How long lines are kept at least.
     age_max: Duration,
     /// Free bytes that the disk must have.
-    reserve: u64,
+    free_bytes_min: u64,
     /// The lines that are not written yet. This lock is never held during I/O.
     waiting: Mutex<Vec<u8>>,
     writer: Mutex<Writer>,
@@ -68,10 +68,10 @@ pub struct History {
 struct Writer {
     open: Option<OpenFile>,
     /// Whether the last lines were lost. This is reported only once.
-    failing: bool,
+    is_failing: bool,
     /// An empty buffer that is swapped with that of the waiting lines. A new one would have to grow,
     /// and would cause page faults while the queue waits.
-    spare: Vec<u8>,
+    spare_buffer: Vec<u8>,
 }
 
 struct OpenFile {
@@ -83,17 +83,17 @@ struct OpenFile {
 
 impl History {
     /// Opens the history in `dir`, and starts the threads that write and tidy it. Files are deleted
-    /// `age_max` after their last line. Nothing is written while the disk has less than `reserve`
+    /// `age_max` after their last line. Nothing is written while the disk has less than `free_bytes_min`
     /// free bytes.
     ///
     /// # Errors
     /// The directory cannot be created, or no thread can be started.
-    pub fn open(dir: PathBuf, age_max: Duration, reserve: u64) -> io::Result<Arc<Self>> {
+    pub fn open(dir: PathBuf, age_max: Duration, free_bytes_min: u64) -> io::Result<Arc<Self>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let history = Arc::new(Self {
             dir,
             age_max,
-            reserve,
+            free_bytes_min,
             waiting: Mutex::default(),
             writer: Mutex::default(),
         });
@@ -146,19 +146,19 @@ impl History {
     /// failure, other replicas have what is missing here.
     pub fn write(&self) {
         let mut writer = self.writer.locked();
-        let mut lines = std::mem::take(&mut writer.spare);
+        let mut lines = std::mem::take(&mut writer.spare_buffer);
         std::mem::swap(&mut lines, &mut *self.waiting.locked());
         if lines.is_empty() {
             return;
         }
 
         match self.check_space().and_then(|()| writer.append(&self.dir, &lines)) {
-            Ok(()) => writer.failing = false,
+            Ok(()) => writer.is_failing = false,
             Err(error) => {
                 count_lost(&lines);
                 // The file may now end within a line, so the next lines go to a new one.
                 writer.open = None;
-                if !std::mem::replace(&mut writer.failing, true) {
+                if !std::mem::replace(&mut writer.is_failing, true) {
                     warn!(dir = %self.dir.display(), "the message history has gaps: {error}");
                 }
             }
@@ -166,12 +166,12 @@ impl History {
 
         lines.clear();
         lines.shrink_to(BUFFER_BYTES_MAX);
-        writer.spare = lines;
+        writer.spare_buffer = lines;
     }
 
     fn check_space(&self) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.dir)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < self.reserve {
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < self.free_bytes_min {
             return Err(io::Error::other("the disk is low"));
         }
         Ok(())
@@ -268,9 +268,9 @@ fn compress(path: &Path) -> io::Result<PathBuf> {
     let mut content = File::open(path)?;
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-    let mut packed = GzEncoder::new(file, Compression::fast());
-    io::copy(&mut content, &mut packed)?;
-    packed.finish()?.set_modified(content.metadata()?.modified()?)?;
+    let mut encoder = GzEncoder::new(file, Compression::fast());
+    io::copy(&mut content, &mut encoder)?;
+    encoder.finish()?.set_modified(content.metadata()?.modified()?)?;
 
     let finished = path.with_extension("jsonl.gz");
     fs::rename(unfinished, &finished)?;

@@ -78,7 +78,7 @@ struct IndexedFile {
     /// Lines before this time were skipped because of their age.
     from: u64,
     /// Lines up to this time were dropped because the index is full.
-    full_until: u64,
+    evicted_until_ms: u64,
 }
 
 /// Some consecutive lines of a file, which a search either reads or skips as a whole.
@@ -194,7 +194,7 @@ impl Index {
                 is_complete &= read_tail(log, end, reader).unwrap_or(false);
             }
         }
-        is_complete &= indexed_files.iter().all(|indexed| indexed.full_until <= since.0);
+        is_complete &= indexed_files.iter().all(|indexed| indexed.evicted_until_ms <= since.0);
 
         for (indexed, block) in newest_blocks(&indexed_files, since) {
             if !reader.wants(block) {
@@ -245,7 +245,7 @@ impl FileIdentity {
 impl IndexedFile {
     fn new(identity: FileIdentity, content: File, end: u64, since: Since) -> Self {
         let content = Arc::new(content);
-        Self { identity, content, blocks: Vec::new(), end, from: since.0, full_until: 0 }
+        Self { identity, content, blocks: Vec::new(), end, from: since.0, evicted_until_ms: 0 }
     }
 
     /// Whether these blocks still cover the file and the period. They do not after the file was
@@ -367,8 +367,8 @@ fn read_tail(mut log: EventFile, indexed: Option<u64>, reader: &dyn Reader) -> i
     Ok(start == first)
 }
 
-/// Drops the blocks that are too old, and then the oldest ones that exceed the `room` for tokens.
-fn trim(indexed_files: &mut [IndexedFile], since: Since, mut room: usize) {
+/// Drops the blocks that are too old, and then the oldest ones whose tokens exceed `tokens_left`.
+fn trim(indexed_files: &mut [IndexedFile], since: Since, mut tokens_left: usize) {
     indexed_files
         .sort_by_cached_key(|indexed| Reverse(indexed.blocks.last().map(|block| block.last_ms)));
     for indexed in indexed_files {
@@ -380,9 +380,9 @@ fn trim(indexed_files: &mut [IndexedFile], since: Since, mut room: usize) {
 
         for index in (0..indexed.blocks.len()).rev() {
             let block = &indexed.blocks[index];
-            room = room.saturating_sub(block.tokens.len());
-            if room == 0 {
-                indexed.full_until = block.last_ms;
+            tokens_left = tokens_left.saturating_sub(block.tokens.len());
+            if tokens_left == 0 {
+                indexed.evicted_until_ms = block.last_ms;
                 indexed.blocks.drain(..=index);
                 break;
             }

@@ -122,7 +122,7 @@ impl State {
 impl MessageHistory {
     /// Replays the events of one message. Returns `None` if the message was never accepted.
     pub fn new(events: Vec<Event>) -> Option<Self> {
-        let events = without_repetitions(events);
+        let events = without_duplicates(events);
         let first = events.first()?;
         let arrival = if first.kind == Kind::Arrival { Some(first) } else { None };
         let is_logged = events.iter().any(is_from_mail_log);
@@ -195,7 +195,7 @@ fn time_in_id(id: &str) -> String {
 }
 
 /// Sorts events by time, and removes those that several files or nodes have.
-fn without_repetitions(mut events: Vec<Event>) -> Vec<Event> {
+fn without_duplicates(mut events: Vec<Event>) -> Vec<Event> {
     events.sort();
     // While a log is being compressed, it is there twice.
     events.dedup();
@@ -255,15 +255,20 @@ struct Expansion {
     into: Range<u32>,
 }
 
+/// A recipient, with the latest result for each address to which it has led.
+struct RecipientProgress {
+    address: String,
+    ends: BTreeMap<String, End>,
+}
+
 /// The recipients of a message, up to one of its events.
 #[derive(Default)]
 struct Progress {
-    /// Each recipient, with the latest result for each address to which it has led.
-    recipients: Vec<(String, BTreeMap<String, End>)>,
+    recipients: Vec<RecipientProgress>,
     /// Indexes of recipients, by address. After a redirection, the new address leads there, too.
     by_address: BTreeMap<String, Vec<usize>>,
     /// Number of recipients when the message arrived, if that is known.
-    accepted: Option<u32>,
+    accepted_count: Option<u32>,
     expansions: Vec<Expansion>,
     /// Indexes of the recipients that an operator has redirected.
     redirected: BTreeSet<usize>,
@@ -282,14 +287,15 @@ impl Progress {
             for address in &arrival.recipients {
                 progress.add_recipient(address);
             }
-            progress.accepted = u32::try_from(arrival.recipients.len()).ok();
+            progress.accepted_count = u32::try_from(arrival.recipients.len()).ok();
         }
         progress
     }
 
     fn add_recipient(&mut self, address: &str) -> usize {
         let index = self.recipients.len();
-        self.recipients.push((address.to_owned(), BTreeMap::new()));
+        self.recipients
+            .push(RecipientProgress { address: address.to_owned(), ends: BTreeMap::new() });
         self.by_address.entry(address_key(address)).or_default().push(index);
         index
     }
@@ -299,7 +305,7 @@ impl Progress {
             Kind::Arrival if event.discarded => {
                 let discarded =
                     End::at(event, State::Bounced, "accepted and discarded by the policy");
-                for (address, ends) in &mut self.recipients {
+                for RecipientProgress { address, ends } in &mut self.recipients {
                     ends.insert(address.clone(), discarded.clone());
                 }
             }
@@ -327,7 +333,7 @@ impl Progress {
             let is_expanded = self.expansions.iter().any(|expansion| expansion.from == number);
             if !is_expanded
                 && let Some(index) = self.original_recipient(number)
-                && let Some((address, ends)) = self.recipients.get_mut(index)
+                && let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index)
                 && ends.is_empty()
             {
                 ends.insert(address.clone(), End::at(event, State::Delivered, ""));
@@ -338,7 +344,7 @@ impl Progress {
     fn add_attempt(&mut self, event: &Event, state: State) {
         let end = End::at(event, state, &event.text);
         for index in self.recipients_of_attempt(event) {
-            if let Some((_, ends)) = self.recipients.get_mut(index) {
+            if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(index) {
                 ends.insert(event.address.clone(), end.clone());
             }
         }
@@ -357,15 +363,15 @@ impl Progress {
         let address = event.parents.first().unwrap_or(&event.address);
         match self.by_address.get(&address_key(address)) {
             Some(known) => known.clone(),
-            None if self.accepted == Some(1) => vec![0],
+            None if self.accepted_count == Some(1) => vec![0],
             None => vec![self.add_recipient(address)],
         }
     }
 
     /// Follows expansions backwards from a recipient's number, to the index of an accepted one.
     fn original_recipient(&self, mut number: u32) -> Option<usize> {
-        let accepted = self.accepted?;
-        while number >= accepted {
+        let accepted_count = self.accepted_count?;
+        while number >= accepted_count {
             let expansion =
                 self.expansions.iter().find(|it| it.into.contains(&number) && it.from < number)?;
             number = expansion.from;
@@ -373,17 +379,22 @@ impl Progress {
         usize::try_from(number).ok()
     }
 
-    /// Applies an operator's action.
-    fn add_operation(&mut self, event: &Event) {
-        let by = if event.by.is_empty() { "an operator" } else { &event.by };
-        let colon = if event.reason.is_empty() { "" } else { ": " };
-        let description = format!("{} by {by}{colon}{}", event.verb, event.reason);
-
+    /// Returns the indexes of the recipients that an operator's action names by number or address.
+    fn recipients_of_operation(&self, event: &Event) -> Vec<usize> {
         let mut concerned: Vec<usize> =
             event.numbers.iter().filter_map(|number| self.original_recipient(*number)).collect();
         for address in &event.addresses {
             concerned.extend(self.by_address.get(&address_key(address)).into_iter().flatten());
         }
+        concerned
+    }
+
+    /// Applies an operator's action.
+    fn add_operation(&mut self, event: &Event) {
+        let by = if event.by.is_empty() { "an operator" } else { &event.by };
+        let colon = if event.reason.is_empty() { "" } else { ": " };
+        let description = format!("{} by {by}{colon}{}", event.verb, event.reason);
+        let concerned = self.recipients_of_operation(event);
 
         match event.verb.as_str() {
             "held" => self.held = Some(End::at(event, State::Held, &description)),
@@ -391,7 +402,9 @@ impl Progress {
             // These recipients have got a copy, which is a message of its own.
             "released" => {
                 for index in concerned {
-                    if let Some((address, ends)) = self.recipients.get_mut(index) {
+                    if let Some(RecipientProgress { address, ends }) =
+                        self.recipients.get_mut(index)
+                    {
                         ends.insert(
                             address.clone(),
                             End::at(event, State::Delivered, &description),
@@ -402,7 +415,9 @@ impl Progress {
             "bounced" | "dropped" => {
                 let given_up = End::at(event, State::Bounced, &description);
                 for index in concerned {
-                    if let Some((address, ends)) = self.recipients.get_mut(index) {
+                    if let Some(RecipientProgress { address, ends }) =
+                        self.recipients.get_mut(index)
+                    {
                         ends.retain(|_, end| end.state.is_final());
                         ends.insert(address.clone(), given_up.clone());
                     }
@@ -411,7 +426,7 @@ impl Progress {
             }
             "redirected" => {
                 for index in &concerned {
-                    if let Some((_, ends)) = self.recipients.get_mut(*index) {
+                    if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(*index) {
                         ends.retain(|_, end| end.state.is_final());
                     }
                 }
@@ -428,7 +443,7 @@ impl Progress {
     /// shared the delivery of another recipient.
     fn end_after_completion(&self) -> Option<End> {
         let time = self.completed.as_ref()?;
-        let ends = self.recipients.iter().flat_map(|(_, ends)| ends.values());
+        let ends = self.recipients.iter().flat_map(|recipient| recipient.ends.values());
         let last_delivery =
             ends.filter(|end| end.state == State::Delivered).max_by_key(|end| &end.time);
         Some(match self.given_up.as_ref().or(last_delivery) {
@@ -441,7 +456,8 @@ impl Progress {
     fn end(self) -> Vec<Recipient> {
         let finished = self.end_after_completion();
         let mut recipients = Vec::with_capacity(self.recipients.len());
-        for (index, (address, mut ends)) in self.recipients.into_iter().enumerate() {
+        for (index, recipient) in self.recipients.into_iter().enumerate() {
+            let RecipientProgress { address, mut ends } = recipient;
             // An address that is still deferred after completion is one to which the recipient no
             // longer led at a later attempt.
             if finished.is_some() && ends.values().any(|end| end.state.is_final()) {
