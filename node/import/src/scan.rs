@@ -180,9 +180,15 @@ impl Scan {
             return;
         }
 
+        self.read_leftovers(&words, &comments, found_before);
+    }
+
+    /// Handles the words and comments that remain at the end of a piece. `found_before` is the
+    /// number of addresses in the earlier pieces.
+    fn read_leftovers(&mut self, words: &[&str], comments: &[&str], found_before: usize) {
         let rest = words.join(" ");
         if self.found.len() > found_before {
-            self.name_last(rest, &words, &comments);
+            self.name_last_mailbox(rest, words, comments);
         } else if let Some(inner) = comments.iter().find(|comment| comment.contains('@')) {
             // Outlook shows `Anna Smith (anna@example.org)`.
             self.push(inner, rest);
@@ -205,7 +211,7 @@ impl Scan {
     }
 
     /// Uses the words or the comment after an address as its name.
-    fn name_last(&mut self, rest: String, words: &[&str], comments: &[&str]) {
+    fn name_last_mailbox(&mut self, rest: String, words: &[&str], comments: &[&str]) {
         if let Some(word) = words.iter().find(|word| is_mistyped(word)) {
             return self.faults.push(lacks_domain(word));
         }
@@ -293,11 +299,11 @@ fn is_name(token: &Token<'_>) -> bool {
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
 fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
     let Some(last_word) = piece.last().and_then(as_word) else { return false };
-    let given = next.iter().take_while(|token| is_name(token)).count();
+    let given_name_count = next.iter().take_while(|token| is_name(token)).count();
     piece.iter().all(is_name)
         && last_word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase())
-        && matches!(next.get(given), Some(Token::Angle(_)))
-        && (given == 1 || given > 1 && piece.len() == 1)
+        && matches!(next.get(given_name_count), Some(Token::Angle(_)))
+        && (given_name_count == 1 || given_name_count > 1 && piece.len() == 1)
 }
 
 /// Whether a word is a bullet, a number, a label such as `To:`, or joins two addresses.

@@ -84,46 +84,56 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
             continue;
         }
 
-        let (key, rest) = split_key(content);
-        let is_virtual = !rest.trim_start().starts_with(':');
-        let mut whole = content.to_owned();
-        // Sendmail and Postfix continue an entry on indented lines, also after comments and empty lines.
-        while let Some((next_row, next)) =
-            lines.clone().find(|(_, next)| !content_of(next).is_empty())
-        {
-            let more = content_of(next);
-            let (first, others) = split_key(more);
-            // An entry is open if its punctuation calls for a further target.
-            let is_open = whole.ends_with([',', ':']) || more.starts_with(',');
-            // Postfix needs no comma. In other tables, indentation without one may be an accident.
-            let is_postfix = is_virtual
-                && indentation(next) > indentation(line)
-                && (key.contains('@') || first.contains('@'));
-            if indentation(next) == 0 || more.contains(':') || !(is_open || is_postfix) {
-                break;
-            }
-            if !is_open && !others.is_empty() && !first.ends_with(',') {
-                let text = format!(
-                    "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
-                    quoted(key)
-                );
-                aliases.report.add(next_row, RowStatus::Used, text);
-            }
-
-            // This also consumes the continuation line itself.
-            for (row, line) in lines.by_ref().take_while(|(row, _)| *row < next_row) {
-                keep_comment(row, line, author, aliases);
-            }
-            whole.push(' ');
-            whole.push_str(more);
-        }
-
+        let whole = join_continuations(line, &mut lines, author, aliases);
         let line = if whole.len() == content.len() { Some(line.trim()) } else { None };
         let entry = Entry { row, content: &whole, comment, line };
         if let Err(faults) = add_entry(entry, author, aliases) {
+            let (key, _) = split_key(content);
             aliases.refuse(row, key, faults);
         }
     }
+}
+
+/// Returns the content of `line` with that of its continuation lines, which it takes from `lines`.
+/// Sendmail and Postfix continue an entry on indented lines, also after comments and empty lines.
+fn join_continuations<'a>(
+    line: &str,
+    lines: &mut (impl Iterator<Item = (usize, &'a str)> + Clone),
+    author: Author,
+    aliases: &mut Collector<'_>,
+) -> String {
+    let content = content_of(line);
+    let (key, rest) = split_key(content);
+    let is_virtual = !rest.trim_start().starts_with(':');
+    let mut whole = content.to_owned();
+    while let Some((next_row, next)) = lines.clone().find(|(_, next)| !content_of(next).is_empty())
+    {
+        let more = content_of(next);
+        let (first, others) = split_key(more);
+        let expects_target = whole.ends_with([',', ':']) || more.starts_with(',');
+        // Postfix needs no comma. In other tables, indentation without one may be an accident.
+        let is_postfix = is_virtual
+            && indentation(next) > indentation(line)
+            && (key.contains('@') || first.contains('@'));
+        if indentation(next) == 0 || more.contains(':') || !(expects_target || is_postfix) {
+            break;
+        }
+        if !expects_target && !others.is_empty() && !first.ends_with(',') {
+            let text = format!(
+                "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
+                quoted(key)
+            );
+            aliases.report.add(next_row, RowStatus::Used, text);
+        }
+
+        // This also consumes the continuation line itself.
+        for (row, line) in lines.by_ref().take_while(|(row, _)| *row < next_row) {
+            keep_comment(row, line, author, aliases);
+        }
+        whole.push(' ');
+        whole.push_str(more);
+    }
+    whole
 }
 
 fn keep_comment(row: usize, line: &str, author: Author, aliases: &mut Collector<'_>) {
@@ -148,11 +158,7 @@ fn add_entry(
 ) -> Result<(), Vec<String>> {
     let Entry { row, content, comment, line } = entry;
     let (key, rest) = split_key(content);
-    let value = match rest.trim_start().strip_prefix(':') {
-        // In `gone :fail: moved`, the colon belongs to the value.
-        Some(after) if rest.starts_with(':') || !begins_with_keyword(after) => after.trim(),
-        _ => rest.trim(),
-    };
+    let value = value_after_key(rest);
     if key.eq_ignore_ascii_case(aliases.domain) && !value.contains('@') {
         aliases.report.add(
             row,
@@ -183,16 +189,8 @@ fn add_entry(
         alias.line = alias.line.or_else(|| Some(format!("{}{rest}{comment}", alias.name)));
     } else if let Some(items) = table_items(value) {
         // Without a colon, the line may as well be a title, or a row whose first cell has a blank.
-        if author == Author::Operator
-            && !rest.contains(':')
-            && let Some(user) = items.iter().find(|item| !item.contains('@'))
-        {
-            let text = format!(
-                "{} is taken for an alias of the user {}; if that is right, put a colon after it",
-                quoted(key),
-                quoted(user)
-            );
-            aliases.report.add(row, RowStatus::Used, text);
+        if author == Author::Operator && !rest.contains(':') {
+            report_doubtful_user(row, key, &items, aliases);
         }
         alias.targets = items;
     } else {
@@ -201,6 +199,26 @@ fn add_entry(
     }
     aliases.add(alias);
     Ok(())
+}
+
+/// Returns the value in the `rest` of an entry, without the colon that may follow the alias.
+fn value_after_key(rest: &str) -> &str {
+    match rest.trim_start().strip_prefix(':') {
+        // In `gone :fail: moved`, the colon belongs to the value.
+        Some(after) if rest.starts_with(':') || !begins_with_keyword(after) => after.trim(),
+        _ => rest.trim(),
+    }
+}
+
+/// Reports the first target that has no domain, and is therefore taken for a user.
+fn report_doubtful_user(row: usize, key: &str, items: &[String], aliases: &mut Collector<'_>) {
+    let Some(user) = items.iter().find(|item| !item.contains('@')) else { return };
+    let text = format!(
+        "{} is taken for an alias of the user {}; if that is right, put a colon after it",
+        quoted(key),
+        quoted(user)
+    );
+    aliases.report.add(row, RowStatus::Used, text);
 }
 
 /// Whether a text begins with a word and a colon, such as `fail:`.

@@ -134,7 +134,8 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
     let order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
     let mut unused = std::collections::BTreeSet::new();
     for row in rows.iter().filter(|row| row.cells != heading.cells) {
-        if skips_comment(row, aliases) {
+        if row.is_comment() {
+            report_comment(row, aliases);
             continue;
         }
         let mut cells = Cells {
@@ -176,17 +177,12 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
 
 /// Reads rows whose first used column has the aliases.
 fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
-    let alias_column = rows
-        .iter()
-        .filter(|row| row.has_at_sign())
-        .filter_map(|row| row.filled().next())
-        .map(|(column, _)| column)
-        .min()
-        .unwrap_or_default();
+    let alias_column = first_used_column(rows);
     let order = DateOrder::infer(rows.iter().map(|row| row.cell(alias_column + USUAL_LAST_DAY)));
     let mut titles = Titles::default();
     for row in rows {
-        if skips_comment(row, aliases) {
+        if row.is_comment() {
+            report_comment(row, aliases);
             continue;
         }
         // A row with nothing like an address is a title at the top, and a mistake further down.
@@ -217,6 +213,16 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     titles.refuse(&mut aliases.report);
 }
 
+/// Returns the leftmost column that has content in any row with an address.
+fn first_used_column(rows: &[Row]) -> usize {
+    rows.iter()
+        .filter(|row| row.has_at_sign())
+        .filter_map(|row| row.filled().next())
+        .map(|(column, _)| column)
+        .min()
+        .unwrap_or_default()
+}
+
 /// Sorts the cells after the alias by what they look like.
 fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
     let mut cells = Cells { alias: row.cell(alias_column), ..Cells::default() };
@@ -244,13 +250,9 @@ fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_
     cells
 }
 
-/// Returns whether a row is a comment, and reports it if so.
-fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
-    if row.is_comment() {
-        let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
-        aliases.report.add(row.number, RowStatus::Skipped, text);
-    }
-    row.is_comment()
+fn report_comment(row: &Row, aliases: &mut Collector<'_>) {
+    let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
+    aliases.report.add(row.number, RowStatus::Skipped, text);
 }
 
 /// Adds the alias of a row, or reports all its mistakes.

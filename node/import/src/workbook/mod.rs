@@ -52,11 +52,20 @@ pub(crate) fn read(
         rows_max,
         archive,
     };
+    choose_sheet(&mut book, &index, &paths, report)
+}
 
+/// Reads each sheet that `index` lists, and returns the rows of the one to import.
+fn choose_sheet(
+    book: &mut Workbook<'_>,
+    index: &str,
+    paths: &HashMap<String, String>,
+    report: &mut Report,
+) -> Result<Vec<Row>, ImportError> {
     // Until a sheet with addresses turns up, the first visible one with content is the fallback.
     let mut chosen: Option<Vec<Row>> = None;
     let mut chosen_has_addresses = false;
-    let mut sheets = Reader::new(&index);
+    let mut sheets = Reader::new(index);
     while let Some(sheet) = sheets.find("sheet")? {
         let path = sheet.get("id").and_then(|id| paths.get(&id));
         let content = match path {
@@ -65,7 +74,7 @@ pub(crate) fn read(
         };
         let content = content.ok_or(ImportError::Damaged("a sheet is missing"))?;
         let name = quoted(&sheet.get("name").unwrap_or_default());
-        let (rows, hidden_rows) = book.rows(&content)?;
+        let Sheet { rows, hides_rows } = book.read_sheet(&content)?;
 
         let has_addresses = rows.iter().any(Row::has_at_sign);
         let is_hidden = sheet.get("state").is_some_and(|state| state != "visible");
@@ -75,7 +84,7 @@ pub(crate) fn read(
             );
             report.add(None, RowStatus::Skipped, text);
         } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(Vec::is_empty) {
-            if has_addresses && hidden_rows {
+            if has_addresses && hides_rows {
                 report.add(
                     None,
                     RowStatus::Used,
@@ -202,9 +211,15 @@ struct Workbook<'a> {
     rows_max: usize,
 }
 
+struct Sheet {
+    rows: Vec<Row>,
+    /// Excel does not show some of these rows.
+    hides_rows: bool,
+}
+
 impl Workbook<'_> {
-    /// Reads a sheet. Also returns whether it hides rows with content.
-    fn rows(&mut self, sheet: &str) -> Result<(Vec<Row>, bool), ImportError> {
+    /// Reads the rows with content from the XML of a sheet.
+    fn read_sheet(&mut self, sheet: &str) -> Result<Sheet, ImportError> {
         let mut rows = Vec::new();
         let mut row = Row::default();
         let mut value = Value::default();
@@ -249,7 +264,7 @@ impl Workbook<'_> {
         if in_sheet_data {
             Err(ImportError::Damaged("a sheet is incomplete"))
         } else {
-            Ok((rows, hides_rows))
+            Ok(Sheet { rows, hides_rows })
         }
     }
 
@@ -293,7 +308,7 @@ impl Workbook<'_> {
     }
 }
 
-/// Returns the column of a cell such as `AB12`, from 0.
+/// Returns the column of a cell: 0 for `A12`, 25 for `Z12`, and 27 for `AB12`.
 fn column_index(name: &str) -> Option<usize> {
     let letters = name.bytes().take_while(u8::is_ascii_uppercase).take(4);
     let mut number = 0_usize;
