@@ -60,9 +60,9 @@ struct State {
     /// By domain, sender and id, so that a report counts once and nobody replaces that of another.
     reports: BTreeMap<Key, pb::ReceivedReport>,
     /// The sum of [`weight`].
-    sources: usize,
+    total_weight: usize,
     /// The reports that have not been broadcast yet.
-    update: Vec<pb::ReceivedReport>,
+    unsent: Vec<pb::ReceivedReport>,
 }
 
 /// Adds the counts and names of `row` to `sum`.
@@ -99,21 +99,7 @@ pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedS
     }
 
     for of_kind in by_kind.into_values() {
-        let (mut rest, mut named): (Vec<_>, Vec<_>) =
-            of_kind.into_iter().partition(|row| row.source == OTHERS);
-        if named.len() > count {
-            named.sort_by_key(|row| Reverse((row.failed, row.passed)));
-            named[count / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
-            rest.extend(named.drain(count..));
-        }
-        rows.append(&mut named);
-        if !rest.is_empty() {
-            let mut sum = pb::ReportedSource::default();
-            for row in &rest {
-                add_up(&mut sum, row);
-            }
-            rows.push(pb::ReportedSource { source: OTHERS.to_owned(), ..sum });
-        }
+        condense_kind(of_kind, count, &mut rows);
     }
 
     // Notes on missing reports come first, and the sums of other sources last.
@@ -122,6 +108,30 @@ pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedS
     });
     rows.shrink_to_fit();
     rows
+}
+
+/// Appends at most `count` named sources of one kind to `rows`, and then the sum of the rest.
+fn condense_kind(
+    of_kind: Vec<pb::ReportedSource>,
+    count: usize,
+    rows: &mut Vec<pb::ReportedSource>,
+) {
+    let (mut rest, mut named): (Vec<_>, Vec<_>) =
+        of_kind.into_iter().partition(|row| row.source == OTHERS);
+    if named.len() > count {
+        named.sort_by_key(|row| Reverse((row.failed, row.passed)));
+        named[count / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
+        rest.extend(named.drain(count..));
+    }
+    rows.append(&mut named);
+
+    if !rest.is_empty() {
+        let mut sum = pb::ReportedSource::default();
+        for row in &rest {
+            add_up(&mut sum, row);
+        }
+        rows.push(pb::ReportedSource { source: OTHERS.to_owned(), ..sum });
+    }
 }
 
 /// Returns a row that tells the reader why the sums may be too low.
@@ -143,11 +153,11 @@ impl State {
     fn insert(&mut self, report: pb::ReceivedReport) {
         let key =
             (report.domain.clone(), report.sender.clone(), report.is_verified, report.id.clone());
-        self.sources += weight(&report);
+        self.total_weight += weight(&report);
         if let Some(replaced) = self.reports.insert(key, report) {
-            self.sources -= weight(&replaced);
+            self.total_weight -= weight(&replaced);
         }
-        if self.sources > SOURCES_MAX {
+        if self.total_weight > SOURCES_MAX {
             self.make_room();
         }
     }
@@ -159,7 +169,7 @@ impl State {
         const TARGET: usize = SOURCES_MAX / 10 * 9;
         let verified: usize =
             self.reports.values().filter(|report| report.is_verified).map(weight).sum();
-        let is_verified = verified > self.sources / 2;
+        let is_verified = verified > self.total_weight / 2;
         let mut oldest: Vec<_> = self
             .reports
             .iter_mut()
@@ -168,18 +178,18 @@ impl State {
         oldest.sort_by_key(|(_, report)| report.arrived_ms);
 
         for (_, report) in &mut oldest {
-            if self.sources > TARGET && report.sources.len() > 1 {
-                self.sources -= weight(report);
+            if self.total_weight > TARGET && report.sources.len() > 1 {
+                self.total_weight -= weight(report);
                 report.sources = condense(std::mem::take(&mut report.sources), 0);
-                self.sources += weight(report);
+                self.total_weight += weight(report);
             }
         }
 
         // If that was not enough, drop the oldest, and leave a marker of the loss.
         let mut dropped = Vec::new();
         for (key, report) in oldest {
-            if self.sources > TARGET {
-                self.sources -= weight(report);
+            if self.total_weight > TARGET {
+                self.total_weight -= weight(report);
                 dropped.push(key.clone());
             }
         }
@@ -192,7 +202,7 @@ impl State {
 
     fn expire(&mut self, now: UnixMs) {
         self.reports.retain(|_, report| now.since(UnixMs(report.arrived_ms)) < RETENTION);
-        self.sources = self.reports.values().map(weight).sum();
+        self.total_weight = self.reports.values().map(weight).sum();
     }
 }
 
@@ -200,8 +210,8 @@ impl ReceivedReports {
     pub fn add(&self, report: pb::ReceivedReport) {
         let mut state = self.0.locked();
         // A flood stays on this node until the others next ask for a snapshot.
-        if state.update.len() < 10 * PAGE_REPORTS {
-            state.update.push(report.clone());
+        if state.unsent.len() < 10 * PAGE_REPORTS {
+            state.unsent.push(report.clone());
         }
         state.insert(report);
     }
@@ -245,7 +255,7 @@ impl Topic for ReceivedReports {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let update = &mut self.0.locked().update;
+        let update = &mut self.0.locked().unsent;
         let reports = update.split_off(update.len().saturating_sub(PAGE_REPORTS));
         pb::ClientNews { reports, ..Default::default() }
     }
@@ -332,13 +342,13 @@ mod tests {
         received.add(report(0, true, 1));
         (1..2_000).for_each(|id| received.add(report(id, false, 100)));
         let summary = received.summary("a.example", UnixMs(2_000));
-        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert!(received.0.locked().total_weight <= SOURCES_MAX);
         assert_eq!(summary.iter().map(|row| row.passed).sum::<u64>(), 199_901);
         assert_eq!((summary[1].passed, &*summary[1].reporters[0]), (1, "b.example"));
 
         (2_000..40_000).for_each(|id| received.add(report(id, false, 1)));
         let summary = received.summary("a.example", UnixMs(40_000));
-        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert!(received.0.locked().total_weight <= SOURCES_MAX);
         assert_eq!(summary[0].source, MISSING);
         assert!(summary.iter().any(|row| row.source == "true"), "{summary:?}");
         assert_eq!(received.summary("a.example", UnixMs(40_000).plus(RETENTION)), []);

@@ -63,7 +63,7 @@ impl Topic for Clients {
             pages.push(pb::ClientNews { histories, resets: resets.clone(), ..Default::default() });
         }
         for page in tries.chunks(PAGE_RECORDS) {
-            let tries = page.iter().map(try_to_proto).collect();
+            let tries = page.iter().map(greylist_to_proto).collect();
             pages.push(pb::ClientNews { tries, ..Default::default() });
         }
         pages
@@ -72,7 +72,7 @@ impl Topic for Clients {
     fn merge(&self, page: pb::ClientNews, now: UnixMs) {
         let records = Records {
             histories: page.histories.into_iter().filter_map(history_from_proto).collect(),
-            tries: page.tries.iter().filter_map(try_from_proto).collect(),
+            tries: page.tries.iter().filter_map(greylist_from_proto).collect(),
             resets: page.resets.iter().filter_map(reset_from_proto).collect(),
         };
         self.restore(records, now);
@@ -133,7 +133,7 @@ fn to_proto(update: StateUpdate) -> pb::ClientNews {
     let StateUpdate { acts, tries, forgotten } = update;
     pb::ClientNews {
         acts: acts.into_iter().map(|(subject, counts)| acts_to_proto(subject, counts)).collect(),
-        tries: tries.iter().map(try_to_proto).collect(),
+        tries: tries.iter().map(greylist_to_proto).collect(),
         forgotten: forgotten.iter().map(|reset| reset.network.to_string()).collect(),
         resets: forgotten.iter().map(reset_to_proto).collect(),
         ..pb::ClientNews::default()
@@ -158,7 +158,7 @@ fn optional_time(ms: u64) -> Option<UnixMs> {
     if ms == 0 { None } else { Some(UnixMs(ms)) }
 }
 
-fn try_to_proto((id, known): &(TryId, GreylistEntry)) -> pb::GreylistTry {
+fn greylist_to_proto((id, known): &(TryId, GreylistEntry)) -> pb::GreylistTry {
     pb::GreylistTry {
         id: id.to_vec().into(),
         first_ms: known.first.0,
@@ -166,7 +166,7 @@ fn try_to_proto((id, known): &(TryId, GreylistEntry)) -> pb::GreylistTry {
     }
 }
 
-fn try_from_proto(message: &pb::GreylistTry) -> Option<(TryId, GreylistEntry)> {
+fn greylist_from_proto(message: &pb::GreylistTry) -> Option<(TryId, GreylistEntry)> {
     let passed = optional_time(message.passed_ms);
     Some((
         TryId::try_from(&*message.id).ok()?,
@@ -199,7 +199,7 @@ fn acts_from_proto(acts: pb::ClientActs) -> Option<(ReputationKey, Counts)> {
 /// version, and are skipped.
 fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
     let acts = std::mem::take(&mut update.acts).into_iter().filter_map(acts_from_proto).collect();
-    let tries = std::mem::take(&mut update.tries).iter().filter_map(try_from_proto).collect();
+    let tries = std::mem::take(&mut update.tries).iter().filter_map(greylist_from_proto).collect();
     let resets = std::mem::take(&mut update.resets);
     let networks = std::mem::take(&mut update.forgotten);
 
@@ -215,9 +215,9 @@ fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
 }
 
 /// First bytes of the keys in the store.
-const HISTORY: u8 = b'h';
-const TRY: u8 = b't';
-const RESET: u8 = b'r';
+const HISTORY_PREFIX: u8 = b'h';
+const GREYLIST_PREFIX: u8 = b't';
+const RESET_PREFIX: u8 = b'r';
 
 impl Persistent for Clients {
     fn name(&self) -> &'static str {
@@ -227,7 +227,7 @@ impl Persistent for Clients {
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let Records { histories, tries, resets } = self.records();
         let histories = histories.into_iter().map(history_record);
-        let tries = tries.into_iter().map(try_record);
+        let tries = tries.into_iter().map(greylist_record);
         let resets = resets.iter().map(reset_record);
         histories.chain(tries).chain(resets).collect()
     }
@@ -236,9 +236,11 @@ impl Persistent for Clients {
         let mut known = Records::default();
         for (key, value) in &records {
             match key.split_first() {
-                Some((&HISTORY, subject)) => known.histories.extend(read_history(subject, value)),
-                Some((&TRY, id)) => known.tries.extend(read_try(id, value)),
-                Some((&RESET, reset)) => {
+                Some((&HISTORY_PREFIX, subject)) => {
+                    known.histories.extend(read_history(subject, value))
+                }
+                Some((&GREYLIST_PREFIX, id)) => known.tries.extend(read_greylist(id, value)),
+                Some((&RESET_PREFIX, reset)) => {
                     let reset = pb::ReputationReset::decode(reset).ok();
                     known.resets.extend(reset.as_ref().and_then(reset_from_proto));
                 }
@@ -252,19 +254,19 @@ impl Persistent for Clients {
 fn history_record((subject, history): (ReputationKey, History)) -> Record {
     // A blank separates the domain, if there is one.
     let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
-    let key = format!("{}{}{domain}", char::from(HISTORY), subject.network).into_bytes();
+    let key = format!("{}{}{domain}", char::from(HISTORY_PREFIX), subject.network).into_bytes();
     let numbers = history.to_numbers().into_iter().flat_map(u32::to_be_bytes);
     (key, numbers.collect())
 }
 
-fn try_record((id, attempt): (TryId, GreylistEntry)) -> Record {
+fn greylist_record((id, attempt): (TryId, GreylistEntry)) -> Record {
     let times = [attempt.first, attempt.passed.unwrap_or_default()];
-    let key = [&[TRY], id.as_slice()].concat();
+    let key = [&[GREYLIST_PREFIX], id.as_slice()].concat();
     (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
 }
 
 fn reset_record(reset: &Reset) -> Record {
-    let key = [vec![RESET], reset_to_proto(reset).encode_to_vec()].concat();
+    let key = [vec![RESET_PREFIX], reset_to_proto(reset).encode_to_vec()].concat();
     (key, Vec::new())
 }
 
@@ -282,7 +284,7 @@ fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)
     ))
 }
 
-fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, GreylistEntry)> {
+fn read_greylist(id: &[u8], value: &[u8]) -> Option<(TryId, GreylistEntry)> {
     let ([first, passed], []) = value.as_chunks::<8>() else { return None };
     let first = UnixMs(u64::from_be_bytes(*first));
     let passed = optional_time(u64::from_be_bytes(*passed));

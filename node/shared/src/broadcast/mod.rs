@@ -89,7 +89,7 @@ struct Channel {
     number: AtomicU64,
     peers: Mutex<Peers>,
     /// The last time that this node served a snapshot.
-    served: Mutex<Option<Instant>>,
+    last_snapshot_at: Mutex<Option<Instant>>,
 }
 
 impl Broadcast {
@@ -125,7 +125,7 @@ impl Broadcast {
         if let Some(stamp) = stamp
             && let Some(channel) = self.channel(&stamp.topic)
         {
-            channel.update(now, |peers| peers.heard(&stamp, has_update, now));
+            channel.update_peers(now, |peers| peers.heard(&stamp, has_update, now));
         }
     }
 
@@ -138,7 +138,7 @@ impl Broadcast {
         }
 
         // The stamp is taken first, so that the pages contain all updates up to its number.
-        let first = self.stamped(channel, pb::ClientNews::default());
+        let first = self.with_stamp(channel, pb::ClientNews::default());
         let topic = Arc::clone(&channel.topic);
         let pages = self.worker.run(move || topic.snapshot()).await?;
         Some([first].into_iter().chain(pages).collect())
@@ -146,23 +146,23 @@ impl Broadcast {
 
     /// Keeps broadcasting a topic's updates and heartbeats, and notes which nodes answer.
     async fn send_updates(&self, channel: &Channel, plane: &Plane) {
-        let mut heartbeat = self.clock.instant();
+        let mut next_heartbeat = self.clock.instant();
         loop {
             let update = channel.topic.take_update();
             let state = plane.state();
             let has_update = update != pb::ClientNews::default();
             channel.number.fetch_add(has_update.into(), Ordering::AcqRel);
-            let update = self.stamped(channel, update);
+            let update = self.with_stamp(channel, update);
             channel.topic.stamped(&update);
 
-            if state.known() && (has_update || self.clock.instant() >= heartbeat) {
-                heartbeat = self.clock.instant() + HEARTBEAT_PERIOD;
+            if state.known() && (has_update || self.clock.instant() >= next_heartbeat) {
+                next_heartbeat = self.clock.instant() + HEARTBEAT_PERIOD;
                 let answered = plane.broadcast(update).await;
                 let members = state.members.values().filter(|member| member.started);
                 let others: Vec<NodeId> =
                     members.map(|member| member.id).filter(|id| *id != self.node).collect();
                 let now = self.clock.now();
-                channel.update(now, |peers| peers.called(&others, &answered, now));
+                channel.update_peers(now, |peers| peers.called(&others, &answered, now));
             }
             ticks::pause(channel.topic.period()).await;
         }
@@ -179,7 +179,7 @@ impl Broadcast {
             let mut needed = channel.topic.snapshots_needed();
             for node in ahead {
                 if needed == 0 {
-                    channel.update(self.clock.now(), |peers| peers.waive(node));
+                    channel.update_peers(self.clock.now(), |peers| peers.waive(node));
                     continue;
                 }
                 match timeout(SNAPSHOT_TIMEOUT, self.fetch(channel, plane, node)).await {
@@ -204,11 +204,11 @@ impl Broadcast {
         let stamp = pages.try_next().await?.and_then(|first| first.stamp);
         let stamp = stamp.ok_or_else(|| PlaneError::Peer("the snapshot has no stamp".into()))?;
         let now = self.clock.now();
-        channel.update(now, |peers| peers.heard(&stamp, false, now));
+        channel.update_peers(now, |peers| peers.heard(&stamp, false, now));
 
         for _ in 0..PAGES_MAX {
             let Some(page) = pages.try_next().await? else {
-                channel.update(self.clock.now(), |peers| peers.merged(&stamp));
+                channel.update_peers(self.clock.now(), |peers| peers.merged(&stamp));
                 return Ok(());
             };
             channel.topic.merge(page, self.clock.now());
@@ -217,7 +217,7 @@ impl Broadcast {
     }
 
     /// Stamps a message with the number of this node's latest update to the topic.
-    fn stamped(&self, channel: &Channel, update: pb::ClientNews) -> pb::ClientNews {
+    fn with_stamp(&self, channel: &Channel, update: pb::ClientNews) -> pb::ClientNews {
         let stamp = pb::NewsStamp {
             node: self.node,
             topic: channel.topic.name().to_owned(),
@@ -238,23 +238,23 @@ impl Channel {
             topic,
             number: AtomicU64::default(),
             peers: Mutex::default(),
-            served: Mutex::default(),
+            last_snapshot_at: Mutex::default(),
         }
     }
 
     /// Notes that a snapshot is served now. Returns false if the previous one was too recent.
     fn claim_snapshot(&self, clock: &dyn Clock) -> bool {
-        let mut served = self.served.locked();
+        let mut last_snapshot_at = self.last_snapshot_at.locked();
         let now = clock.instant();
-        if served.is_some_and(|served| now < served + SNAPSHOT_PAUSE) {
+        if last_snapshot_at.is_some_and(|last| now < last + SNAPSHOT_PAUSE) {
             return false;
         }
-        *served = Some(now);
+        *last_snapshot_at = Some(now);
         true
     }
 
     /// Changes what is known about the other nodes, and tells the topic whether it is up to date.
-    fn update(&self, now: UnixMs, change: impl FnOnce(&mut Peers)) {
+    fn update_peers(&self, now: UnixMs, change: impl FnOnce(&mut Peers)) {
         let mut peers = self.peers.locked();
         change(&mut peers);
         self.topic.set_current_until(peers.current_until(now));

@@ -3,7 +3,7 @@
 //! Each node broadcasts its increments, so the leader of the control group can report for the whole
 //! cluster, whichever node that is.
 //!
-//! An event waits in `State::update` until the next broadcast. Each node, the sender included, then
+//! An event waits in `State::unsent` until the next broadcast. Each node, the sender included, then
 //! adds it to its [`Counts`]. Updates also name the last day that has been reported, so that all
 //! nodes forget it. TLS sessions and DMARC results have a [`DailyCounts`] each, but both are
 //! encoded as [`pb::TlsSessions`].
@@ -71,9 +71,9 @@ struct State {
     /// Counts of the whole cluster.
     counts: Counts,
     /// Counts of this node that have not been broadcast, and are not in `counts` yet.
-    update: HashMap<Subject, u32>,
+    unsent: HashMap<Subject, u32>,
     /// The last reported day that this node has broadcast.
-    announced: u64,
+    announced_day: u64,
 }
 
 impl Kind {
@@ -116,8 +116,8 @@ impl DailyCounts {
     /// Counts one event, unless too many subjects are waiting to be broadcast.
     pub fn add(&self, subject: Subject) {
         let mut state = self.lock();
-        if state.update.len() < SUBJECTS_MAX {
-            let count = state.update.entry(subject).or_default();
+        if state.unsent.len() < SUBJECTS_MAX {
+            let count = state.unsent.entry(subject).or_default();
             *count = count.saturating_add(1);
         }
     }
@@ -154,11 +154,11 @@ impl Topic for DailyCounts {
     fn take_update(&self) -> pb::ClientNews {
         let mut state = self.lock();
         let reported = state.counts.reported;
-        let announced = std::mem::replace(&mut state.announced, reported);
-        if state.update.is_empty() && announced == reported {
+        let announced_day = std::mem::replace(&mut state.announced_day, reported);
+        if state.unsent.is_empty() && announced_day == reported {
             return pb::ClientNews::default();
         }
-        self.kind.news(reported, state.update.drain().map(to_proto).collect())
+        self.kind.news(reported, state.unsent.drain().map(to_proto).collect())
     }
 
     fn stamped(&self, update: &pb::ClientNews) {
@@ -208,7 +208,7 @@ impl Persistent for DailyCounts {
         let reported = pb::TlsSessions { day: state.counts.reported, ..Default::default() };
         let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
 
-        for unsent in state.update.clone() {
+        for unsent in state.unsent.clone() {
             records.push(to_record(&[], &to_proto(unsent)));
         }
         for (stamp, totals) in state.counts.by_run() {
