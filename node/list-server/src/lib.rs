@@ -193,15 +193,7 @@ impl ListProgram for Lists {
             received: Arc::new(received),
             created: Vec::new(),
         };
-        let answer = match purpose {
-            Purpose::Post => job.post().await,
-            Purpose::Request => job.request().await,
-            Purpose::Subscribe => job.join_or_leave(true).await,
-            Purpose::Unsubscribe => job.join_or_leave(false).await,
-            Purpose::Confirm(key) => job.confirm(key).await,
-            Purpose::Moderate(key) => job.moderate(key).await,
-            Purpose::Bounces(member) => job.bounced(member).await,
-        };
+        let answer = job.run(purpose).await;
         match answer {
             Ok(answer) => ListResult { answer, new_messages: job.created },
             // The messages created so far are dropped, because the next attempt creates them again.
@@ -332,8 +324,8 @@ impl ListDeps {
     }
 }
 
-/// The result of a temporary failure. Most such faults end with an election, so the next try comes soon. After a day,
-/// the retry rules decide.
+/// The result of a temporary failure. Most end as soon as the cluster has elected a leader, so the
+/// next try comes soon: after a quarter of the message's age. After a day, the retry rules decide.
 fn retry_later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
     let age = now.since(message.envelope.received);
     if age > QUICK_RETRY_AGE_MAX {
@@ -353,6 +345,18 @@ fn discarded(why: &str) -> RecipientResult {
 }
 
 impl Job<'_> {
+    async fn run(&mut self, purpose: Purpose<'_>) -> Result<RecipientResult, ListError> {
+        match purpose {
+            Purpose::Post => self.post().await,
+            Purpose::Request => self.request().await,
+            Purpose::Subscribe => self.join_or_leave(true).await,
+            Purpose::Unsubscribe => self.join_or_leave(false).await,
+            Purpose::Confirm(key) => self.confirm(key).await,
+            Purpose::Moderate(key) => self.moderate(key).await,
+            Purpose::Bounces(member) => self.bounced(member).await,
+        }
+    }
+
     fn deps(&self) -> &ListDeps {
         &self.program.deps
     }

@@ -36,6 +36,17 @@ pub(super) fn refusal(verdict: &PostVerdict) -> Option<RecipientResult> {
     }
 }
 
+/// Returns the reason to hold the copy for the members, if there is one.
+fn hold_reason(verdict: &PostVerdict) -> Option<String> {
+    match verdict {
+        PostVerdict::Moderate(why) => Some(why.clone()),
+        PostVerdict::Confirm(members) => {
+            Some(format!("its author has to confirm that {members} people should get it"))
+        }
+        _ => None,
+    }
+}
+
 impl Job<'_> {
     /// Makes the copy for the members, which is held if somebody has to approve it.
     pub(super) async fn post(&mut self) -> Result<RecipientResult, ListError> {
@@ -46,15 +57,8 @@ impl Job<'_> {
             return Ok(answer);
         }
 
-        // The reason to hold the copy, if there is one.
-        let why = match &verdict {
-            PostVerdict::Moderate(why) => Some(why.clone()),
-            PostVerdict::Confirm(members) => {
-                Some(format!("its author has to confirm that {members} people should get it"))
-            }
-            _ => None,
-        };
-        if why.is_some() && !self.deps().plane.supports(HOLD_LEVEL) {
+        let hold_reason = hold_reason(&verdict);
+        if hold_reason.is_some() && !self.deps().plane.supports(HOLD_LEVEL) {
             return Err(ListError::HoldUnsupported);
         }
 
@@ -66,15 +70,15 @@ impl Job<'_> {
         }
         let copy = Box::pin(self.copy_for_members(&settings, &provenance)).await?;
         let id = self.deps().new_id()?;
-        if let Some(why) = &why {
+        if let Some(why) = &hold_reason {
             self.ask_about(id, &verdict, why).await?;
         }
 
-        let text = match &why {
+        let text = match &hold_reason {
             Some(why) => format!("held for approval as {id}, because {why}"),
             None => format!("queued for the members as {id}"),
         };
-        let quarantine = why.map(|why| quarantine(&self.list, &why));
+        let quarantine = hold_reason.map(|why| quarantine(&self.list, &why));
         // A footer or description may add 8-bit characters.
         let envelope = Envelope { eight_bit: true, quarantine, ..self.envelope_to("outgoing") };
         let mut copy = copy.reader(self.replica, self.message);
@@ -169,7 +173,7 @@ impl Job<'_> {
             return Ok(Author::List);
         }
 
-        let mut strict = Vec::new();
+        let mut strict_domains = Vec::new();
         for domain in authors.domains() {
             let domain = canonical(domain).into_owned();
             if let Some(key) = signer
@@ -178,10 +182,10 @@ impl Job<'_> {
                 return Ok(Author::List);
             }
             if alignment::forbids_changes(dns, &domain).await {
-                strict.push(domain);
+                strict_domains.push(domain);
             }
         }
-        if strict.is_empty() {
+        if strict_domains.is_empty() {
             return Ok(Author::Kept);
         }
         if settings.changes_messages() {
@@ -192,19 +196,24 @@ impl Job<'_> {
         let added = personal_fields(&self.list, Some("https://list.invalid/"));
         let mut copy = with_author.reader(self.replica, self.message);
         let now = self.deps().clock.now();
-        let signers =
-            alignment::valid_signers(&self.deps().dns, &mut copy, &added, strict.clone(), now);
-        let mut confirmed = signers.await.map_err(ListError::content)?;
+        let signers = alignment::valid_signers(
+            &self.deps().dns,
+            &mut copy,
+            &added,
+            strict_domains.clone(),
+            now,
+        );
+        let mut confirmed_domains = signers.await.map_err(ListError::content)?;
 
         // The signatures that this cluster is going to add count as well.
         let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
-        confirmed.extend(own.map(|key| key.domain.to_string()));
+        confirmed_domains.extend(own.map(|key| key.domain.to_string()));
         if is_proven {
-            confirmed.push(self.list.domain.to_owned());
+            confirmed_domains.push(self.list.domain.to_owned());
         }
 
-        for domain in &strict {
-            if !alignment::passes(dns, domain, &confirmed).await {
+        for domain in &strict_domains {
+            if !alignment::passes(dns, domain, &confirmed_domains).await {
                 return Ok(Author::List);
             }
         }

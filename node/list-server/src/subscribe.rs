@@ -70,13 +70,13 @@ impl Lists {
 
         // A reply is matched by its `From` field, so the address must survive being written there.
         let address = AddrSpec::new(address.trim()).key();
-        let request = HeaderBuilder::default().field("From", &address).body("");
-        if Received::read(request.as_bytes()).authors != [address.as_str()] {
+        let probe = HeaderBuilder::default().field("From", &address).body("");
+        if Received::read(probe.as_bytes()).authors != [address.as_str()] {
             return Ok(Asked::InvalidAddress);
         }
 
-        let join = MembershipRequest { joins: true, list: list.name.to_owned(), address };
-        let answer = deps.answer(list, &join, false).await.map_err(|error| error.to_string())?;
+        let request = MembershipRequest { joins: true, list: list.name.to_owned(), address };
+        let answer = deps.answer(list, &request, false).await.map_err(|error| error.to_string())?;
         let JoinResponse::Send(notice) = answer else {
             return Ok(Asked::Withheld);
         };
@@ -91,29 +91,31 @@ impl ListDeps {
     async fn answer(
         &self,
         list: &List<'_>,
-        join: &MembershipRequest,
+        request: &MembershipRequest,
         is_counted: bool,
     ) -> Result<JoinResponse, ListError> {
         let configuration = self.configuration.borrow().clone();
         let tables = configuration.tables();
-        let subscriber = join.address.as_str();
+        let subscriber = request.address.as_str();
         let admission =
-            if join.joins { admission(tables, list, subscriber) } else { Admission::Open };
+            if request.joins { admission(tables, list, subscriber) } else { Admission::Open };
         let notice = match admission {
             Admission::Banned => return Ok(JoinResponse::Withhold(BANNED)),
-            _ if join.joins == is_member(tables, list, subscriber) => unchanged_notice(list, join),
+            _ if request.joins == is_member(tables, list, subscriber) => {
+                unchanged_notice(list, request)
+            }
             Admission::Closed => closed_notice(list, subscriber),
             Admission::Open | Admission::NeedsApproval => {
-                let key = join.sign(&self.site.keys, self.clock.now().0);
+                let key = request.sign(&self.site.keys, self.clock.now().0);
                 let key = key.ok_or(ListError::NoSecrets)?;
-                if !is_counted && !self.may_ask(join).await {
+                if !is_counted && !self.may_ask(request).await {
                     return Ok(JoinResponse::Withhold(
                         "its sender has already been asked to confirm",
                     ));
                 }
-                let url = self.link(join).filter(|_| admission == Admission::Open);
+                let url = self.link(request).filter(|_| admission == Admission::Open);
                 let reply_to = self.reply_address(list, &format!("confirm+{key}"));
-                Notice::confirm(list, subscriber, join.joins, reply_to, url.as_deref())
+                Notice::confirm(list, subscriber, request.joins, reply_to, url.as_deref())
             }
         };
 
@@ -143,19 +145,19 @@ impl Job<'_> {
         if self.is_automatic() && !is_unsubscribe_button {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(join) = self.author_request(joins) else { return Ok(discarded(NO_AUTHOR)) };
+        let Some(request) = self.author_request(joins) else { return Ok(discarded(NO_AUTHOR)) };
 
         // The mail program has asked its user already, who will not expect another question.
         if self.is_automatic()
             && self.received.authors.len() == 1
             && self.message.envelope.provenance.as_ref().is_some_and(is_proven)
-            && is_member(self.configuration.tables(), &self.list, &join.address)
+            && is_member(self.configuration.tables(), &self.list, &request.address)
         {
-            return self.change_membership(join).await;
+            return self.change_membership(request).await;
         }
 
         let is_counted = self.deps().is_repeated(self.message.id, self.address).await;
-        match self.deps().answer(&self.list, &join, is_counted).await? {
+        match self.deps().answer(&self.list, &request, is_counted).await? {
             JoinResponse::Send(notice) => self.send(&notice).await.map(|()| done("answered")),
             JoinResponse::Withhold(why) => Ok(discarded(why)),
         }
@@ -166,7 +168,7 @@ impl Job<'_> {
         if self.is_automatic() {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(join) = self.author_request(MembershipRequest::kind(key).unwrap_or_default())
+        let Some(request) = self.author_request(MembershipRequest::kind(key).unwrap_or_default())
         else {
             return Ok(discarded(NO_AUTHOR));
         };
@@ -174,7 +176,9 @@ impl Job<'_> {
         // An approved request needs no valid key. That was checked before the request was held, and
         // may have expired since.
         let is_approved = self.is_own();
-        if !is_approved && !join.is_signed(&self.deps().site.keys, key, self.deps().clock.now().0) {
+        if !is_approved
+            && !request.is_signed(&self.deps().site.keys, key, self.deps().clock.now().0)
+        {
             let text = "5.7.1 invalid or expired confirmation; reply within seven days, from the \
                         address that received the request";
             return Ok(self.refuse(text).await);
@@ -182,15 +186,15 @@ impl Job<'_> {
 
         let tables = self.configuration.tables();
         let list = self.list;
-        let subscriber = join.address.as_str();
+        let subscriber = request.address.as_str();
         let admission =
-            if join.joins { admission(tables, &list, subscriber) } else { Admission::Open };
+            if request.joins { admission(tables, &list, subscriber) } else { Admission::Open };
         match admission {
             Admission::Banned => Ok(discarded(BANNED)),
-            Admission::Open => self.change_membership(join).await,
-            _ if is_approved => self.change_membership(join).await,
+            Admission::Open => self.change_membership(request).await,
+            _ if is_approved => self.change_membership(request).await,
             _ if is_member(tables, &list, subscriber) => {
-                self.reply(&unchanged_notice(&list, &join)).await
+                self.reply(&unchanged_notice(&list, &request)).await
             }
             Admission::Closed => self.reply(&closed_notice(&list, subscriber)).await,
             Admission::NeedsApproval => self.hold_request(subscriber, key).await,
