@@ -81,19 +81,7 @@ pub fn is_from_mail_system(sender: &str) -> bool {
 /// anywhere in its body.
 #[must_use]
 pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
-    let (header, body) = header_and_body(content);
-    let reports = read_status_report(header, body);
-    let mut failed = if reports.is_empty() {
-        let Some(named) = read_free_text(header, body) else { return Vec::new() };
-        named
-    } else {
-        let bounced = reports.into_iter().filter(|report| report.has_bounced);
-        let failed: Vec<String> = bounced.map(|report| report.address).collect();
-        if failed.is_empty() {
-            return failed;
-        }
-        failed
-    };
+    let Some(mut failed) = reported_failures(content) else { return Vec::new() };
 
     // The VERP address takes precedence, because the report may name an address to which the
     // member forwards.
@@ -102,6 +90,19 @@ pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
     }
     failed.truncate(FAILED_MAX);
     failed
+}
+
+/// Returns the addresses that have bounced, or `None` if the message reports no such failure. The
+/// list is empty if a report in free text does not say clearly whom it is about.
+fn reported_failures(content: &[u8]) -> Option<Vec<String>> {
+    let (header, body) = header_and_body(content);
+    let reports = read_status_report(header, body);
+    if reports.is_empty() {
+        return read_free_text(header, body);
+    }
+    let bounced = reports.into_iter().filter(|report| report.has_bounced);
+    let failed: Vec<String> = bounced.map(|report| report.address).collect();
+    if failed.is_empty() { None } else { Some(failed) }
 }
 
 /// Reads the recipients of a delivery status notification (RFC 3464).
