@@ -63,6 +63,13 @@ struct Wire {
     has_ended: bool,
 }
 
+/// The header of a message, and the bytes of the body that were read along with it.
+#[derive(Default)]
+struct Head {
+    header: Vec<u8>,
+    body_start: Vec<u8>,
+}
+
 /// Reads a message, and returns the fields that sign it. They come before all others. Empty if there
 /// is no key for the domain of the signer. Only the header is read if `shared` has the hash already.
 pub async fn sign(
@@ -79,11 +86,12 @@ pub async fn sign(
     }
 
     let mut wire = Wire::new(form);
-    let Some((header, rest)) = wire.header(body).await? else {
+    let Some(Head { header, body_start }) = wire.read_head(body).await? else {
         tracing::warn!("message sent without a DKIM signature: its header is too long");
         return Ok(Bytes::new());
     };
-    let hashes = shared.0[form.index()].get_or_try_init(|| wire.hash(rest, body)).await?.clone();
+    let cached = &shared.0[form.index()];
+    let hashes = cached.get_or_try_init(|| wire.hash(body_start, body)).await?.clone();
 
     let ring = Arc::clone(ring);
     let domain = domain.to_owned();
@@ -110,8 +118,8 @@ pub async fn sign(
 
 /// Reads the header of a message. It is empty if it is too long.
 pub async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError> {
-    let (header, _) = Wire::new(Form::default()).header(body).await?.unwrap_or_default();
-    Ok(header)
+    let head = Wire::new(Form::default()).read_head(body).await?;
+    Ok(head.unwrap_or_default().header)
 }
 
 /// A message that has been read.
@@ -185,25 +193,22 @@ impl Wire {
     }
 
     /// Returns the header and the beginning of the body, unless the header is too long.
-    async fn header(
-        &mut self,
-        body: &mut dyn BodySource,
-    ) -> Result<Option<(Vec<u8>, Vec<u8>)>, LogError> {
+    async fn read_head(&mut self, body: &mut dyn BodySource) -> Result<Option<Head>, LogError> {
         let mut header = Vec::new();
         let mut scan = HeaderScan::default();
         while let Some(bytes) = self.next(body).await? {
             header.extend_from_slice(&bytes);
             if let Some(end) = scan.end(&header) {
                 let rest = header.split_off(end.fields);
-                let rest = rest.strip_prefix(b"\r\n").unwrap_or(&rest).to_vec();
-                return Ok(Some((header, rest)));
+                let body_start = rest.strip_prefix(b"\r\n").unwrap_or(&rest).to_vec();
+                return Ok(Some(Head { header, body_start }));
             }
             if header.len() > SIGNED_HEADER_BYTES_MAX {
                 return Ok(None);
             }
         }
         // A message without an empty line has no body.
-        Ok(Some((header, Vec::new())))
+        Ok(Some(Head { header, body_start: Vec::new() }))
     }
 
     /// Hashes the body, whose beginning was read with the header.

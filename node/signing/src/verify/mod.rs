@@ -166,13 +166,7 @@ impl SenderCheck {
             None => self.dmarc_with_arc(&per_author, &chain),
         };
         if dmarc.result == AuthResult::PermError {
-            // A faulty `From` gets a single result that names no domain.
-            per_author = vec![Dmarc {
-                result: DmarcResult::PermError,
-                domain: String::new(),
-                published: None,
-                why: String::new(),
-            }];
+            per_author = vec![result_for_faulty_from()];
         }
 
         Report {
@@ -226,5 +220,15 @@ impl SenderCheck {
     fn may_get_witness(&self, chain: &arc::Chain, author_domain: &str) -> bool {
         chain.possible_witness(author_domain, &*self.site.trusts).is_some()
             && (self.site.is_tested)(AuthResult::TempError.word())
+    }
+}
+
+/// Returns the single DMARC result of a message whose `From` is faulty. It names no domain.
+fn result_for_faulty_from() -> Dmarc {
+    Dmarc {
+        result: DmarcResult::PermError,
+        domain: String::new(),
+        published: None,
+        why: String::new(),
     }
 }
