@@ -20,9 +20,9 @@ pub struct ManageConfig {
     /// Public URL of the pages, on this node or a load balancer. `certificates` must contain
     /// a certificate for its host name.
     pub url: Option<String>,
-    /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are identified
-    /// by these addresses. If empty: `user_domains` and `qualify_domain` of the policy, and the
-    /// `domain` of its personalities for submission.
+    /// Managers are listed by mail address, but may sign in with a user name. The user `anna` counts as
+    /// `anna@DOMAIN` in each of these domains. If empty, the policy supplies the domains: its
+    /// `user_domains`, its `qualify_domain`, and the `domain` of each personality for submission.
     pub user_domains: Vec<String>,
     /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there
     /// is `url` followed by `/manage/oidc/return`.
@@ -44,8 +44,8 @@ pub struct ManageConfig {
     pub front_field: Option<String>,
     /// File with the key that the reverse proxy sends in the `X-Ppsw-Key` header.
     pub front_key_file: Option<PathBuf>,
-    /// File with the key that nginx sends in the `X-Auth-Key` header. Without it, `/auth` is served
-    /// only on the loopback address without TLS.
+    /// File with the key that nginx's IMAP and POP proxy sends in the `X-Auth-Key` header of its requests
+    /// to `/auth`. If not set, `/auth` is served only on the loopback address, where TLS is off.
     pub auth_key_file: Option<PathBuf>,
     /// IMAP port of the mail stores.
     pub imap_port: u16,
