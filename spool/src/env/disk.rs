@@ -124,7 +124,7 @@ impl DiskFile for File {
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(self, FallocateFlags::empty(), 0, bytes) {
             // The file system has no fallocate: write the missing blocks.
-            Err(Errno::OPNOTSUPP) => fill(self, bytes),
+            Err(Errno::OPNOTSUPP) => extend_with_zeros(self, bytes),
             other => Ok(other?),
         }
     }
@@ -140,7 +140,7 @@ impl DiskFile for File {
 }
 
 /// Extends a file to `bytes` by writing zeros.
-fn fill(file: &File, bytes: u64) -> io::Result<()> {
+fn extend_with_zeros(file: &File, bytes: u64) -> io::Result<()> {
     let zeros = vec![0_u8; 1024 * 1024];
     let mut at = file.metadata()?.len();
     while at < bytes {
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn fill_extends_a_file_without_fallocate() {
         let file = tempfile::tempfile().unwrap();
-        fill(&file, 3 << 20).unwrap();
+        extend_with_zeros(&file, 3 << 20).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 3 << 20);
     }
 }

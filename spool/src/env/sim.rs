@@ -325,6 +325,14 @@ impl World {
         self.names.values().map(|&id| self.files[id].cached.len() as u64).sum()
     }
 
+    /// Fails if an injected full disk would carry out a part of an operation that has no parts.
+    fn require_whole(&self, extent: &Extent) -> io::Result<()> {
+        if matches!(extent, Extent::Part) && matches!(self.fault, Some((_, DiskFault::Full(_)))) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
     fn change_dir(&mut self, operation: DirOp) {
         self.pending_names.push(operation.clone());
         operation.apply(&mut self.names);
@@ -411,12 +419,7 @@ impl Disk for SimDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.change(|world, extent| {
-            // A file cannot be created in part.
-            if matches!(extent, Extent::Part)
-                && matches!(world.fault, Some((_, DiskFault::Full(_))))
-            {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
+            world.require_whole(&extent)?;
             if world.names.contains_key(path) {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
@@ -432,11 +435,7 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.change(|world, extent| {
-            if matches!(extent, Extent::Part)
-                && matches!(world.fault, Some((_, DiskFault::Full(_))))
-            {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
+            world.require_whole(&extent)?;
             world.names.get(from).ok_or(io::ErrorKind::NotFound)?;
             world.change_dir(DirOp::Rename(from.to_owned(), to.to_owned()));
             Ok(())

@@ -128,7 +128,7 @@ impl Batches {
     fn submit(&self, proposal: Proposal, max_delay: Duration) -> Submission {
         let mut state = self.state();
         if state.under_way.is_none() && state.waiting.is_empty() && max_delay.is_zero() {
-            let hold = self.hold(&mut state);
+            let hold = self.begin_hold(&mut state);
             return Submission::Alone(proposal, hold);
         }
 
@@ -138,20 +138,16 @@ impl Batches {
         if max_delay.is_zero() {
             state.urgent = true;
         } else {
-            let due = Instant::now() + max_delay;
-            if state.due.is_none_or(|first| due < first) {
-                state.due = Some(due);
-                self.inner.runtime.spawn(end_delay(self.clone(), due));
-            }
+            self.set_timer(&mut state, Instant::now() + max_delay);
         }
 
         let mut next = Vec::new();
         if state.under_way.is_none() && state.urgent {
-            next.extend(self.take(&mut state));
+            next.extend(self.take_batch(&mut state));
         }
         // Message bodies fill batches by themselves, so these need not wait for the one under way.
         while state.bytes >= BATCH_BYTES_MAX {
-            next.extend(self.take(&mut state));
+            next.extend(self.take_batch(&mut state));
         }
         drop(state);
 
@@ -159,6 +155,14 @@ impl Batches {
             self.send(batch);
         }
         Submission::Waits(receiver)
+    }
+
+    /// Makes the waiting proposals urgent at `due`, unless a timer does that by then anyway.
+    fn set_timer(&self, state: &mut State, due: Instant) {
+        if state.due.is_none_or(|first| due < first) {
+            state.due = Some(due);
+            self.inner.runtime.spawn(end_delay(self.clone(), due));
+        }
     }
 
     /// Number of batches sent, including those of a single proposal.
@@ -187,7 +191,7 @@ impl Batches {
 
     /// Takes as many waiting proposals as fit into one batch. `None` if there are none, or if all
     /// of them were withdrawn.
-    fn take(&self, state: &mut State) -> Option<Batch> {
+    fn take_batch(&self, state: &mut State) -> Option<Batch> {
         while !state.waiting.is_empty() {
             let count = state.batch_len();
             let taken: Vec<QueuedProposal> = state.waiting.drain(..count).collect();
@@ -199,7 +203,7 @@ impl Batches {
             let proposals: Vec<_> =
                 taken.into_iter().filter(|w| !w.responder.is_closed()).collect();
             if !proposals.is_empty() {
-                return Some(Batch { proposals, hold: self.hold(state) });
+                return Some(Batch { proposals, hold: self.begin_hold(state) });
             }
         }
         None
@@ -215,7 +219,7 @@ impl Batches {
     }
 
     /// Marks a new batch as under way. Others wait until the returned guard is dropped.
-    fn hold(&self, state: &mut State) -> Hold {
+    fn begin_hold(&self, state: &mut State) -> Hold {
         state.batches += 1;
         state.under_way = Some(state.batches);
         Hold { batches: self.clone(), number: state.batches }
@@ -238,7 +242,7 @@ impl Drop for Hold {
         let mut state = self.batches.state();
         if state.under_way == Some(self.number) {
             state.under_way = None;
-            let next = if state.urgent { self.batches.take(&mut state) } else { None };
+            let next = if state.urgent { self.batches.take_batch(&mut state) } else { None };
             drop(state);
             if let Some(batch) = next {
                 self.batches.send(batch);
@@ -256,7 +260,7 @@ async fn end_delay(batches: Batches, due: Instant) {
     }
     state.urgent = true;
     // If a batch is under way, they are sent when it is answered.
-    let next = if state.under_way.is_none() { batches.take(&mut state) } else { None };
+    let next = if state.under_way.is_none() { batches.take_batch(&mut state) } else { None };
     drop(state);
     if let Some(batch) = next {
         batches.send(batch);

@@ -136,7 +136,7 @@ impl fmt::Display for Stake {
         match self {
             Self::Nothing => f.write_str("no queued message depends on it"),
             Self::Bytes(ids) => {
-                write!(f, "{} cannot be delivered without it", list(ids, ids.len()))
+                write!(f, "{} cannot be delivered without it", format_ids(ids, ids.len()))
             }
             Self::Any => write!(
                 f,
@@ -150,7 +150,11 @@ impl fmt::Display for Stake {
                 if *queued == 0 {
                     return Ok(());
                 }
-                write!(f, ", or one of these may be delivered again: {}", list(first, *queued))
+                write!(
+                    f,
+                    ", or one of these may be delivered again: {}",
+                    format_ids(first, *queued)
+                )
             }
         }
     }
@@ -163,7 +167,7 @@ fn any_of(nodes: &[NodeId]) -> String {
 }
 
 /// Names the first of `total` messages.
-fn list(first: &[MessageId], total: usize) -> String {
+fn format_ids(first: &[MessageId], total: usize) -> String {
     let ids: Vec<String> = first.iter().map(MessageId::to_string).collect();
     match total - first.len() {
         0 => ids.join(", "),

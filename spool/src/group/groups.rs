@@ -155,14 +155,7 @@ impl Groups {
         self.start_background();
 
         let inner = &self.inner;
-        let replica = ReplicaParts {
-            node: inner.node,
-            dial: inner.dial.clone(),
-            machine: machine.clone(),
-            dispenser: self.dispenser(id),
-        };
-        let sources = Sources::new(replica, inner.damage_registry.clone());
-        let store = Store::new(inner.log.clone(), id).with(sources);
+        let store = self.new_store(id, &machine);
         let probation = Probation::new(store.has_vote(), inner.clock.instant(), inner.timing);
         let adapter = Adapter::new(machine.clone(), store.clone())?;
         let store = store.restored_upto(adapter.applied_index());
@@ -189,15 +182,32 @@ impl Groups {
             probation,
             peer_headroom: inner.peer_headroom.clone(),
         });
-        self.run(&group, probation);
+        self.run_with_probation(&group, probation);
+        self.watch_leadership(&group, machine);
+        self.groups().insert(id, group.clone());
+        Ok(group)
+    }
 
-        let failure = inner.failure.clone();
+    fn new_store(&self, id: GroupId, machine: &Arc<dyn Machine>) -> Store {
+        let inner = &self.inner;
+        let replica = ReplicaParts {
+            node: inner.node,
+            dial: inner.dial.clone(),
+            machine: machine.clone(),
+            dispenser: self.dispenser(id),
+        };
+        let sources = Sources::new(replica, inner.damage_registry.clone());
+        Store::new(inner.log.clone(), id).with(sources)
+    }
+
+    /// Starts the task that tells the machine who leads, and reports a failure of the replica.
+    fn watch_leadership(&self, group: &Group, machine: Arc<dyn Machine>) {
+        let id = group.id();
+        let failure = self.inner.failure.clone();
         let watcher = leadership::watch(group.clone(), machine, move |why| {
             fail(&failure, format!("group {id}: {why}"));
         });
         group.set_watcher(watcher);
-        self.groups().insert(id, group.clone());
-        Ok(group)
     }
 
     fn peer_factory(&self, store: &Store, machine: &dyn Machine) -> PeerFactory {
@@ -475,7 +485,7 @@ impl Groups {
 
     /// Starts a replica. Unless it is the only voter, it does not campaign before its probation is
     /// over, and then at a random moment, so that replicas that started together do not compete.
-    fn run(&self, group: &Group, probation: Probation) {
+    fn run_with_probation(&self, group: &Group, probation: Probation) {
         let raft = group.raft().clone();
         let left = probation.left(self.inner.clock.instant());
         raft.runtime_config().elect(left.is_none());

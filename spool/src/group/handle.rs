@@ -44,6 +44,9 @@ use super::{
 };
 use crate::{Opaque, limits, log::LogError};
 
+/// Stands in for the term while a replica does not lead. No leader has term 0.
+const NOT_LEADING: u64 = 0;
+
 /// One replica of one group. Clones share it.
 #[derive(Clone)]
 pub struct Group {
@@ -65,9 +68,9 @@ pub(super) struct GroupDeps {
 }
 
 struct Inner {
-    parts: GroupDeps,
+    deps: GroupDeps,
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    /// The term in which the machine was told that it leads; 0 if it does not lead.
+    /// The term in which the machine was told that it leads, or [`NOT_LEADING`].
     led_term: AtomicU64,
     /// The newest term in which this replica began to hand over. This released the followers from
     /// their promise to elect nobody else.
@@ -96,14 +99,14 @@ impl std::fmt::Debug for Group {
 }
 
 impl Group {
-    pub(super) fn new(parts: GroupDeps) -> Self {
+    pub(super) fn new(deps: GroupDeps) -> Self {
         let stopping = Stopping::default();
         let inner = Inner {
-            metrics: parts.raft.metrics(),
-            commit_time: CommitTime::new(parts.clock.instant()),
-            batches: Batches::new(parts.raft.clone(), stopping.clone()),
-            parts,
-            led_term: AtomicU64::new(0),
+            metrics: deps.raft.metrics(),
+            commit_time: CommitTime::new(deps.clock.instant()),
+            batches: Batches::new(deps.raft.clone(), stopping.clone()),
+            deps,
+            led_term: AtomicU64::new(NOT_LEADING),
             handed_over: AtomicU64::new(0),
             stopping,
             diverged_from: OnceLock::new(),
@@ -118,7 +121,7 @@ impl Group {
 
     #[must_use]
     pub fn id(&self) -> GroupId {
-        self.inner.parts.id
+        self.inner.deps.id
     }
 
     /// Proposes an entry and waits until it is applied here. An entry of more than
@@ -150,7 +153,7 @@ impl Group {
             )));
         }
 
-        let clock = &self.inner.parts.clock;
+        let clock = &self.inner.deps.clock;
         let began = clock.instant();
         let proposal = Proposal::new(&payload);
         match timeout(deadline, self.inner.batches.propose(proposal, max_delay)).await {
@@ -185,7 +188,7 @@ impl Group {
     /// seconds.
     #[must_use]
     pub fn commit_time(&self) -> Duration {
-        self.inner.commit_time.average(self.inner.parts.clock.instant())
+        self.inner.commit_time.average(self.inner.deps.clock.instant())
     }
 
     /// Proposes an entry through the leader that this replica knows, which may be itself. Only for
@@ -229,17 +232,17 @@ impl Group {
     /// Whether this replica would have the lease if that lasted longer by `gap`.
     fn has_lease_with(&self, gap: Duration) -> bool {
         let inner = &self.inner;
-        let promises = &inner.parts.peers.promises;
+        let promises = &inner.deps.peers.promises;
         let claim = Claim {
             led_term: inner.led_term.load(Ordering::Acquire),
             handed_over: inner.handed_over.load(Ordering::Acquire),
         };
-        let length = lease::length(inner.parts.timing) + gap;
-        claim.led_term != 0
+        let length = lease::length(inner.deps.timing) + gap;
+        claim.led_term != NOT_LEADING
             && !self.is_stopping()
             && !self.has_diverged()
             // Nothing can be recorded any longer, and this process is about to end.
-            && !inner.parts.store.log().has_ended()
+            && !inner.deps.store.log().has_ended()
             && lease::holds(&inner.metrics.borrow_watched(), claim, promises, length)
     }
 
@@ -247,7 +250,9 @@ impl Group {
     #[must_use]
     pub fn leads(&self) -> bool {
         let led = self.inner.led_term.load(Ordering::Acquire);
-        led != 0 && !self.is_stopping() && self.inner.metrics.borrow_watched().current_term == led
+        led != NOT_LEADING
+            && !self.is_stopping()
+            && self.inner.metrics.borrow_watched().current_term == led
     }
 
     /// The age of the newest request that a majority has answered, if this replica leads.
@@ -258,7 +263,8 @@ impl Group {
         }
         let metrics = self.inner.metrics.borrow_watched();
         let mut voters = metrics.membership_config.voter_ids();
-        if voters.next() == Some(self.node()) && voters.next().is_none() {
+        let is_only_voter = voters.next() == Some(self.node()) && voters.next().is_none();
+        if is_only_voter {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|at| at.elapsed())
@@ -272,7 +278,7 @@ impl Group {
             self.majority_age()
         } else {
             let heard = *self.inner.heard.locked();
-            heard.map(|at| self.inner.parts.clock.instant().saturating_duration_since(at))
+            heard.map(|at| self.inner.deps.clock.instant().saturating_duration_since(at))
         };
         silent.is_some_and(|silent| silent < limits::LEADER_SILENT_MAX)
     }
@@ -304,12 +310,12 @@ impl Group {
     /// The last entry that this replica knows to be committed.
     #[must_use]
     pub fn committed(&self) -> Option<Position> {
-        self.inner.parts.store.log().committed(self.id())
+        self.inner.deps.store.log().committed(self.id())
     }
 
     /// Notes that this replica has heard from its leader.
     pub(super) fn hear_leader(&self) {
-        let now = self.inner.parts.clock.instant();
+        let now = self.inner.deps.clock.instant();
         *self.inner.heard.locked() = Some(now);
     }
 
@@ -318,21 +324,21 @@ impl Group {
     /// this node's own log is short of space.
     #[must_use]
     pub fn headroom(&self) -> u64 {
-        let parts = &self.inner.parts;
-        let own = parts.store.log().space();
+        let deps = &self.inner.deps;
+        let own = deps.store.log().space();
         if own.short {
             return 0;
         }
 
-        let now = parts.clock.instant();
+        let now = deps.clock.instant();
         let metrics = self.inner.metrics.borrow_watched();
         let configurations = metrics.membership_config.membership().get_joint_config();
         let headrooms = configurations.iter().map(|voters| {
             space::of_majority(voters.iter().map(|&node| {
-                if node == parts.node {
+                if node == deps.node {
                     own.headroom()
                 } else {
-                    parts.peer_headroom.headroom(node, now)
+                    deps.peer_headroom.headroom(node, now)
                 }
             }))
         });
@@ -342,7 +348,7 @@ impl Group {
     /// Whether this node's own disk is low.
     #[must_use]
     pub fn is_low(&self) -> bool {
-        self.inner.parts.store.log().space().headroom() == 0
+        self.inner.deps.store.log().space().headroom() == 0
     }
 
     /// The state of the group for operators.
@@ -365,7 +371,7 @@ impl Group {
             last_index: metrics.last_log_index,
             applied_index: metrics.last_applied.as_ref().map(|id| id.index),
             purged_index: metrics.purged.as_ref().map(|id| id.index),
-            checkpoint_index: self.inner.parts.adapter.saved_index(),
+            checkpoint_index: self.inner.deps.adapter.saved_index(),
             matched: replication
                 .into_iter()
                 .flatten()
@@ -387,7 +393,7 @@ impl Group {
     /// `Propose(Stopped)`; `NotNow` if it is not saved within [`limits::CHECKPOINT_TAKE_MAX`].
     pub async fn checkpoint(&self) -> Result<(), ChangeError> {
         let _guard = self.inner.checkpointing.lock().await;
-        let mut taken = self.inner.parts.adapter.taken();
+        let mut taken = self.inner.deps.adapter.taken();
         let work = async {
             loop {
                 let triggered = self.stopping().unless(self.raft().trigger().snapshot()).await;
@@ -415,14 +421,15 @@ impl Group {
     pub(crate) fn finish_purge(&self) -> std::io::Result<()> {
         let checkpoint = {
             let metrics = self.inner.metrics.borrow_watched();
-            if metrics.replication.is_some() || metrics.snapshot > metrics.last_applied {
+            let is_leader = metrics.replication.is_some();
+            if is_leader || metrics.snapshot > metrics.last_applied {
                 return Ok(());
             }
             metrics.snapshot
         };
         let Some(upto) = checkpoint.as_ref().map(position) else { return Ok(()) };
-        let store = &self.inner.parts.store;
-        let is_saved = self.inner.parts.adapter.saved_index() >= Some(upto.index);
+        let store = &self.inner.deps.store;
+        let is_saved = self.inner.deps.adapter.saved_index() >= Some(upto.index);
         // openraft itself replaces a log that does not reach a checkpoint from the leader.
         let is_in_log = store.log().position(self.id(), upto.index) == Some(upto);
         if is_saved && is_in_log { store.purge_upto(upto) } else { Ok(()) }
@@ -445,7 +452,7 @@ impl Group {
     /// # Errors
     /// `DamagedEntry` if it is damaged here, and no other node sends it now.
     pub async fn read(&self, index: u64) -> Result<Bytes, LogError> {
-        let store = &self.inner.parts.store;
+        let store = &self.inner.deps.store;
         let mut read = store.read(index, index + 1, 0).await;
         if matches!(read, Err(LogError::DamagedEntry { .. })) {
             store.repair_soon(index, limits::REPAIR_BODY_MAX).await?;
@@ -459,13 +466,13 @@ impl Group {
     /// Position of the last entry in this replica's log.
     #[must_use]
     pub fn last(&self) -> Option<Position> {
-        self.inner.parts.store.log().state(self.id()).last
+        self.inner.deps.store.log().state(self.id()).last
     }
 
     /// The last checkpoint that was saved; empty if there is none.
     #[must_use]
     pub fn last_checkpoint(&self) -> Checkpoint {
-        self.inner.parts.adapter.saved()
+        self.inner.deps.adapter.saved()
     }
 
     /// Passes all proposals behind the entry `after` to `apply`, including those that are not
@@ -478,7 +485,7 @@ impl Group {
         after: Option<u64>,
         mut apply: impl FnMut(Position, &Bytes) + Send,
     ) -> Result<(), LogError> {
-        let store = &self.inner.parts.store;
+        let store = &self.inner.deps.store;
         let end = self.last().map_or(0, |last| last.index.saturating_add(1));
         let mut next = after.map_or(0, |after| after.saturating_add(1));
         while next < end {
@@ -502,31 +509,31 @@ impl Group {
     /// checkpoint.
     #[must_use]
     pub fn note(&self, at: Position) -> Option<Bytes> {
-        self.inner.parts.adapter.note(at)
+        self.inner.deps.adapter.note(at)
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Peer {
-        self.inner.parts.peers.peer(node)
+        self.inner.deps.peers.peer(node)
     }
 
     pub(super) fn round_trip(&self, node: NodeId) -> Duration {
-        self.inner.parts.peers.links.round_trip(node)
+        self.inner.deps.peers.links.round_trip(node)
     }
 
     pub(super) fn store(&self) -> &Store {
-        &self.inner.parts.store
+        &self.inner.deps.store
     }
 
     pub(super) fn raft(&self) -> &Raft {
-        &self.inner.parts.raft
+        &self.inner.deps.raft
     }
 
     pub(super) fn node(&self) -> NodeId {
-        self.inner.parts.node
+        self.inner.deps.node
     }
 
     pub(super) fn timing(&self) -> Timing {
-        self.inner.parts.timing
+        self.inner.deps.timing
     }
 
     pub(super) fn transferring(&self) -> &tokio::sync::Mutex<()> {
@@ -535,14 +542,14 @@ impl Group {
 
     /// Whether this replica must not vote yet.
     pub(super) fn is_on_probation(&self) -> bool {
-        let parts = &self.inner.parts;
-        parts.probation.left(parts.clock.instant()).is_some()
+        let deps = &self.inner.deps;
+        deps.probation.left(deps.clock.instant()).is_some()
     }
 
     /// Sets the term in which this replica leads, or 0 if it does not.
     pub(super) fn set_led_term(&self, term: u64) {
         let before = self.inner.led_term.swap(term, Ordering::AcqRel);
-        if term == 0 && before != 0 {
+        if term == NOT_LEADING && before != NOT_LEADING {
             // The first heartbeat of the successor is on its way.
             self.hear_leader();
         }
@@ -572,7 +579,7 @@ impl Group {
         self.store().sources().stop();
         // Fails if the replica has failed. Then there is nothing left to stop.
         let _ = self.raft().shutdown().await;
-        self.inner.parts.adapter.close().await;
+        self.inner.deps.adapter.close().await;
         let watcher = self.inner.watcher.locked().take();
         if let Some(watcher) = watcher {
             // The watcher ends by itself, because openraft has closed what it watches. An error

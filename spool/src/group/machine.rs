@@ -71,6 +71,20 @@ struct State {
     adopted: Lineage,
 }
 
+impl State {
+    /// Notes a saved checkpoint. No later one needs the terms and memberships before it.
+    fn set_saved(&mut self, new: SavedCheckpoint) {
+        if let Some(id) = &new.meta.last_log_id {
+            let Position { term, index } = types::position(id);
+            self.terms = self.terms.split_off(&index);
+            self.terms.insert(index, term);
+            self.memberships = self.memberships.split_off(&index);
+            self.memberships.insert(index, new.meta.last_membership.clone());
+        }
+        self.saved = Some(new);
+    }
+}
+
 /// Whether checkpoints may still be saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Saving {
@@ -135,7 +149,7 @@ impl Adapter {
 
         let (meta, state) =
             types::checkpoint_from_wire(stored).map_err(|e| damaged_checkpoint(group, e))?;
-        self.take_over(SavedCheckpoint { meta, state });
+        self.install(SavedCheckpoint { meta, state });
         match self.machine.outdated() {
             Some(why) => Err(LogError::Misuse(format!("the checkpoint of group {group}: {why}"))),
             None => Ok(()),
@@ -222,8 +236,8 @@ impl Adapter {
     }
 
     /// Replaces the whole state by that of a checkpoint.
-    fn take_over(&self, saved: SavedCheckpoint) {
-        self.restore(&saved);
+    fn install(&self, saved: SavedCheckpoint) {
+        self.restore_machine(&saved);
         let mut state = self.state();
         state.applied = saved.meta.last_log_id;
         state.saved = Some(saved);
@@ -243,7 +257,7 @@ impl Adapter {
             upto = adopted.index(),
             "the checkpoint of another node replaces a damaged entry"
         );
-        self.restore(&adopted);
+        self.restore_machine(&adopted);
         self.state().adopted = lineage;
         self.require_up_to_date()
     }
@@ -264,7 +278,7 @@ impl Adapter {
     }
 
     /// Gives the machine the state of a checkpoint.
-    fn restore(&self, saved: &SavedCheckpoint) {
+    fn restore_machine(&self, saved: &SavedCheckpoint) {
         let upto = saved.index();
         self.machine.restore(&Checkpoint { upto, state: saved.state.clone() });
         self.store.sources().set_applied(upto);
@@ -281,7 +295,7 @@ impl Adapter {
 
     /// Returns a committed entry, or `None` if a checkpoint had to replace it. If `read_ahead` is
     /// empty, fills it with some of the `following` ones.
-    async fn read(
+    async fn resolve_placeholder(
         &self,
         id: LogId,
         following: usize,
@@ -399,17 +413,7 @@ impl Adapter {
             stored.terms = history::to_wire(&lineage.up_to(last.index, usize::MAX));
         }
         self.store.save_checkpoint(&stored).await?;
-
-        // No later checkpoint needs the terms and memberships before this one.
-        let mut state = self.state();
-        if let Some(id) = &new.meta.last_log_id {
-            let Position { term, index } = types::position(id);
-            state.terms = state.terms.split_off(&index);
-            state.terms.insert(index, term);
-            state.memberships = state.memberships.split_off(&index);
-            state.memberships.insert(index, new.meta.last_membership.clone());
-        }
-        state.saved = Some(new);
+        self.state().set_saved(new);
         Ok(())
     }
 }
@@ -432,7 +436,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // Without any checkpoint, return a starting point before the first entry, which openraft
         // ignores.
         let saved = self.adapter.state().saved.clone();
-        Ok(saved.map_or_else(empty, Snapshot::from))
+        Ok(saved.map_or_else(empty_snapshot, Snapshot::from))
     }
 }
 
@@ -444,7 +448,7 @@ fn damaged_checkpoint(group: GroupId, error: impl std::fmt::Display) -> LogError
     }
 }
 
-fn empty() -> Snapshot {
+fn empty_snapshot() -> Snapshot {
     let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
     Snapshot { meta, snapshot: Bytes::new() }
 }
@@ -470,7 +474,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let entry = if self.store.sources().has_applied(id.index) {
                 None
             } else if types::is_placeholder(&entry) {
-                self.read(id, entries.size_hint().0, &mut read_ahead).await?
+                self.resolve_placeholder(id, entries.size_hint().0, &mut read_ahead).await?
             } else {
                 Some(entry)
             };
@@ -503,7 +507,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             return Ok(());
         }
         self.save(new.clone()).await?;
-        self.take_over(new);
+        self.install(new);
         self.require_up_to_date()
     }
 

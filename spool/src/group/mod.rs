@@ -111,7 +111,7 @@ pub trait Machine: Send + Sync + 'static {
 pub struct Checkpoint {
     /// The last index that a new replica does not need, or `None` if it needs all entries.
     pub upto: Option<u64>,
-    /// The state as of `upto`, small. Empty for a partition.
+    /// The state as of `upto`. It is small: a partition stores only ids in it.
     pub state: Bytes,
 }
 

@@ -140,10 +140,10 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 impl Peer {
     fn client(&self, which: PeerChannel) -> RpcResult<RaftClient<Channel>> {
         if self.shared.abstains.load(Ordering::Relaxed) {
-            return Err(unreachable("this node leaves the leadership to others".to_owned()));
+            return Err(unreachable_peer("this node leaves the leadership to others".to_owned()));
         }
         let Some(channel) = self.shared.dial.channel(self.node, which) else {
-            let unknown = unreachable(format!("node {} has no known address", self.node));
+            let unknown = unreachable_peer(format!("node {} has no known address", self.node));
             return self.shared.track_result(self.node, which, Err(unknown));
         };
         Ok(RaftClient::new(channel)
@@ -174,7 +174,7 @@ impl Peer {
         match timeout(limit, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(refused(&status)),
-            Err(_) => Err(unreachable(format!("node {} does not answer", self.node))),
+            Err(_) => Err(unreachable_peer(format!("node {} does not answer", self.node))),
         }
     }
 
@@ -193,7 +193,10 @@ impl Peer {
         // Late answers never give a lease. If they counted, a very distant leader would keep
         // its group without being able to take any mail.
         if took >= self.shared.lease {
-            return Err(unreachable(format!("node {} has answered after {took:.1?}", self.node)));
+            return Err(unreachable_peer(format!(
+                "node {} has answered after {took:.1?}",
+                self.node
+            )));
         }
         self.shared.note_reply(self.node, sent, &reply);
         reply_from_wire(&reply)
@@ -219,7 +222,7 @@ impl Peer {
         self.shared
             .ends
             .receive(reply.ends.as_ref())
-            .map_err(|old| unreachable(old.to_string()))?;
+            .map_err(|old| unreachable_peer(old.to_string()))?;
         let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_reply)?;
         Ok(VoteResponse::new(vote, reply.last.as_ref().map(log_id_from_wire), reply.granted))
     }
@@ -270,7 +273,7 @@ impl Peer {
         // openraft sends the checkpoint only after a stream has failed. So a stream ends before a
         // damaged entry that the checkpoint has replaced, and the next one fails.
         if needs_checkpoint(&self.shared.store, &first) {
-            return Err(unreachable(format!("node {} needs the checkpoint", self.node)));
+            return Err(unreachable_peer(format!("node {} needs the checkpoint", self.node)));
         }
         let store = self.shared.store.clone();
         let input = input.take_while(move |request| ready(!needs_checkpoint(&store, request)));
@@ -306,15 +309,7 @@ impl Peer {
         };
 
         let reader = ReplyReader { shared: self.shared.clone(), node: self.node, replies, sent };
-        let answers = stream::unfold(Some(reader), |reader| async {
-            let mut reader = reader?;
-            let answer = reader.next().await?;
-            // After an error, a conflict or a higher vote, the remaining replies are useless.
-            let can_continue =
-                matches!(answer, Ok(Ok(_))) && !reader.shared.abstains.load(Ordering::Relaxed);
-            Some((answer, if can_continue { Some(reader) } else { None }))
-        });
-        Ok(Box::pin(answers))
+        Ok(reader.into_stream())
     }
 
     /// The deliberate bug `one-voter-majority`: the entries count as replicated, whatever happens
@@ -376,6 +371,19 @@ struct ReplyReader {
 }
 
 impl ReplyReader {
+    /// Yields the results up to and including the first one that is not a success, or until this
+    /// node abstains.
+    fn into_stream(self) -> BoxStream<'static, RpcResult<AppendResult<TypeConfig>>> {
+        Box::pin(stream::unfold(Some(self), |reader| async {
+            let mut reader = reader?;
+            let answer = reader.next().await?;
+            // After an error, a conflict or a higher vote, the remaining replies are useless.
+            let can_continue =
+                matches!(answer, Ok(Ok(_))) && !reader.shared.abstains.load(Ordering::Relaxed);
+            Some((answer, if can_continue { Some(reader) } else { None }))
+        }))
+    }
+
     /// The next reply, or an error if a request has waited too long for it. `None` if the peer has
     /// ended the stream.
     async fn next(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
@@ -395,7 +403,10 @@ impl ReplyReader {
                 // A request that was sent during this wait has not waited long enough.
                 Err(_) if oldest.is_none() => oldest = self.sent.try_recv().ok(),
                 Err(_) => {
-                    return Some(Err(unreachable(format!("node {} does not answer", self.node))));
+                    return Some(Err(unreachable_peer(format!(
+                        "node {} does not answer",
+                        self.node
+                    ))));
                 }
             }
         };
@@ -576,16 +587,16 @@ fn reply_from_wire(reply: &wire::AppendReply) -> RpcResult<AppendResult<TypeConf
 /// The error for a reply that lacks a field. It is treated like a silent peer, so that openraft
 /// waits: an immediate retry would get the same reply.
 fn incomplete_reply() -> RPCError<TypeConfig> {
-    unreachable("the answer lacks a part that this version needs".to_owned())
+    unreachable_peer("the answer lacks a part that this version needs".to_owned())
 }
 
-fn unreachable(why: String) -> RPCError<TypeConfig> {
+fn unreachable_peer(why: String) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(why)))
 }
 
 /// Treats every refusal like a silent peer, so that openraft waits before it tries again.
 fn refused(status: &tonic::Status) -> RPCError<TypeConfig> {
-    unreachable(format!("{}: {}", status.code(), status.message()))
+    unreachable_peer(format!("{}: {}", status.code(), status.message()))
 }
 
 /// Adds to a leader's request what a follower needs to compare their histories.

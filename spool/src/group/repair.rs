@@ -77,7 +77,7 @@ impl Store {
     /// # Errors
     /// The log has ended.
     pub(super) async fn repair(&self, index: u64) -> Result<Repair, LogError> {
-        let repair = self.search(index).await?;
+        let repair = self.find_and_restore(index).await?;
         let group = self.group();
         let sources = self.sources();
         let Repair::Failed { holders, .. } = &repair else {
@@ -105,8 +105,8 @@ impl Store {
 
     /// Looks for an intact copy of an entry, first here and then on the other nodes, and restores
     /// the entry from it.
-    async fn search(&self, index: u64) -> Result<Repair, LogError> {
-        if self.correct(index, false).await? {
+    async fn find_and_restore(&self, index: u64) -> Result<Repair, LogError> {
+        if self.repair_locally(index, false).await? {
             return Ok(Repair::Done);
         }
         let group = self.group();
@@ -146,7 +146,8 @@ impl Store {
             }
         }
 
-        if self.correct(index, true).await? {
+        // No node has a usable copy, so a less certain correction is now worth trying.
+        if self.repair_locally(index, true).await? {
             return Ok(Repair::Done);
         }
         for nodes in [&mut holders.silent, &mut holders.complete, &mut holders.old] {
@@ -197,12 +198,10 @@ impl Store {
                 return Ok(Recovered::Covered(*checkpoint));
             }
 
-            let mut dispensable = Dispensable::No;
-            if need == Need::Follower {
-                dispensable = self.unless_stopped(self.dispense_with(index).map(Ok)).await?;
-                let blocks = matches!(dispensable, Dispensable::NotYet | Dispensable::No);
-                self.set_blocks_follower(index, blocks);
-            }
+            let dispensable = match need {
+                Need::Own => Dispensable::No,
+                Need::Follower => self.try_to_unblock_follower(index).await?,
+            };
 
             let is_needed = match dispensable {
                 Dispensable::Replaced | Dispensable::NoFollowers => return Ok(Recovered::Withheld),
@@ -217,6 +216,14 @@ impl Store {
             }
             self.unless_stopped(sleep(REPAIR_PAUSE).map(Ok)).await?;
         }
+    }
+
+    /// Tries to replace an entry by a checkpoint, and notes whether the follower is still stuck.
+    async fn try_to_unblock_follower(&self, index: u64) -> Result<Dispensable, LogError> {
+        let dispensable = self.unless_stopped(self.dispense_with(index).map(Ok)).await?;
+        let blocks = matches!(dispensable, Dispensable::NotYet | Dispensable::No);
+        self.set_blocks_follower(index, blocks);
+        Ok(dispensable)
     }
 
     /// Skips an entry of which no other node has a copy or the effect.
@@ -328,7 +335,7 @@ impl Store {
     }
 
     /// Restores a damaged entry without other nodes, if that is possible.
-    async fn correct(&self, index: u64, is_last_copy: bool) -> Result<bool, LogError> {
+    async fn repair_locally(&self, index: u64, is_last_copy: bool) -> Result<bool, LogError> {
         let group = self.group();
         match self.blocking(move |log| log.correct(group, index, is_last_copy)).await {
             Ok(Some(entry)) => self.restore(entry).await,

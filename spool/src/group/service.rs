@@ -170,15 +170,8 @@ impl Service {
             }
         }
 
-        // The stream has ended. If this side has ended it, tell the leader why.
-        if group.is_stopping() {
-            let _ = replies.send(Err(stopping_status())).await;
-        } else if let Err(status) = divergence::require_agreement(&group) {
+        if let Some(status) = reason_for_end(&group, &is_full) {
             let _ = replies.send(Err(status)).await;
-        } else if is_full.load(Ordering::Relaxed) {
-            // The leader waits before it tries again.
-            let why = "the disk is full: the remaining space is reserved for votes and purges";
-            let _ = replies.send(Err(Status::resource_exhausted(why))).await;
         }
     }
 
@@ -268,7 +261,7 @@ impl raft_server::Raft for Service {
         self.check_ends(request.ends.as_ref())?;
         let group = self.replica(request.target)?;
         let raft = group.raft();
-        let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
+        let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_request)?;
         let mut rpc = VoteRequest::new(vote, request.last.as_ref().map(log_id_from_wire));
         if request.leadership_transfer {
             rpc.leadership_transfer_from = predecessor(&group, &vote).await?;
@@ -299,7 +292,7 @@ impl raft_server::Raft for Service {
         let request = request.into_inner();
         let group = self.replica(request.target)?;
         let raft = group.raft();
-        let from = request.from.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
+        let from = request.from.as_ref().map(vote_from_wire).ok_or_else(incomplete_request)?;
         let last = request.last.as_ref().map(log_id_from_wire);
         let rpc = TransferLeaderRequest::new(from, request.to, last);
         let answer = call_raft(&group, raft.handle_transfer_leader(rpc)).await?;
@@ -362,8 +355,8 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<wire::CheckpointReply>, Status> {
         let request = request.into_inner();
         let group = self.replica(request.target)?;
-        let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
-        let stored = request.checkpoint.ok_or_else(incomplete)?;
+        let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_request)?;
+        let stored = request.checkpoint.ok_or_else(incomplete_request)?;
 
         // The check for divergence takes an append request, so describe the checkpoint as one.
         let history = wire::AppendRequest {
@@ -389,7 +382,7 @@ impl raft_server::Raft for Service {
         let wire::ReadRequest { target, log_id, feature_level } = request.into_inner();
         // The group may wait for an entry itself before it can run.
         let group = self.target_group(target)?;
-        let position = types::position_from_wire(log_id.ok_or_else(incomplete)?);
+        let position = types::position_from_wire(log_id.ok_or_else(incomplete_request)?);
         let reply = supply::entry(self.groups.log(), group, position, feature_level, || {
             self.may_contain(group, position.index)
         })
@@ -416,6 +409,22 @@ async fn call_raft<T, E: std::fmt::Display>(
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Status> {
     group.stopping().unless(call).await.ok_or_else(stopping_status)?.map_err(unavailable)
+}
+
+/// Returns what to tell the leader if it was this side that ended a stream of append requests.
+fn reason_for_end(group: &Group, is_full: &AtomicBool) -> Option<Status> {
+    if group.is_stopping() {
+        return Some(stopping_status());
+    }
+    if let Err(status) = divergence::require_agreement(group) {
+        return Some(status);
+    }
+    if is_full.load(Ordering::Relaxed) {
+        // The leader waits before it tries again.
+        let why = "the disk is full: the remaining space is reserved for votes and purges";
+        return Some(Status::resource_exhausted(why));
+    }
+    None
 }
 
 fn stopping_status() -> Status {
@@ -449,12 +458,12 @@ fn caller(ends: Option<&wire::LogEnds>) -> NodeId {
 pub(super) fn append_from_wire(
     request: &wire::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
+    let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete_request)?;
     let entries = request
         .entries
         .iter()
         .map(|e| {
-            let id = e.log_id.ok_or_else(incomplete)?;
+            let id = e.log_id.ok_or_else(incomplete_request)?;
             types::entry(types::position_from_wire(id), &e.payload)
                 .map_err(|e| Status::failed_precondition(e.to_string()))
         })
@@ -486,7 +495,7 @@ fn reply_to_wire(result: AppendResult<TypeConfig>) -> wire::AppendReply {
     reply
 }
 
-fn incomplete() -> Status {
+fn incomplete_request() -> Status {
     Status::invalid_argument("the request lacks a part that this version needs")
 }
 

@@ -127,6 +127,11 @@ impl Store {
         self.blocking(move |log| log.read(group, start..end, bytes_max)).await
     }
 
+    /// Reads a single entry.
+    async fn read_one(&self, index: u64) -> Result<Vec<log::Entry>, LogError> {
+        self.read(index, index.saturating_add(1), 1).await
+    }
+
     /// Runs a call that blocks on the disk.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
@@ -170,19 +175,20 @@ impl Store {
     /// blank entry can stand in for a damaged proposal, or for any entry that the machine already
     /// contains. Waiting for a copy could deadlock: its holder may be waiting for this node.
     pub(super) async fn read_at_start(&self, index: u64) -> Result<Vec<log::Entry>, LogError> {
-        let read = self.read(index, index.saturating_add(1), 1).await;
+        let read = self.read_one(index).await;
         if !matches!(read, Err(LogError::DamagedEntry { .. })) {
             return read;
         }
         let payload = self.log.damaged_payload(self.group, index).unwrap_or_default();
-        match self.log.position(self.group, index) {
-            Some(position) if Some(index) <= self.restored || types::is_proposal(&payload) => {
-                Ok(vec![log::Entry { position, payload: types::blank() }])
-            }
-            _ => match self.recover_voters(index).await? {
-                Some(stand_in) => Ok(vec![stand_in]),
-                None => self.read(index, index.saturating_add(1), 1).await,
-            },
+        if let Some(position) = self.log.position(self.group, index)
+            && (Some(index) <= self.restored || types::is_proposal(&payload))
+        {
+            return Ok(vec![log::Entry { position, payload: types::blank() }]);
+        }
+        match self.recover_voters(index).await? {
+            Some(stand_in) => Ok(vec![stand_in]),
+            // The entry was repaired.
+            None => self.read_one(index).await,
         }
     }
 
@@ -285,7 +291,7 @@ impl Store {
     /// what it is given after it has failed. If such an entry is committed on other nodes, this
     /// replica would otherwise skip it.
     async fn failure_at(&self, index: u64) -> Option<io::Error> {
-        match self.read(index, index.saturating_add(1), 1).await {
+        match self.read_one(index).await {
             Ok(_) | Err(LogError::Missing { .. }) => None,
             Err(error) => Some(io::Error::other(error)),
         }

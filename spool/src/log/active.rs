@@ -19,7 +19,7 @@ use ppsw_base::{Clock, SystemClock};
 
 use super::{
     LogError,
-    record::{HEADER, Kind, MARKER, Record, Stamp, add_check, marker},
+    record::{ALIGN, HEADER, Kind, MARKER, Record, Stamp, add_check, marker},
     segment::{SEGMENT_HEADER, header, name},
 };
 use crate::{
@@ -35,11 +35,11 @@ const COPIED_MAX: usize = 8 * 1024;
 const FLUSH_OVERHEAD: usize = HEADER + MARKER;
 
 /// Bytes at the end of a segment for the seal and a confirmation before it.
-const ENDING: usize = MARKER + HEADER;
+const ENDING_BYTES: usize = MARKER + HEADER;
 
 /// Bytes that each flush leaves free in a segment: for the ending, and for a flush with only a
 /// release, which frees files when the disk is full.
-const RESERVE: usize = FLUSH_OVERHEAD + ENDING;
+const RESERVE: usize = FLUSH_OVERHEAD + ENDING_BYTES;
 
 /// The bytes of one flush. The writer reuses its frame, so that the buffer stays allocated.
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl Frame {
             self.len += record.payload.len();
         }
         let padding = begin + record.bytes() - self.len;
-        self.stage(&[0; 8][..padding]);
+        self.stage(&[0; ALIGN][..padding]);
         begin as u64
     }
 
@@ -187,7 +187,7 @@ impl ActiveSegment {
         // Sync the name before writing. Otherwise a power cut could undo the rename, and the free
         // file would contain records of this generation, whose number will be used again.
         disk.sync_dir(dir).map_err(|e| sync_error(dir, &e))?;
-        retry(supply.wait_for_space, || file.write_at(0, &[&header(stamp)]))
+        retry_while_full(supply.wait_for_space, || file.write_at(0, &[&header(stamp)]))
             .map_err(|e| begin_error(&path, &e))?;
 
         let offset = SEGMENT_HEADER as u64;
@@ -207,7 +207,7 @@ impl ActiveSegment {
 
     /// Whether a confirmation still fits in front of the seal.
     pub(super) const fn confirmable(&self) -> bool {
-        self.offset + ENDING as u64 <= self.size
+        self.offset + ENDING_BYTES as u64 <= self.size
     }
 
     /// Whether a release without any other record still fits in front of the seal.
@@ -269,7 +269,7 @@ impl ActiveSegment {
         bufs: &[&[u8]],
         wait_for_space: &WaitForSpace<'_>,
     ) -> Result<(), LogError> {
-        if let Err(error) = retry(wait_for_space, || self.file.write_at(offset, bufs)) {
+        if let Err(error) = retry_while_full(wait_for_space, || self.file.write_at(offset, bufs)) {
             let operation = format!("writing {} at {offset}", self.path.display());
             return Err(LogError::from_io(&operation, &error));
         }
@@ -295,7 +295,7 @@ impl FileSupply<'_> {
     ) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.file(disk, path, bytes)?;
         if file.len()? < bytes {
-            retry(self.wait_for_space, || file.allocate(bytes))?;
+            retry_while_full(self.wait_for_space, || file.allocate(bytes))?;
         }
         Ok(file)
     }
@@ -305,7 +305,7 @@ impl FileSupply<'_> {
     fn file(&self, disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         loop {
             if let Some(old) = (self.take_file)() {
-                retry(self.wait_for_space, || disk.rename(&old, path))?;
+                retry_while_full(self.wait_for_space, || disk.rename(&old, path))?;
                 return disk.open(path);
             }
             match create(disk, path, bytes) {
@@ -330,7 +330,7 @@ pub(super) fn create(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc
 }
 
 /// Repeats `work` while the disk is full and `wait_for_space` agrees.
-fn retry<T>(
+fn retry_while_full<T>(
     wait_for_space: &WaitForSpace<'_>,
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {

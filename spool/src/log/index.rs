@@ -8,7 +8,7 @@
 //!
 //! Only the durable state decides which segments are still needed: those with a *live* entry.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
@@ -255,21 +255,26 @@ impl Index {
         while let Some(Position { term, index }) = end
             && terms.len() < limit
         {
-            // Terms never decrease, so a binary search finds the first entry of this one.
-            let mut range = oldest..index;
-            while !range.is_empty() {
-                let middle = range.start.midpoint(range.end);
-                if self.position(group, middle).is_some_and(|entry| entry.term == term) {
-                    range.end = middle;
-                } else {
-                    range.start = middle + 1;
-                }
-            }
-            terms.push(Position { term, index: range.end });
-            end = range.end.checked_sub(1).and_then(|before| self.position(group, before));
+            let first = self.first_of_term(group, term, oldest..index);
+            terms.push(Position { term, index: first });
+            end = first.checked_sub(1).and_then(|before| self.position(group, before));
         }
         terms.reverse();
         terms
+    }
+
+    /// The first index in `range` with this term, or else `range.end`, which must have the term.
+    fn first_of_term(&self, group: GroupId, term: u64, mut range: Range<u64>) -> u64 {
+        // Terms never decrease, so a binary search works.
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            if self.position(group, middle).is_some_and(|entry| entry.term == term) {
+                range.end = middle;
+            } else {
+                range.start = middle + 1;
+            }
+        }
+        range.end
     }
 
     pub(super) fn groups(&self) -> Vec<GroupId> {
@@ -362,10 +367,7 @@ impl Index {
                 Dropped::new()
             }
             Kind::Vote => {
-                let committed = Position { term: record.term, index: record.index };
-                durable.vote = Some(record.payload.clone());
-                durable.committed =
-                    if committed == Position::default() { None } else { Some(committed) };
+                durable.set_vote(record);
                 Dropped::new()
             }
             Kind::Checkpoint => {
@@ -578,6 +580,13 @@ impl View {
 impl Durable {
     fn contains(&self, entry: Position) -> bool {
         self.slots.get(entry.index).is_some_and(|slot| slot.term == entry.term)
+    }
+
+    /// Reverses [`vote_record`].
+    fn set_vote(&mut self, record: &Record) {
+        let committed = Position { term: record.term, index: record.index };
+        self.vote = Some(record.payload.clone());
+        self.committed = if committed == Position::default() { None } else { Some(committed) };
     }
 
     fn push(&mut self, index: u64, begins: bool, slot: Slot) -> Result<(), InvalidChange> {

@@ -123,6 +123,33 @@ pub struct Succession {
     pub checkpoint: Option<(Position, Bytes)>,
 }
 
+impl Succession {
+    /// The payload length of each record that this change may need.
+    fn payload_lengths(&self) -> impl Iterator<Item = usize> {
+        let checkpoint = self.checkpoint.iter().map(|(_, checkpoint)| checkpoint.len());
+        let entries = self.entries.iter().map(|entry| entry.payload.len());
+        // The last two are the records that forget and purge.
+        entries.chain(checkpoint).chain([self.vote.len(), 0, 0])
+    }
+
+    /// Makes this change visible to callers, and adds the records that make it durable.
+    fn apply(self, state: &mut State, records: &mut Records) {
+        let Self { group, forgets, vote, entries, checkpoint } = self;
+        if forgets {
+            records.extend(state.index.forget(group).map(|record| (record, None)));
+        }
+        records.push((state.index.save_vote(group, vote), None));
+        for entry in &entries {
+            let (record, ticket) = state.index.append(group, entry);
+            records.push((record, Some(ticket)));
+        }
+        if let Some((upto, checkpoint)) = checkpoint {
+            records.push((state.index.save_checkpoint(group, checkpoint), None));
+            records.extend(state.index.purge(group, upto).map(|record| (record, None)));
+        }
+    }
+}
+
 /// Settings of the log.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -372,15 +399,9 @@ impl Log {
     /// Changes several groups in one step: after a power cut, the log has either all of it or
     /// nothing.
     pub fn apply_atomically(&self, changes: Vec<Succession>, done: Done) {
-        let payloads = changes.iter().flat_map(|change| {
-            let saved = change.checkpoint.iter().map(|(_, checkpoint)| checkpoint.len());
-            let entries = change.entries.iter().map(|entry| entry.payload.len());
-            // The last two are the records that forget and purge.
-            entries.chain(saved).chain([change.vote.len(), 0, 0])
-        });
         let mut longest = 0;
         let mut bytes = 0;
-        for payload_len in payloads {
+        for payload_len in changes.iter().flat_map(Succession::payload_lengths) {
             longest = longest.max(payload_len);
             bytes += padded(payload_len);
         }
@@ -394,19 +415,8 @@ impl Log {
             }
 
             let mut records = Vec::new();
-            for Succession { group, forgets, vote, entries, checkpoint } in changes {
-                if forgets {
-                    records.extend(state.index.forget(group).map(|record| (record, None)));
-                }
-                records.push((state.index.save_vote(group, vote), None));
-                for entry in &entries {
-                    let (record, ticket) = state.index.append(group, entry);
-                    records.push((record, Some(ticket)));
-                }
-                if let Some((upto, checkpoint)) = checkpoint {
-                    records.push((state.index.save_checkpoint(group, checkpoint), None));
-                    records.extend(state.index.purge(group, upto).map(|record| (record, None)));
-                }
+            for change in changes {
+                change.apply(state, &mut records);
             }
             Ok(records)
         });
@@ -576,26 +586,37 @@ impl Log {
             return done(Err(error));
         }
 
-        let mut records = match change(&mut state) {
+        let records = match change(&mut state) {
             Ok(records) => records,
             Err(error) => {
                 drop(state);
                 return done(Err(LogError::Misuse(error.to_string())));
             }
         };
-
-        // The last item carries the callback. It is queued even if there is no record.
-        let last = records.pop();
-        let follows = joined && !records.is_empty();
-        for (at, (record, ticket)) in records.into_iter().enumerate() {
-            let joined = joined && at > 0;
-            let record = Some(record);
-            state.queue.push(Item { record, ticket, patch: None, done: None, joined });
-        }
-        let (record, ticket) = last.map_or((None, None), |(record, ticket)| (Some(record), ticket));
-        state.queue.push(Item { record, ticket, patch: None, done: Some(done), joined: follows });
+        queue_records(&mut state, records, joined, done);
         shared.wake(state);
     }
+}
+
+/// Queues records for the writer. If `is_atomic`, each is joined to the one before it, which keeps
+/// them in one flush.
+fn queue_records(state: &mut State, mut records: Records, is_atomic: bool, done: Done) {
+    // The last item carries the callback. It is queued even if there is no record.
+    let last = records.pop();
+    let last_is_joined = is_atomic && !records.is_empty();
+    for (at, (record, ticket)) in records.into_iter().enumerate() {
+        let joined = is_atomic && at > 0;
+        let record = Some(record);
+        state.queue.push(Item { record, ticket, patch: None, done: None, joined });
+    }
+    let (record, ticket) = last.map_or((None, None), |(record, ticket)| (Some(record), ticket));
+    state.queue.push(Item {
+        record,
+        ticket,
+        patch: None,
+        done: Some(done),
+        joined: last_is_joined,
+    });
 }
 
 impl Inner {

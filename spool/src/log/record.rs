@@ -323,6 +323,7 @@ fn flip_bit(bytes: &mut [u8], bit: usize) {
 /// The number of the wrong bit, counted from the beginning of the record.
 fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> {
     let head = bytes.get(..HEADER)?;
+    // More than one wrong bit in the generation rules out a correction, without any search.
     if (u64_at(head, field::GENERATION) ^ stamp.generation).count_ones() > 1 {
         return None;
     }
@@ -347,9 +348,12 @@ fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> 
         let has_copies = head[field::KIND] == Kind::Entry as u8 && !is_last_copy;
         let longest = if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
         // Bits are counted from the end, so skipping those of the payload leaves the header.
-        let first = if len <= longest { 0 } else { len * 8 };
-        if let Some(from_end) = flipped::find(difference, first..(HEADER - field::LEN + len) * 8) {
-            return Some((HEADER + len) * 8 - 1 - from_end);
+        let skipped_bits = if len <= longest { 0 } else { len * 8 };
+        let record_bits = (HEADER + len) * 8;
+        let covered_bits = record_bits - field::LEN * 8;
+        if let Some(from_end) = flipped::find(difference, skipped_bits..covered_bits) {
+            // In a record of 320 bits, for example, bit 0 from the end is bit 319.
+            return Some(record_bits - 1 - from_end);
         }
     }
     flipped_length_bit(stamp, bytes, stored)

@@ -29,7 +29,7 @@ use super::{
 use crate::{env::Disk, limits::LOG_FLUSH_BYTES_MAX};
 
 /// The generation of a log's first segment.
-const FIRST: u64 = 1;
+const FIRST_GENERATION: u64 = 1;
 
 /// A log that was opened.
 pub(super) struct Recovered {
@@ -66,36 +66,19 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
     let Some(tail) = find_tail(disk, dir, &mut segments)? else {
         return match free.front() {
             None => create(disk, options),
-            Some((path, _)) => Err(damaged(path, "a segment was in use here, but none is left")),
+            Some((path, _)) => {
+                Err(damage_error(path, "a segment was in use here, but none is left"))
+            }
         };
     };
     let last = tail.image.generation;
     let ends = check_sequence(disk, dir, &segments, &tail)?;
-
-    let mut index = Index::default();
-    let mut damaged = Damaged::new();
-    for (&generation, &end) in &ends {
-        let (image, scan) = match sidecar::closed(disk, dir, generation, end) {
-            Some(known) => known,
-            None => read_closed(disk, dir, generation, end)?,
-        };
-        // The seal may be missing only if the process ended right after it had written the next
-        // head.
-        if !scan.sealed && (generation + 1 < last || tail.scan.flushes > 1) {
-            return Err(image.damage(scan.end, "the segment's seal is damaged"));
-        }
-        replay(&mut index, &image, &scan)?;
-        note_damaged(&mut damaged, &image);
-    }
-    replay(&mut index, &tail.image, &tail.scan)?;
-    note_damaged(&mut damaged, &tail.image);
-    index.finish_recovery()?;
-    check_damaged(&index, &damaged, dir)?;
+    let (index, damaged) = build_index(disk, dir, &ends, &tail)?;
 
     tail.image.store_corrected(tail.scan.end)?;
-
     let previous_end = ends.get(&last.wrapping_sub(1)).copied();
     let active = make_tail_durable(disk, dir, &tail, previous_end)?;
+
     for &generation in segments.range(..tail.released) {
         let len = file_len(disk, &dir.join(name(generation))).map_err(|e| disk_error(dir, &e))?;
         free.extend(recycle_segment(disk, dir, generation, len)?);
@@ -106,6 +89,38 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
     remove_sidecars(disk, dir, &names, tail.released..last);
     let sidecar = sidecar::Builder::from_scan(&tail.scan);
     Ok(Recovered { index, active, sidecar, free, released: tail.released, damaged })
+}
+
+/// Replays the closed segments, whose `ends` are given by generation, and then the tail. Also
+/// returns the damaged entries in them.
+fn build_index(
+    disk: &dyn Disk,
+    dir: &Path,
+    ends: &BTreeMap<u64, u64>,
+    tail: &Tail,
+) -> Result<(Index, Damaged), LogError> {
+    let mut index = Index::default();
+    let mut damaged = Damaged::new();
+    for (&generation, &end) in ends {
+        let (image, scan) = match sidecar::closed(disk, dir, generation, end) {
+            Some(known) => known,
+            None => read_closed(disk, dir, generation, end)?,
+        };
+        // The seal may be missing only if the process ended right after it had written the next
+        // head.
+        let needs_seal = generation + 1 < tail.image.generation || tail.scan.flushes > 1;
+        if needs_seal && !scan.sealed {
+            return Err(image.damage(scan.end, "the segment's seal is damaged"));
+        }
+        replay(&mut index, &image, &scan)?;
+        note_damaged(&mut damaged, &image);
+    }
+
+    replay(&mut index, &tail.image, &tail.scan)?;
+    note_damaged(&mut damaged, &tail.image);
+    index.finish_recovery()?;
+    check_damaged(&index, &damaged, dir)?;
+    Ok((index, damaged))
 }
 
 /// Notes the damaged entries of a segment.
@@ -173,8 +188,8 @@ fn remove_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], live: Range<u6
 /// Begins the first segment of a new log.
 fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, LogError> {
     let plan = SegmentPlan {
-        generation: FIRST,
-        released: FIRST,
+        generation: FIRST_GENERATION,
+        released: FIRST_GENERATION,
         previous_end: 0,
         records: &[],
         segment_bytes: options.segment_bytes,
@@ -184,13 +199,13 @@ fn create(disk: &dyn Disk, options: &Options) -> Result<Recovered, LogError> {
     let active = ActiveSegment::begin(disk, &options.dir, &supply, &plan)?;
     let mut index = Index::default();
     index.begin(active.stamp, Arc::clone(&active.file), active.size);
-    let sidecar = sidecar::Builder::begin(active.stamp, FIRST, 0, &[]);
+    let sidecar = sidecar::Builder::begin(active.stamp, FIRST_GENERATION, 0, &[]);
     Ok(Recovered {
         index,
         active,
         sidecar,
         free: FreeFiles::new(),
-        released: FIRST,
+        released: FIRST_GENERATION,
         damaged: Damaged::new(),
     })
 }
@@ -235,9 +250,17 @@ fn find_tail(
     };
     if scan.sealed {
         let next = dir.join(name(image.generation + 1));
-        return Err(damaged(&next, "the segment is missing, the one before says it was begun"));
+        return Err(damage_error(
+            &next,
+            "the segment is missing, the one before says it was begun",
+        ));
     }
+    let released = oldest_needed(&image, &scan)?;
+    Ok(Some(Tail { image, scan, released }))
+}
 
+/// Returns the oldest generation that is still needed, according to the last segment.
+fn oldest_needed(image: &Image, scan: &Scan) -> Result<u64, LogError> {
     // The two kinds of record keep the oldest needed generation in different fields.
     let released = scan.records.iter().rev().find_map(|found| match found.parsed.kind {
         Kind::Release => Some(found.parsed.index),
@@ -248,7 +271,7 @@ fn find_tail(
     if released > image.generation {
         return Err(image.damage(0, "it releases itself, or segments that were never begun"));
     }
-    Ok(Some(Tail { image, scan, released }))
+    Ok(released)
 }
 
 /// Finds the segment before a file without a valid head, unless that file is the log's first.
@@ -261,7 +284,11 @@ fn find_before(
     const INVALID: &str = "the segment is not valid, and it is no interrupted rotation";
 
     let Some(&last) = segments.last() else {
-        return if newest.generation == FIRST { Ok(None) } else { Err(newest.damage(0, INVALID)) };
+        return if newest.generation == FIRST_GENERATION {
+            Ok(None)
+        } else {
+            Err(newest.damage(0, INVALID))
+        };
     };
     if last + 1 != newest.generation {
         return Err(newest.damage(0, INVALID));
@@ -287,12 +314,12 @@ fn check_sequence(
         let next = generation + 1;
         for needed in [generation, next] {
             if !segments.contains(&needed) {
-                return Err(damaged(&dir.join(name(needed)), "the segment is missing"));
+                return Err(damage_error(&dir.join(name(needed)), "the segment is missing"));
             }
         }
         let end = Image::load_head(disk, dir, next)?.previous_end()?;
-        let end =
-            end.ok_or_else(|| damaged(&dir.join(name(next)), "the segment's head is damaged"))?;
+        let end = end
+            .ok_or_else(|| damage_error(&dir.join(name(next)), "the segment's head is damaged"))?;
         ends.insert(generation, end);
     }
     Ok(ends)
@@ -379,6 +406,6 @@ fn disk_error(path: &Path, error: &io::Error) -> LogError {
     LogError::Disk(format!("{}: {error}", path.display()))
 }
 
-fn damaged(path: &Path, what: &str) -> LogError {
+fn damage_error(path: &Path, what: &str) -> LogError {
     LogError::Damaged { file: path.display().to_string(), offset: 0, what: what.to_owned() }
 }

@@ -80,14 +80,14 @@ impl Log {
     /// Reports `Missing` if the entry is not in the log any more, and `Misuse` if these are not the
     /// bytes that were written here. The log ends if the disk does not keep the bytes.
     pub(crate) fn restore(&self, group: GroupId, entry: &Entry, done: Done) {
-        match self.patch(group, entry) {
+        match self.build_patch(group, entry) {
             Ok(patch) => self.inner.shared.repair(patch, done),
             Err(error) => done(Err(error)),
         }
     }
 
     /// Builds the bytes that replace the record of `entry`.
-    fn patch(&self, group: GroupId, entry: &Entry) -> Result<Patch, LogError> {
+    fn build_patch(&self, group: GroupId, entry: &Entry) -> Result<Patch, LogError> {
         let Position { term, index } = entry.position;
         let state = self.inner.shared.lock();
         let Some((slot, is_first)) = state.index.locate_record(group, index) else {
@@ -109,13 +109,16 @@ impl Log {
         let mut header = record.header(stamp);
 
         let mut old = [0; HEADER];
-        if file.read_at(slot.offset.into(), &mut old).is_ok() && is_intact(&old, &record, stamp) {
+        if file.read_at(slot.offset.into(), &mut old).is_ok()
+            && has_same_fields(&old, &record, stamp)
+        {
             // The old checksum shows whether these are the bytes that were written.
             record.flag = old[field::FLAGS] != 0;
             header = record.header(stamp);
             // One differing bit is taken for damage in the stored checksum. So is a larger
             // difference if the payloads are equal. Otherwise `entry` is not the original.
-            if (u32_at(&old, field::CRC) ^ u32_at(&header, field::CRC)).count_ones() > 1
+            let crc_difference = u32_at(&old, field::CRC) ^ u32_at(&header, field::CRC);
+            if crc_difference.count_ones() > 1
                 && self.damaged_payload(group, index).as_ref() != Some(&record.payload)
             {
                 return Err(mismatch_error(group, index));
@@ -143,7 +146,7 @@ impl Log {
 }
 
 /// Whether a header has the fields of this record, whatever its flag and its checksum.
-fn is_intact(header: &[u8; HEADER], record: &Record, stamp: Stamp) -> bool {
+fn has_same_fields(header: &[u8; HEADER], record: &Record, stamp: Stamp) -> bool {
     let expected = record.header(stamp);
     header[field::LEN..field::FLAGS] == expected[field::LEN..field::FLAGS]
         && header[field::FLAGS] <= FLAG

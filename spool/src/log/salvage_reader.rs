@@ -176,19 +176,13 @@ impl SalvageReader {
         }
 
         let mut image = Image::new(generation, path, Arc::clone(&file), len, bytes);
-        let stamp = match image.stamp()? {
-            Some(stamp) => stamp,
-            None => match find_salt(generation, &image.bytes) {
-                Some(salt) => Stamp { generation, salt },
-                None => {
-                    // A file without any record was prepared, and never begun.
-                    if looks_used(generation, &image.bytes) {
-                        let what = "the segment's header and records are damaged";
-                        self.report(generation, 0..image.bytes.len(), what.to_owned());
-                    }
-                    return Ok(());
-                }
-            },
+        let Some(stamp) = recover_stamp(&mut image)? else {
+            // A file without any record was prepared, and never begun.
+            if looks_used(generation, &image.bytes) {
+                let what = "the segment's header and records are damaged";
+                self.report(generation, 0..image.bytes.len(), what.to_owned());
+            }
+            return Ok(());
         };
         let segment = Segment { file, stamp, end: SEGMENT_HEADER, sealed: false };
         self.segments.insert(generation, segment);
@@ -415,6 +409,15 @@ fn looks_used(generation: u64, bytes: &[u8]) -> bool {
     offsets.any(|at| u64_at(&bytes[at..], field::GENERATION) == generation)
 }
 
+/// Returns the stamp of a segment from its header or, if that is damaged, from its records.
+fn recover_stamp(image: &mut Image) -> Result<Option<Stamp>, LogError> {
+    if let Some(stamp) = image.stamp()? {
+        return Ok(Some(stamp));
+    }
+    let generation = image.generation;
+    Ok(find_salt(generation, &image.bytes).map(|salt| Stamp { generation, salt }))
+}
+
 /// Finds the salt of a segment whose header is damaged. Derives a candidate from each record, and
 /// accepts it if the following record is valid with it.
 fn find_salt(generation: u64, bytes: &[u8]) -> Option<u32> {
@@ -438,6 +441,8 @@ fn salt_of(record: &[u8]) -> u32 {
     let mut state = !u32_at(record, field::CRC);
     for byte in record.get(field::LEN..).unwrap_or_default().iter().rev() {
         for _ in 0..8 {
+            // A forward step shifts right, and XORs the polynomial if a 1 has dropped out. Only
+            // that XOR can set the top bit, so the top bit shows which case to undo.
             state = match state >> 31 {
                 0 => state << 1,
                 _ => (state ^ POLYNOMIAL) << 1 | 1,

@@ -134,9 +134,13 @@ impl Scrub {
             date = ScrubDate { basis: Basis::Completed, at: now };
             self.store_date(date);
             // Written first, because a caller that sees the new status may end the process.
-            self.shared.lock().scrub.status.completed = Some(now);
-            metrics::gauge!("ppsw_log_scrub_completed_timestamp_seconds").set(now.0 as f64 / 1e3);
+            self.report_completed(now);
         }
+    }
+
+    fn report_completed(&self, at: UnixMs) {
+        self.shared.lock().scrub.status.completed = Some(at);
+        metrics::gauge!("ppsw_log_scrub_completed_timestamp_seconds").set(at.0 as f64 / 1e3);
     }
 
     /// Returns the date from which the period counts. It is stored on disk: otherwise a node that
@@ -153,9 +157,7 @@ impl Scrub {
             return date;
         };
         if found.basis == Basis::Completed {
-            self.shared.lock().scrub.status.completed = Some(found.at);
-            metrics::gauge!("ppsw_log_scrub_completed_timestamp_seconds")
-                .set(found.at.0 as f64 / 1e3);
+            self.report_completed(found.at);
         }
         found
     }
@@ -222,7 +224,8 @@ impl Scrub {
         let mut repaired = BTreeSet::new();
         while let Some(target) = self.target(generation)? {
             let Err(stop) = self.check(&target) else { return Ok(()) };
-            let Stop::Fault { generation: at, offset, fault } = stop else { return Err(stop) };
+            // The fault may be in the head of the next segment, which the check reads too.
+            let Stop::Fault { generation: faulty, offset, fault } = stop else { return Err(stop) };
             // The file may have been released and reused while it was read.
             if self.target(generation)?.is_none() {
                 return Ok(());
@@ -234,8 +237,9 @@ impl Scrub {
                 continue;
             }
             // If the same place is damaged again, the disk does not keep what is written.
-            if !repaired.insert((at, offset)) || !self.repair(at, offset, &fault)? {
-                self.shared.fail_as_damaged(&segment::name(at), offset, fault);
+            let is_recurring = !repaired.insert((faulty, offset));
+            if is_recurring || !self.repair(faulty, offset, &fault)? {
+                self.shared.fail_as_damaged(&segment::name(faulty), offset, fault);
                 return Err(Stop::Ended);
             }
             tries = 1;
@@ -388,12 +392,11 @@ impl<'a> SegmentCheck<'a> {
         let mut bytes = [0; SEGMENT_HEADER];
         self.at = 0;
         self.read(&mut bytes)?;
-        self.at = SEGMENT_HEADER as u64;
-        if bytes == segment::header(self.stamp) {
-            return Ok(());
+        if bytes != segment::header(self.stamp) {
+            return Err(self.wrong("the segment's header is not the one that was written"));
         }
-        self.at = 0;
-        Err(self.wrong("the segment's header is not the one that was written"))
+        self.at = SEGMENT_HEADER as u64;
+        Ok(())
     }
 
     /// Reads the segment's first record.
@@ -454,9 +457,8 @@ impl<'a> SegmentCheck<'a> {
     fn read_record(&mut self) -> Result<(RecordHeader, &[u8]), Stop> {
         let len = u32_at(self.peek(HEADER)?, field::LEN) as usize;
         // A longer record is invalid, and `parse` reports that without the payload.
-        let bytes = self.peek(padded(len.min(LOG_RECORD_BYTES_MAX + ALIGN)))?.len();
-        let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
-        let bytes = self.window.get(from..).and_then(|b| b.get(..bytes)).unwrap_or_default();
+        let available = self.peek(padded(len.min(LOG_RECORD_BYTES_MAX + ALIGN)))?.len();
+        let bytes = self.buffered(available);
         match parse(self.stamp, bytes) {
             Ok(parsed) => Ok((parsed, bytes)),
             Err(fault) => Err(self.wrong(&fault.to_string())),
@@ -482,8 +484,13 @@ impl<'a> SegmentCheck<'a> {
             self.window = window;
             self.window_at = self.at;
         }
+        Ok(self.buffered(wanted))
+    }
+
+    /// Returns `len` bytes at the current offset, which must be in the window.
+    fn buffered(&self, len: usize) -> &[u8] {
         let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
-        Ok(self.window.get(from..).and_then(|b| b.get(..wanted)).unwrap_or_default())
+        self.window.get(from..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
 
     fn wrong(&self, what: &str) -> Stop {

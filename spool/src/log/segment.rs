@@ -126,6 +126,12 @@ pub(super) struct Scan {
     pub(super) sealed: bool,
 }
 
+/// The record at which the scan of a flush has failed.
+struct InvalidRecord {
+    at: usize,
+    fault: ParseError,
+}
+
 /// Length of a segment's header and first record.
 const HEAD_END: usize = SEGMENT_HEADER + HEADER;
 
@@ -189,7 +195,7 @@ impl Image {
         let mut scan = Scan::new(stamp);
         while (scan.end as u64) < end {
             let start = scan.end;
-            if let Err((at, fault)) = self.scan_flush(&mut scan) {
+            if let Err(InvalidRecord { at, fault }) = self.scan_flush(&mut scan) {
                 if self.correct_or_note(stamp, at, &fault) {
                     continue;
                 }
@@ -203,7 +209,7 @@ impl Image {
             let what = "the next segment says that this one ends inside its header";
             return Err(self.damage(0, what));
         }
-        scan.sealed = self.sealed(&scan);
+        scan.sealed = self.find_seal(&scan);
         Ok(scan)
     }
 
@@ -225,11 +231,13 @@ impl Image {
 
         let mut scan = Scan::new(stamp);
         let (at, fault) = loop {
-            let Err((at, fault)) = self.scan_flush(&mut scan) else { continue };
-            // A torn write never looks like a single wrong bit, so this flush was complete.
-            let can_continue = match self.later_marker(Some(stamp), scan.end) {
-                Some(_) => self.correct_or_note(stamp, at, &fault),
-                None => self.correct(stamp, at, true),
+            let Err(InvalidRecord { at, fault }) = self.scan_flush(&mut scan) else { continue };
+            let can_continue = if self.later_marker(Some(stamp), scan.end).is_some() {
+                self.correct_or_note(stamp, at, &fault)
+            } else {
+                // The flush may be torn. But a torn write never looks like a single wrong bit, so
+                // a record that can be corrected was written completely.
+                self.correct(stamp, at, true)
             };
             if !can_continue {
                 break (at, fault);
@@ -240,7 +248,7 @@ impl Image {
         {
             return Err(self.fault(at, fault));
         }
-        scan.sealed = self.sealed(&scan);
+        scan.sealed = self.find_seal(&scan);
         Ok(if scan.flushes > 0 { Some(scan) } else { None })
     }
 
@@ -250,7 +258,7 @@ impl Image {
     /// `Version`.
     pub(super) fn previous_end(&mut self) -> Result<Option<u64>, LogError> {
         let Some(stamp) = self.stamp()? else { return Ok(None) };
-        let first = self.record(stamp, SEGMENT_HEADER);
+        let first = self.corrected_record(stamp, SEGMENT_HEADER);
         Ok(first.filter(|header| header.kind == Kind::Head).map(|header| header.index))
     }
 
@@ -293,7 +301,7 @@ impl Image {
     pub(super) fn stamp(&mut self) -> Result<Option<Stamp>, LogError> {
         let Some(head) = self.bytes.first_chunk_mut::<SEGMENT_HEADER>() else { return Ok(None) };
         if !is_valid(head) {
-            let Some(right) = corrected(head) else { return Ok(None) };
+            let Some(right) = corrected_header(head) else { return Ok(None) };
             *head = right;
             self.corrected.push(0..SEGMENT_HEADER);
         }
@@ -308,7 +316,7 @@ impl Image {
 
     /// Reads the flush at the end of the scan and adds it. Leaves the scan unchanged if there is no
     /// valid one, and returns the offset and the cause of the failure.
-    fn scan_flush(&self, scan: &mut Scan) -> Result<(), (usize, ParseError)> {
+    fn scan_flush(&self, scan: &mut Scan) -> Result<(), InvalidRecord> {
         let records_before = scan.records.len();
         match self.collect_records(scan) {
             Ok(end) => {
@@ -326,7 +334,7 @@ impl Image {
     }
 
     /// Adds the records up to the next commit marker to the scan. Returns the end of the marker.
-    fn collect_records(&self, scan: &mut Scan) -> Result<usize, (usize, ParseError)> {
+    fn collect_records(&self, scan: &mut Scan) -> Result<usize, InvalidRecord> {
         let mut at = scan.end;
         let mut flush = FlushSummary::new(scan.flushes, at as u64);
         loop {
@@ -336,18 +344,19 @@ impl Image {
             {
                 entry
             } else {
-                parse(scan.stamp, bytes).map_err(|fault| (at, fault))?
+                parse(scan.stamp, bytes).map_err(|fault| InvalidRecord { at, fault })?
             };
 
             if parsed.kind == Kind::Seal {
-                return Err((at, ParseError::bad("a seal stands in front of records")));
+                let fault = ParseError::bad("a seal stands in front of records");
+                return Err(InvalidRecord { at, fault });
             }
             if parsed.kind == Kind::Commit {
                 if flush.matches(&parsed, bytes) {
                     return Ok(at + padded(parsed.len));
                 }
                 let what = "the commit marker does not fit the records before it";
-                return Err((at, ParseError::bad(what)));
+                return Err(InvalidRecord { at, fault: ParseError::bad(what) });
             }
 
             let payload = match parsed.kind {
@@ -383,7 +392,9 @@ impl Image {
             return true;
         }
         let bytes = self.bytes.get(at..).unwrap_or_default();
-        damaged_entry(stamp, bytes).is_some_and(|e| self.damaged.insert(at, e.len).is_none())
+        let Some(entry) = damaged_entry(stamp, bytes) else { return false };
+        // If the entry was noted before, that has not helped, and the scan must not loop.
+        self.damaged.insert(at, entry.len).is_none()
     }
 
     /// Corrects a record if only one bit is wrong; see [`correct_bit`].
@@ -395,7 +406,7 @@ impl Image {
     }
 
     /// The record at `at`, corrected if necessary.
-    fn record(&mut self, stamp: Stamp, at: usize) -> Option<RecordHeader> {
+    fn corrected_record(&mut self, stamp: Stamp, at: usize) -> Option<RecordHeader> {
         let found = parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
         if found.is_none() && self.correct(stamp, at, false) {
             return parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
@@ -404,8 +415,8 @@ impl Image {
     }
 
     /// Whether a seal follows the last flush.
-    fn sealed(&mut self, scan: &Scan) -> bool {
-        self.record(scan.stamp, scan.end)
+    fn find_seal(&mut self, scan: &Scan) -> bool {
+        self.corrected_record(scan.stamp, scan.end)
             .is_some_and(|header| header.kind == Kind::Seal && header.index == scan.end as u64)
     }
 
@@ -420,7 +431,7 @@ fn is_valid(head: &[u8; SEGMENT_HEADER]) -> bool {
 }
 
 /// The header of a segment as it was, if only one bit is wrong.
-fn corrected(head: &[u8; SEGMENT_HEADER]) -> Option<[u8; SEGMENT_HEADER]> {
+fn corrected_header(head: &[u8; SEGMENT_HEADER]) -> Option<[u8; SEGMENT_HEADER]> {
     for bit in 0..SEGMENT_HEADER * 8 {
         let mut candidate = *head;
         candidate[bit / 8] ^= 1 << (bit % 8);

@@ -21,7 +21,7 @@ const VERSION: u32 = 1;
 
 /// Length of the file's header. It contains the magic number, the version, the segment's salt,
 /// generation and end, and the length of the records. The rest is zero.
-const FILE_HEADER: usize = 64;
+const FILE_HEADER_LEN: usize = 64;
 
 // Offsets of the fields that follow the magic number in the file's header.
 const VERSION_AT: usize = 8;
@@ -32,7 +32,7 @@ const LENGTH_AT: usize = 32;
 const PADDING_AT: usize = 40;
 
 /// Length of a record's fields. The payload follows, except for entries.
-const RECORD: usize = 32;
+const RECORD_FIELDS_LEN: usize = 32;
 
 /// Offsets of a record's fields.
 mod field {
@@ -46,7 +46,7 @@ mod field {
 }
 
 /// Length of the checksum at the end of the file.
-const CRC: usize = 4;
+const CRC_LEN: usize = 4;
 
 /// Name of the index file of a generation.
 pub(super) fn name(generation: u64) -> String {
@@ -103,13 +103,15 @@ impl Builder {
 
     fn add(&mut self, record: &RecordHeader, payload: &[u8], offset: u64) {
         let payload = if record.kind == Kind::Entry { &[] } else { payload };
-        if self.overflow || self.records.len() + RECORD + payload.len() > LOG_SIDECAR_BYTES_MAX {
+        if self.overflow
+            || self.records.len() + RECORD_FIELDS_LEN + payload.len() > LOG_SIDECAR_BYTES_MAX
+        {
             self.overflow = true;
             self.records = Vec::new();
             return;
         }
 
-        let mut fields = [0; RECORD];
+        let mut fields = [0; RECORD_FIELDS_LEN];
         fields[field::KIND] = record.kind as u8;
         fields[field::FLAG] = u8::from(record.flag);
         fields[field::GROUP..field::TERM].copy_from_slice(&record.group.to_le_bytes());
@@ -132,13 +134,7 @@ impl Builder {
             return;
         }
         let path = dir.join(name(self.stamp.generation));
-        let mut head = [0; FILE_HEADER];
-        head[..VERSION_AT].copy_from_slice(MAGIC);
-        head[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
-        head[SALT_AT..GENERATION_AT].copy_from_slice(&self.stamp.salt.to_le_bytes());
-        head[GENERATION_AT..END_AT].copy_from_slice(&self.stamp.generation.to_le_bytes());
-        head[END_AT..LENGTH_AT].copy_from_slice(&end.to_le_bytes());
-        head[LENGTH_AT..PADDING_AT].copy_from_slice(&(self.records.len() as u64).to_le_bytes());
+        let head = self.file_header(end);
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head), &self.records).to_le_bytes();
 
         let written =
@@ -150,6 +146,17 @@ impl Builder {
             );
             remove(disk, dir, self.stamp.generation);
         }
+    }
+
+    fn file_header(&self, end: u64) -> [u8; FILE_HEADER_LEN] {
+        let mut head = [0; FILE_HEADER_LEN];
+        head[..VERSION_AT].copy_from_slice(MAGIC);
+        head[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
+        head[SALT_AT..GENERATION_AT].copy_from_slice(&self.stamp.salt.to_le_bytes());
+        head[GENERATION_AT..END_AT].copy_from_slice(&self.stamp.generation.to_le_bytes());
+        head[END_AT..LENGTH_AT].copy_from_slice(&end.to_le_bytes());
+        head[LENGTH_AT..PADDING_AT].copy_from_slice(&(self.records.len() as u64).to_le_bytes());
+        head
     }
 }
 
@@ -188,14 +195,16 @@ pub(super) fn closed(
 fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<ScannedRecord>> {
     let file = disk.open(path).ok()?;
     let len = usize::try_from(file.len().ok()?).ok()?;
-    if !(FILE_HEADER + CRC..=FILE_HEADER + CRC + LOG_SIDECAR_BYTES_MAX).contains(&len) {
+    if !(FILE_HEADER_LEN + CRC_LEN..=FILE_HEADER_LEN + CRC_LEN + LOG_SIDECAR_BYTES_MAX)
+        .contains(&len)
+    {
         return None;
     }
     let mut bytes = vec![0; len];
     file.read_at(0, &mut bytes).ok()?;
 
-    let (content, crc) = bytes.split_last_chunk::<CRC>()?;
-    let (head, records) = content.split_at_checked(FILE_HEADER)?;
+    let (content, crc) = bytes.split_last_chunk::<CRC_LEN>()?;
+    let (head, records) = content.split_at_checked(FILE_HEADER_LEN)?;
     let is_valid = u32::from_le_bytes(*crc) == crc32c::crc32c(content)
         && head.starts_with(MAGIC)
         && u32_at(head, VERSION_AT) == VERSION
@@ -209,7 +218,7 @@ fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<Scan
 fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<ScannedRecord>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
-        let (fields, rest) = bytes.split_at_checked(RECORD)?;
+        let (fields, rest) = bytes.split_at_checked(RECORD_FIELDS_LEN)?;
         let parsed = RecordHeader {
             kind: Kind::from_byte(fields[field::KIND])?,
             flag: fields[field::FLAG] != 0,

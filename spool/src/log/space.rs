@@ -203,12 +203,12 @@ impl SpareMaker {
     /// Looks for a spare of an earlier process, and measures for the first time.
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let names = shared.disk.list(&shared.dir).unwrap_or_default();
-        let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
+        let mut numbers: Vec<u64> = names.iter().filter_map(|name| spare_number(name)).collect();
         let number = numbers.iter().max().map_or(0, |last| last + 1);
-        let leftover = numbers.pop().map(|number| shared.dir.join(name(number)));
+        let leftover = numbers.pop().map(|number| shared.dir.join(spare_name(number)));
         for number in numbers {
             // One is enough. If this fails, the file only uses space until the next start.
-            let _ = shared.disk.remove(&shared.dir.join(name(number)));
+            let _ = shared.disk.remove(&shared.dir.join(spare_name(number)));
         }
         let maker = Self { shared, number, leftover, has_warned: false, deletion: None };
         maker.measure(false);
@@ -289,22 +289,21 @@ impl SpareMaker {
             return SpareResult::Full;
         }
 
-        let path = leftover.clone().unwrap_or_else(|| dir.join(name(self.number)));
+        let path = leftover.clone().unwrap_or_else(|| dir.join(spare_name(self.number)));
         self.number += 1;
-        let made = match leftover {
-            Some(_) => {
-                disk.open(&path).and_then(|file| file.allocate(*segment_bytes).map(|()| file))
-            }
+        let allocated = match leftover {
+            Some(_) => reallocate(&**disk, &path, *segment_bytes),
             None => create(&**disk, &path, *segment_bytes),
         };
-        match made.and_then(|file| file.sync_data()) {
+        match allocated.and_then(|file| file.sync_data()) {
             Ok(()) => SpareResult::Ready(path),
             Err(error) => {
                 let _ = disk.remove(&path);
                 if is_full(&error) {
                     return SpareResult::Full;
                 }
-                if !std::mem::replace(&mut self.has_warned, true) {
+                if !self.has_warned {
+                    self.has_warned = true;
                     tracing::warn!(path = %path.display(), %error, "cannot create a spare segment");
                 }
                 SpareResult::Failed
@@ -339,12 +338,19 @@ impl SpareMaker {
     }
 }
 
+/// Opens the spare of an earlier process, which may not have finished allocating it.
+fn reallocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+    let file = disk.open(path)?;
+    file.allocate(bytes)?;
+    Ok(file)
+}
+
 /// Name of a spare.
-fn name(number: u64) -> String {
+fn spare_name(number: u64) -> String {
     format!("{number:016x}.spare")
 }
 
-fn number_of(name: &str) -> Option<u64> {
+fn spare_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".spare")?;
     if digits.len() != 16 {
         return None;

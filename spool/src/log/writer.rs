@@ -263,7 +263,7 @@ impl Writer {
         self.report();
         loop {
             let needed = self.needed();
-            let work = self.wait(needed > self.released);
+            let work = self.wait_for_work(needed > self.released);
             if !self.perform(work, needed)? {
                 return Ok(());
             }
@@ -304,7 +304,7 @@ impl Writer {
     }
 
     /// Waits for work. Pass `release` if there are segments to release, which counts as work.
-    fn wait(&self, release: bool) -> Work {
+    fn wait_for_work(&self, release: bool) -> Work {
         let confirm = self.wants_confirmation();
         loop {
             // Ready tasks on this processor run first, so that their entries join this flush. If
@@ -358,46 +358,56 @@ impl Writer {
         self.active.unconfirmed && self.active.confirmable()
     }
 
-    /// Writes the batch, and a release of older segments if one is due.
+    /// Writes the batch and reports to its callers. Also releases the segments before `needed`.
     fn flush(&mut self, needed: u64) -> Result<(), LogError> {
-        let release = needed > self.released;
+        let release = if needed > self.released { Some(needed) } else { None };
+        self.write_records(release)?;
+        for patch in self.batch.iter().filter_map(|item| item.patch.as_ref()) {
+            self.shared.write_patch(patch)?;
+        }
+
+        for item in self.batch.drain(..) {
+            if let Some(done) = item.done {
+                done(Ok(()));
+            }
+        }
+        if let Some(needed) = release {
+            self.retire(needed)?;
+        }
+        Ok(())
+    }
+
+    /// Writes, syncs and indexes the records of the batch, followed by the release of the segments
+    /// before the generation `release`. Does nothing if there is neither.
+    fn write_records(&mut self, release: Option<u64>) -> Result<(), LogError> {
         self.frame.clear();
         let stamp = self.active.stamp;
         let mut offsets = Vec::with_capacity(self.batch.len());
         for record in self.batch.iter().filter_map(|item| item.record.as_ref()) {
             offsets.push(self.frame.push(stamp, record));
         }
-        let released = Record::plain(Kind::Release, 0, needed);
-        let release_at = if release { Some(self.frame.push(stamp, &released)) } else { None };
-
-        if !offsets.is_empty() || release {
-            let backoff = SpaceBackoff::new(&self.shared);
-            let start = self.active.write(&mut self.frame, &|e| backoff.wait(e))?;
-            drop(backoff);
-
-            let records = self.batch.iter().filter_map(|item| item.record.as_ref());
-            for (record, offset) in records.zip(&offsets) {
-                self.sidecar.push(record, start + offset);
-            }
-            if let Some(offset) = release_at {
-                self.sidecar.push(&released, start + offset);
-            }
-            metrics::counter!("ppsw_log_records_total").increment(offsets.len() as u64);
-            self.update_index(start, &offsets)?;
+        let release = release.map(|needed| {
+            let record = Record::plain(Kind::Release, 0, needed);
+            let offset = self.frame.push(stamp, &record);
+            (record, offset)
+        });
+        if offsets.is_empty() && release.is_none() {
+            return Ok(());
         }
 
-        for patch in self.batch.iter().filter_map(|item| item.patch.as_ref()) {
-            self.shared.write_patch(patch)?;
+        let backoff = SpaceBackoff::new(&self.shared);
+        let start = self.active.write(&mut self.frame, &|e| backoff.wait(e))?;
+        drop(backoff);
+
+        let records = self.batch.iter().filter_map(|item| item.record.as_ref());
+        for (record, offset) in records.zip(&offsets) {
+            self.sidecar.push(record, start + offset);
         }
-        for item in self.batch.drain(..) {
-            if let Some(done) = item.done {
-                done(Ok(()));
-            }
+        if let Some((record, offset)) = release {
+            self.sidecar.push(&record, start + offset);
         }
-        if release {
-            self.retire(needed)?;
-        }
-        Ok(())
+        metrics::counter!("ppsw_log_records_total").increment(offsets.len() as u64);
+        self.update_index(start, &offsets)
     }
 
     /// Records in the index where the batch lies, now that it is durable.
@@ -545,13 +555,16 @@ pub(super) fn recycle_segment(
 /// One wait for space on a full disk. The pauses between tries grow.
 struct SpaceBackoff<'a> {
     shared: &'a Shared,
-    /// The next pause. While it is still the shortest one, there has been no wait.
-    next: Cell<Duration>,
+    next_pause: Cell<Duration>,
 }
 
 impl<'a> SpaceBackoff<'a> {
     const fn new(shared: &'a Shared) -> Self {
-        Self { shared, next: Cell::new(LOG_FULL_RETRY_MIN) }
+        Self { shared, next_pause: Cell::new(LOG_FULL_RETRY_MIN) }
+    }
+
+    fn has_waited(&self) -> bool {
+        self.next_pause.get() != LOG_FULL_RETRY_MIN
     }
 
     /// Sleeps, and returns whether to try again. Returns false once the log is being closed.
@@ -559,20 +572,20 @@ impl<'a> SpaceBackoff<'a> {
         if self.shared.never_waits.load(Ordering::Relaxed) {
             return false;
         }
-        if self.next.get() == LOG_FULL_RETRY_MIN {
+        if !self.has_waited() {
             tracing::error!(dir = %self.shared.dir.display(), %error, "the log is waiting for disk space");
             metrics::counter!("ppsw_log_full_waits_total").increment(1);
         }
         self.shared.disk_space.wake();
-        let time = self.next.get();
-        self.next.set((time * 2).min(LOG_FULL_RETRY_MAX));
+        let time = self.next_pause.get();
+        self.next_pause.set((time * 2).min(LOG_FULL_RETRY_MAX));
         !self.shared.pause(time)
     }
 }
 
 impl Drop for SpaceBackoff<'_> {
     fn drop(&mut self) {
-        if self.next.get() != LOG_FULL_RETRY_MIN {
+        if self.has_waited() {
             tracing::info!(dir = %self.shared.dir.display(), "the log is no longer waiting for disk space");
         }
     }

@@ -79,7 +79,7 @@ pub(super) async fn run(replica: Weak<Replica>) {
     let mut samples = AppliedSamples::default();
     loop {
         let Some(replica) = replica.upgrade() else { return };
-        samples.note(&replica);
+        samples.sample(&replica);
         let upto = *wanted.borrow_and_update();
         if let Some(upto) = upto
             && let Err(error) = compact(&replica, upto, &samples, &rate).await
@@ -210,7 +210,7 @@ impl Replica {
         let Some(message) = self.machine.lock().index.get(id) else {
             return Ok(Reply::Refused(format!("{id} is not in the queue")));
         };
-        let _upload = Upload::new(&self, id);
+        let _upload = UploadGuard::new(&self, id);
         let mut reader = BodyReader::new(Arc::clone(&self), &message);
         let prepend = reader.prepend().await?;
 
@@ -285,7 +285,19 @@ impl Replica {
             let why = format!("the record of {id} is too long for older nodes");
             return Ok(CarryEntry::Refused(why));
         }
-        let rest = entry::carried_rest(&message);
+        self.record_in_chunks(&message, prepend, body, deadline).await
+    }
+
+    /// Commits the recipients and expansions as chunks, and encodes a `Carry` that refers to them.
+    async fn record_in_chunks(
+        &self,
+        message: &QueuedMessage,
+        prepend: &Bytes,
+        body: &BodyBytes,
+        deadline: Duration,
+    ) -> Result<CarryEntry, ProposeError> {
+        let id = message.id;
+        let rest = entry::carried_rest(message);
         let mut count = 0;
         for piece in rest.chunks(CHUNK_BYTES_MAX) {
             let chunk = entry::record_chunk(id, count, rest.slice_ref(piece));
@@ -323,19 +335,19 @@ fn forget_errors(message: &mut QueuedMessage) {
 }
 
 /// Registers the chunks of a rewrite as an upload in progress.
-struct Upload<'a> {
+struct UploadGuard<'a> {
     replica: &'a Replica,
     id: MessageId,
 }
 
-impl<'a> Upload<'a> {
+impl<'a> UploadGuard<'a> {
     fn new(replica: &'a Replica, id: MessageId) -> Self {
         replica.enter(id);
         Self { replica, id }
     }
 }
 
-impl Drop for Upload<'_> {
+impl Drop for UploadGuard<'_> {
     fn drop(&mut self) {
         // If no `Carry` follows, the upkeep aborts the chunks. The message itself must stay.
         self.replica.leave(self.id, false);
@@ -347,7 +359,7 @@ impl Drop for Upload<'_> {
 struct AppliedSamples(VecDeque<(Instant, u64)>);
 
 impl AppliedSamples {
-    fn note(&mut self, replica: &Replica) {
+    fn sample(&mut self, replica: &Replica) {
         let now = replica.clock.instant();
         if let Some((at, _)) = self.0.back()
             && now.saturating_duration_since(*at) < AGE_MARK_PERIOD

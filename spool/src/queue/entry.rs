@@ -22,7 +22,7 @@ use convert::{
 };
 pub(super) use error::FormatError;
 use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, UnixMs};
-use ppsw_proto::queue as pb;
+use ppsw_proto::queue::{self as pb, spool_entry::Kind};
 use prost::Message as _;
 
 use super::{
@@ -186,8 +186,7 @@ pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
     read_kind(kind).map_err(EntryError::from)
 }
 
-fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, FormatError> {
-    use pb::spool_entry::Kind;
+fn read_kind(kind: Kind) -> Result<Change, FormatError> {
     Ok(match kind {
         Kind::Chunk(e) if e.of_record => {
             Change::RecordChunk { id: read_id(e.message)?, number: e.number, data: e.data }
@@ -264,7 +263,6 @@ fn is_id(stored: Option<pb::MessageId>, id: MessageId) -> bool {
 /// Returns a part of a message's body from any kind of entry that contains it. Shares the entry's
 /// buffer.
 pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes, FormatError> {
-    use pb::spool_entry::Kind;
     let found = match part {
         Part::Whole => {
             let (_, inline_body) = contents_of(payload, id)?;
@@ -286,7 +284,6 @@ pub(super) fn contents_of(
     payload: Bytes,
     id: MessageId,
 ) -> Result<(Bytes, Option<Bytes>), FormatError> {
-    use pb::spool_entry::Kind;
     let entry = pb::SpoolEntry::decode(payload)?;
     let (envelope, body) = match entry.kind {
         Some(Kind::Accept(e)) if is_id(e.message, id) => match e.body {
@@ -334,13 +331,13 @@ pub(super) enum Part {
 
 pub(super) fn chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     let message = Some(write_id(id));
-    encode(pb::spool_entry::Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
+    encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
 }
 
 /// A piece of what [`carried_rest`] returns.
 pub(super) fn record_chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     let message = Some(write_id(id));
-    encode(pb::spool_entry::Kind::Chunk(pb::Chunk { message, number, data, of_record: true }))
+    encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: true }))
 }
 
 pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Bytes {
@@ -348,7 +345,7 @@ pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Byte
         BodyBytes::Inline(data) => (data.len() as u64, pb::accept::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::accept::Body::Chunks(count)),
     };
-    encode(pb::spool_entry::Kind::Accept(pb::Accept {
+    encode(Kind::Accept(pb::Accept {
         message: Some(write_id(id)),
         envelope: Some(write_envelope(envelope)),
         body: Some(body),
@@ -357,13 +354,13 @@ pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Byte
 }
 
 pub(super) fn abort(id: MessageId, upload_only: bool) -> Bytes {
-    encode(pb::spool_entry::Kind::Abort(pb::Abort { message: Some(write_id(id)), upload_only }))
+    encode(Kind::Abort(pb::Abort { message: Some(write_id(id)), upload_only }))
 }
 
 pub(super) fn outcome(outcome: &AttemptOutcome) -> Bytes {
     let results = outcome.results.iter().map(write_delivered).collect();
     let creates = outcome.creates.iter().filter_map(write_created);
-    encode(pb::spool_entry::Kind::Outcome(pb::Outcome {
+    encode(Kind::Outcome(pb::Outcome {
         message: Some(write_id(outcome.message)),
         results,
         finished: outcome.finished.clone(),
@@ -375,29 +372,29 @@ pub(super) fn outcome(outcome: &AttemptOutcome) -> Bytes {
 }
 
 pub(super) fn expand(expand: &Expand) -> Bytes {
-    encode(pb::spool_entry::Kind::Expand(write_expand(expand)))
+    encode(Kind::Expand(write_expand(expand)))
 }
 
 pub(super) fn hold(id: MessageId) -> Bytes {
     let message = Some(write_id(id));
-    encode(pb::spool_entry::Kind::Hold(pb::Hold { message, quarantine: None }))
+    encode(Kind::Hold(pb::Hold { message, quarantine: None }))
 }
 
 /// Holds a message for this reason.
 pub(super) fn judge(id: MessageId, quarantine: &Quarantine) -> Bytes {
     let message = Some(write_id(id));
     let quarantine = Some(write_quarantine(quarantine.clone()));
-    encode(pb::spool_entry::Kind::Hold(pb::Hold { message, quarantine }))
+    encode(Kind::Hold(pb::Hold { message, quarantine }))
 }
 
 pub(super) fn release(id: MessageId, due: Option<UnixMs>) -> Bytes {
     let message = Some(write_id(id));
-    encode(pb::spool_entry::Kind::Release(pb::Release { message, due_ms: due.map(|due| due.0) }))
+    encode(Kind::Release(pb::Release { message, due_ms: due.map(|due| due.0) }))
 }
 
 /// Makes these addresses due, or all if there are none.
 pub(super) fn wake(id: MessageId, addresses: &[FinalAddress], due: UnixMs) -> Bytes {
-    encode(pb::spool_entry::Kind::Wake(pb::Wake {
+    encode(Kind::Wake(pb::Wake {
         message: Some(write_id(id)),
         due_ms: due.0,
         addresses: addresses.iter().map(write_final_address).collect(),
@@ -405,7 +402,7 @@ pub(super) fn wake(id: MessageId, addresses: &[FinalAddress], due: UnixMs) -> By
 }
 
 pub(super) fn edit(id: MessageId, recipient: u32, address: &str, due: UnixMs) -> Bytes {
-    encode(pb::spool_entry::Kind::Edit(pb::Edit {
+    encode(Kind::Edit(pb::Edit {
         message: Some(write_id(id)),
         recipient,
         address: address.to_owned(),
@@ -420,7 +417,7 @@ pub(super) fn carry(
     made_at: u64,
     body: BodyBytes,
 ) -> Bytes {
-    encode(pb::spool_entry::Kind::Carry(write_carry(message, tried, made_at, body)))
+    encode(Kind::Carry(write_carry(message, tried, made_at, body)))
 }
 
 /// Like [`carry`], but the recipients and expansions are in record chunks.
@@ -438,7 +435,7 @@ pub(super) fn carry_with_rest(
     }
     carry.record_chunks = rest.count;
     carry.record_checksum = rest.checksum;
-    encode(pb::spool_entry::Kind::Carry(carry))
+    encode(Kind::Carry(carry))
 }
 
 fn write_carry(
@@ -503,7 +500,7 @@ pub(super) fn import(
         BodyBytes::Inline(data) => (data.len() as u64, pb::import::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::import::Body::Chunks(count)),
     };
-    encode(pb::spool_entry::Kind::Import(pb::Import {
+    encode(Kind::Import(pb::Import {
         message: Some(write_id(id)),
         record: Some(pb::Record { body_bytes, ..record }),
         body: Some(body),
@@ -514,17 +511,17 @@ pub(super) fn import(
 }
 
 pub(super) fn handover(to: NodeId) -> Bytes {
-    encode(pb::spool_entry::Kind::Handover(pb::Handover { to }))
+    encode(Kind::Handover(pb::Handover { to }))
 }
 
 /// Low-water mark: no later entry depends on those up to `upto`.
 pub(super) fn settle(upto: u64) -> Bytes {
-    encode(pb::spool_entry::Kind::Settle(pb::Settle { upto }))
+    encode(Kind::Settle(pb::Settle { upto }))
 }
 
 pub(super) fn begin(ids: &[MessageId]) -> Bytes {
     let messages = ids.iter().copied().map(write_id).collect();
-    encode(pb::spool_entry::Kind::Begin(pb::Begin { messages }))
+    encode(Kind::Begin(pb::Begin { messages }))
 }
 
 /// State of a checkpoint: the highest id of each node, and the imported messages.
@@ -565,13 +562,12 @@ fn is_held(created: &pb::Created) -> bool {
     created.envelope.as_ref().is_some_and(|envelope| envelope.quarantine.is_some())
 }
 
-fn encode(kind: pb::spool_entry::Kind) -> Bytes {
+fn encode(kind: Kind) -> Bytes {
     pb::SpoolEntry { version: required_version(&kind), kind: Some(kind) }.encode_to_vec().into()
 }
 
 /// The lowest format version whose readers apply this entry correctly.
-fn required_version(kind: &pb::spool_entry::Kind) -> u32 {
-    use pb::spool_entry::Kind;
+fn required_version(kind: &Kind) -> u32 {
     let (envelope, record) = match kind {
         Kind::Accept(e) => (e.envelope.as_ref(), None),
         Kind::Carry(e) => (None, e.record.as_ref()),

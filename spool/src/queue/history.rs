@@ -105,7 +105,7 @@ impl History {
     }
 
     /// The last entry in the window that concerns all messages, if it lies after `made_at`.
-    pub(super) fn last_of_all(&self, made_at: u64) -> Option<u64> {
+    pub(super) fn last_touch_of_all(&self, made_at: u64) -> Option<u64> {
         let since = self.window.iter().rev().take_while(|(index, _)| *index > made_at);
         for (index, id) in since {
             if id.is_none() {
@@ -116,7 +116,7 @@ impl History {
     }
 
     /// The `Settle` that forbids a record of the state after `made_at`, if there is one.
-    pub(super) fn settled_behind(&self, made_at: u64) -> Option<u64> {
+    pub(super) fn settled_after(&self, made_at: u64) -> Option<u64> {
         self.settled.filter(|settled| made_at < settled.upto).map(|settled| settled.at)
     }
 
@@ -262,9 +262,16 @@ impl History {
 /// Approximate size of the log up to each index, from one mark every few hundred entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Volume {
-    /// The index of each marked entry, and the total size of the entries before it.
-    marks: VecDeque<(u64, u64)>,
+    /// In ascending order of index.
+    marks: VecDeque<VolumeMark>,
     total: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct VolumeMark {
+    index: u64,
+    /// Total size of the entries before `index`.
+    bytes: u64,
 }
 
 impl Volume {
@@ -273,43 +280,47 @@ impl Volume {
         let due = self
             .marks
             .back()
-            .is_none_or(|(marked, _)| index.saturating_sub(*marked) >= VOLUME_MARK_ENTRIES);
+            .is_none_or(|mark| index.saturating_sub(mark.index) >= VOLUME_MARK_ENTRIES);
         if due {
             if self.marks.len() >= VOLUME_MARKS_MAX {
+                // The first mark stays, because sizes are measured from it.
                 self.marks.remove(1);
             }
-            self.marks.push_back((index, self.total));
+            self.marks.push_back(VolumeMark { index, bytes: self.total });
         }
         self.total = self.total.saturating_add(bytes);
     }
 
-    /// Size of the entries after `purged` up to `upto`, as precise as the marks.
+    /// Size of the entries after `purged` up to `upto`, rounded outwards to the marks. Also drops
+    /// the marks that the purge has made unnecessary.
     pub(super) fn between(&mut self, purged: Option<u64>, upto: u64) -> u64 {
-        while self.marks.get(1).is_some_and(|(marked, _)| Some(*marked) <= purged) {
+        while self.marks.get(1).is_some_and(|mark| Some(mark.index) <= purged) {
             self.marks.pop_front();
         }
-        let first = self.marks.front().map_or(self.total, |(_, total)| *total);
-        let behind = self.marks.partition_point(|(marked, _)| *marked <= upto);
-        let last = self.marks.get(behind).map_or(self.total, |(_, total)| *total);
+        let first = self.marks.front().map_or(self.total, |mark| mark.bytes);
+        let next_mark = self.marks.partition_point(|mark| mark.index <= upto);
+        let last = self.marks.get(next_mark).map_or(self.total, |mark| mark.bytes);
         last.saturating_sub(first)
     }
 
     /// Returns some of the marks, and the total, for a local checkpoint.
     pub(super) fn write(&self) -> (Vec<pb::VolumeMark>, u64) {
         let step = self.marks.len().div_ceil(VOLUME_MARKS_KEPT).max(1);
-        let some = self.marks.iter().step_by(step);
-        (some.map(|&(index, bytes)| pb::VolumeMark { index, bytes }).collect(), self.total)
+        let sampled = self.marks.iter().step_by(step);
+        let marks = sampled.map(|mark| pb::VolumeMark { index: mark.index, bytes: mark.bytes });
+        (marks.collect(), self.total)
     }
 
     /// Reads the marks of a local checkpoint.
     pub(super) fn read(marks: &[pb::VolumeMark], total: u64) -> Self {
-        Self { marks: marks.iter().map(|mark| (mark.index, mark.bytes)).collect(), total }
+        let marks = marks.iter().map(|mark| VolumeMark { index: mark.index, bytes: mark.bytes });
+        Self { marks: marks.collect(), total }
     }
 
     /// Size of all entries after `index`, as precise as the marks. Too high rather than too low.
     pub(super) fn behind(&self, index: Option<u64>) -> u64 {
-        let known = self.marks.partition_point(|(marked, _)| Some(*marked) <= index);
-        let before = self.marks.get(known.saturating_sub(1)).map_or(0, |(_, total)| *total);
+        let next_mark = self.marks.partition_point(|mark| Some(mark.index) <= index);
+        let before = self.marks.get(next_mark.saturating_sub(1)).map_or(0, |mark| mark.bytes);
         self.total.saturating_sub(before)
     }
 }

@@ -377,8 +377,14 @@ impl Index {
     }
 
     /// Notes that the entry at `index` concerns a message.
-    fn touch(&mut self, index: u64, id: MessageId, is_abort: bool) {
-        self.history.touch(index, id, is_abort);
+    fn touch(&mut self, index: u64, id: MessageId) {
+        self.history.touch(index, id, false);
+        self.note_id(id);
+    }
+
+    /// Like [`Self::touch`], for an `Abort`. Later chunks of the message are then refused.
+    fn touch_aborted(&mut self, index: u64, id: MessageId) {
+        self.history.touch(index, id, true);
         self.note_id(id);
     }
 
@@ -413,7 +419,7 @@ impl Index {
     fn add(&mut self, key: Key, head: &Head, slot: Slot) {
         self.bytes += head.size;
         self.live += slot.weight(head);
-        self.enter(key, head);
+        self.schedule(key, head);
         self.holds.enter(key, head, &slot);
         self.totals.enter(key, &slot);
         self.pins.add(head.pin);
@@ -432,7 +438,7 @@ impl Index {
         self.bytes -= head.size;
         self.changed.note(key);
         self.live -= slot.weight(&head);
-        self.leave(key, &head);
+        self.unschedule(key, &head);
         self.holds.leave(key, &head, &slot);
         self.totals.leave(key, &slot, &self.messages);
         self.loans.note_removal(key);
@@ -451,7 +457,7 @@ impl Index {
     }
 
     /// Removes all attempt marks.
-    fn end_begun(&mut self) {
+    fn clear_attempt_marks(&mut self) {
         for key in std::mem::take(&mut self.begun) {
             if let Some(slot) = self.messages.get_mut(&key) {
                 slot.mark_begun(false);
@@ -461,7 +467,7 @@ impl Index {
     }
 
     /// Adds a message to the counters and due times.
-    fn enter(&mut self, key: Key, head: &Head) {
+    fn schedule(&mut self, key: Key, head: &Head) {
         if head.held {
             self.held.insert(key);
         }
@@ -477,7 +483,7 @@ impl Index {
     }
 
     /// Removes a message from the counters and due times.
-    fn leave(&mut self, key: Key, head: &Head) {
+    fn unschedule(&mut self, key: Key, head: &Head) {
         self.held.remove(&key);
         if let Some(due) = head.due_entry(key) {
             self.due.remove(&due);
@@ -513,9 +519,9 @@ impl Index {
 
         let Some(key) = Key::of(message.id) else { return false };
         let was_tried = self.was_tried(message.id);
-        self.leave(key, old);
+        self.unschedule(key, old);
         let head = Head::new(&message, old.pin, old.record, tried);
-        self.enter(key, &head);
+        self.schedule(key, &head);
         if head.due_entry(key) != old.due_entry(key) {
             self.loans.note_change(key);
         }
@@ -527,8 +533,13 @@ impl Index {
             self.begun.remove(&key);
         }
 
-        let slot = Slot::new(&head, message);
-        self.live += slot.weight(&head);
+        self.replace_slot(key, old, &head, Slot::new(&head, message));
+        false
+    }
+
+    /// Stores the new encoding of a message, and updates the sizes, totals and holds.
+    fn replace_slot(&mut self, key: Key, old: &Head, new: &Head, slot: Slot) {
+        self.live += slot.weight(new);
         if let Some(stored) = self.messages.get(&key) {
             self.totals.leave(key, stored, &self.messages);
             self.totals.enter(key, &slot);
@@ -536,10 +547,9 @@ impl Index {
         if let Some(stored) = self.messages.get_mut(&key) {
             self.live -= stored.weight(old);
             self.holds.leave(key, old, stored);
-            self.holds.enter(key, &head, &slot);
+            self.holds.enter(key, new, &slot);
             *stored = slot;
         }
-        false
     }
 
     fn take_upload(&mut self, id: MessageId) -> Option<PendingUpload> {

@@ -4,8 +4,12 @@
 //! On every replica, [`QueueMachine`] decodes each committed entry and applies it to the [`Index`].
 //! The leader then notifies its watchers, and a follower reports the change to the [`Observer`].
 //!
-//! At a start, the spool *offers* the machine a local checkpoint, which is a saved copy of the index.
-//! The group *recalls* it if it fits the log. Otherwise the index is rebuilt from the entries.
+//! There are two kinds of checkpoint:
+//!
+//! - A Raft [`Checkpoint`] says up to which entry the log may be purged. It contains no messages:
+//!   after `restore`, they are rebuilt from the later entries.
+//! - A [`LocalCheckpoint`] is a saved copy of the whole index, which saves that replay. At a start,
+//!   the spool *offers* it to the machine, and the group *recalls* it if it fits the log.
 
 use std::{
     sync::{
@@ -36,8 +40,8 @@ use crate::{
     limits::{STAKE_NAMED_MAX, TAKEOVER_GRACE},
 };
 
-/// Due messages of each turn that count as inherited. A leader takes the earliest ones, and no more
-/// than this at once.
+/// Limits [`State::inherited`], separately for first attempts and for retries. A leader takes the
+/// messages that are due earliest, and no more than this at once.
 const INHERITED_MAX: usize = 2_000;
 
 /// The queue of one partition on this node.
@@ -77,9 +81,12 @@ enum LocalCheckpoint {
     Off,
     /// The checkpoint is being written, perhaps from scratch.
     Tracking,
-    /// A checkpoint was read, with the note of the group. The group has not yet decided whether it
-    /// fits.
-    Offered(Box<Index>, Bytes),
+    /// A checkpoint was read, and the group has not yet decided whether it fits the log.
+    Offered {
+        index: Box<Index>,
+        /// Opaque bytes that the group has stored with the index, in order to decide that.
+        note: Bytes,
+    },
     /// The group has accepted the checkpoint.
     Accepted,
 }
@@ -126,7 +133,7 @@ impl QueueMachine {
     /// tracks changes.
     pub(super) fn offer(&self, checkpoint: Option<(Index, Bytes)>) {
         *self.local() = match checkpoint {
-            Some((index, note)) => LocalCheckpoint::Offered(Box::new(index), note),
+            Some((index, note)) => LocalCheckpoint::Offered { index: Box::new(index), note },
             None => LocalCheckpoint::Tracking,
         };
     }
@@ -224,6 +231,7 @@ impl QueueMachine {
     /// Takes the queue over. Unless the former leader has handed it over, that node may still be
     /// delivering, so messages with an attempt in progress wait for the takeover grace.
     fn begin_leading(&self, state: &mut State, term: u64) {
+        // Messages that the deliverer has borrowed in an earlier term become available again.
         state.index.end_loans();
         let planned = state
             .index
@@ -246,61 +254,81 @@ impl QueueMachine {
         }
         state.leading = Some(term);
     }
+
+    fn begin_following(&self, state: &mut State, leader: Option<NodeId>) {
+        if state.leading.take().is_some() {
+            info!(partition = self.partition, ?leader, "following");
+        }
+        state.index.end_loans();
+        state.index.end_grace();
+        state.inherited = Vec::new();
+    }
+
+    /// Refuses an entry that cannot be decoded. An invalid one is skipped, whereas one from a newer
+    /// program marks this replica as outdated.
+    fn refuse_undecodable(&self, at: Position, bytes: u64, error: EntryError) -> Reply {
+        let mut state = self.lock();
+        match error {
+            EntryError::Newer(why) => {
+                state.outdated = Some(why.clone());
+                Reply::Refused(why)
+            }
+            EntryError::Bad(why) => {
+                warn!(partition = self.partition, index = at.index, "entry refused: {why}");
+                state.index.refuse(at, bytes);
+                Reply::Refused(why)
+            }
+        }
+    }
+
+    /// Unlocks the state and logs a refusal. Followers only repeat the leader, so they are quieter.
+    fn log_refusal(&self, state: MutexGuard<'_, State>, at: Position, why: &str) {
+        let is_leading = state.leading.is_some();
+        drop(state);
+        if is_leading {
+            info!(partition = self.partition, index = at.index, "entry refused: {why}");
+        } else {
+            debug!(partition = self.partition, index = at.index, "entry refused: {why}");
+        }
+    }
 }
 
 impl Machine for QueueMachine {
     fn apply(&self, at: Position, payload: &Bytes) -> Reply {
         let bytes = payload.len() as u64;
-        let change = entry::decode(payload);
+        let change = match entry::decode(payload) {
+            Ok(change) => change,
+            Err(error) => return self.refuse_undecodable(at, bytes, error),
+        };
+
         // Only followers report to the observer. A leader has the same events in its mail log.
         let observer = self.observer.as_ref().filter(|_| self.leading().is_none());
         let observed = observer.and_then(|observer| {
-            let seen = MessageChange::of(change.as_ref().ok()?)?;
+            let seen = MessageChange::of(&change)?;
             Some((observer, observer.describe(self.partition, at.index, seen)))
         });
 
         let mut state = self.lock();
-        let result = match change {
-            Ok(change) => {
-                ids_of(&change).for_each(|id| self.ids.seen(id));
-                state.index.apply(at, bytes, change)
-            }
-            Err(EntryError::Newer(why)) => {
-                state.outdated = Some(why.clone());
-                return Reply::Refused(why);
-            }
-            Err(EntryError::Bad(why)) => {
-                warn!(partition = self.partition, index = at.index, "entry refused: {why}");
-                state.index.refuse(at, bytes);
+        ids_of(&change).for_each(|id| self.ids.seen(id));
+        let effects = match state.index.apply(at, bytes, change) {
+            Ok(effects) => effects,
+            Err(why) => {
+                self.log_refusal(state, at, &why);
                 return Reply::Refused(why);
             }
         };
 
-        let leading = state.leading.is_some();
-        match result {
-            Ok(effects) => {
-                // The state is still locked here, so a local checkpoint contains no change that the
-                // observer has not recorded.
-                if let Some((observer, description)) = observed {
-                    observer.record(description);
-                }
-                // A follower's queue concerns nobody until it leads.
-                if leading {
-                    self.publish(state);
-                    count_effects(effects);
-                }
-                Reply::Done
-            }
-            Err(why) => {
-                drop(state);
-                if leading {
-                    info!(partition = self.partition, index = at.index, "entry refused: {why}");
-                } else {
-                    debug!(partition = self.partition, index = at.index, "entry refused: {why}");
-                }
-                Reply::Refused(why)
-            }
+        // The state is still locked here, so a local checkpoint contains no change that the
+        // observer has not recorded.
+        if let Some((observer, description)) = observed {
+            observer.record(description);
         }
+        // A follower's queue concerns nobody until it leads.
+        if state.leading.is_some() {
+            self.publish(state);
+            count_effects(effects);
+        }
+        Reply::Done
     }
 
     fn checkpoint(&self, applied: Position) -> Checkpoint {
@@ -335,23 +363,26 @@ impl Machine for QueueMachine {
 
     fn recall(&self, fits: &mut dyn FnMut(&Bytes) -> bool) -> bool {
         let offered = std::mem::take(&mut *self.local());
-        let LocalCheckpoint::Offered(mut index, note) = offered else {
+        let LocalCheckpoint::Offered { mut index, note } = offered else {
             *self.local() = offered;
             return false;
         };
-        let is_accepted = fits(&note);
-        *self.local() =
-            if is_accepted { LocalCheckpoint::Accepted } else { LocalCheckpoint::Tracking };
-        if is_accepted {
-            index.highest().for_each(|id| self.ids.seen(id));
-            index.none_changed();
-            let mut state = self.lock();
-            state.index = *index;
-            self.publish(state);
+        if !fits(&note) {
+            *self.local() = LocalCheckpoint::Tracking;
+            return false;
         }
-        is_accepted
+
+        *self.local() = LocalCheckpoint::Accepted;
+        index.highest().for_each(|id| self.ids.seen(id));
+        index.mark_all_saved();
+        let mut state = self.lock();
+        state.index = *index;
+        self.publish(state);
+        true
     }
 
+    /// Says which messages are at risk if a damaged entry is given up. An applied entry matters
+    /// only to the messages whose bytes it stores. Any other entry could concern any message.
     fn stake(&self, entry: u64, is_applied: bool) -> Stake {
         let state = self.lock();
         let index = &state.index;
@@ -377,14 +408,7 @@ impl Machine for QueueMachine {
         match change {
             Leadership::Leading { term } if state.leading == Some(term) => return,
             Leadership::Leading { term } => self.begin_leading(&mut state, term),
-            Leadership::Following { leader } => {
-                if state.leading.take().is_some() {
-                    info!(partition = self.partition, ?leader, "following");
-                }
-                state.index.end_loans();
-                state.index.end_grace();
-                state.inherited = Vec::new();
-            }
+            Leadership::Following { leader } => self.begin_following(&mut state, leader),
         }
         self.publish(state);
         self.elections.send_modify(|count| *count = count.wrapping_add(1));

@@ -325,8 +325,8 @@ impl AttemptOutcome {
             return true;
         }
         self.results.iter().filter(|result| result.is_final()).any(|result| {
-            let attempt = message.open_recipient(result.recipient);
-            attempt.is_some_and(|attempt| !attempt.done.contains(&result.address))
+            let entry = message.open_recipient(result.recipient);
+            entry.is_some_and(|entry| !entry.done.contains(&result.address))
         })
     }
 
@@ -341,14 +341,14 @@ impl AddressOutcome {
     #[must_use]
     pub fn of_recipient(
         recipient: u32,
-        attempt: &RecipientEntry,
+        entry: &RecipientEntry,
         verdict: AddressStatus,
         text: String,
         reason: Reason,
     ) -> Self {
         Self {
             recipient,
-            address: attempt.recipient.address.clone(),
+            address: entry.recipient.address.clone(),
             verdict,
             text,
             reason,
@@ -368,7 +368,7 @@ impl AddressOutcome {
 
 impl QueuedMessage {
     fn open_recipient(&self, number: u32) -> Option<&RecipientEntry> {
-        self.recipients.get(number as usize).filter(|attempt| attempt.is_open())
+        self.recipients.get(number as usize).filter(|entry| entry.is_open())
     }
 
     /// Whether the message is in the quarantine of its recipients, who may release it.
@@ -394,8 +394,8 @@ impl QueuedMessage {
     /// Returns the expansion that created the recipient number `recipient`.
     #[must_use]
     pub fn expansion_of(&self, recipient: u32) -> Option<&Expansion> {
-        let attempt = self.recipients.get(recipient as usize)?;
-        self.expansions.get(attempt.expansion? as usize)
+        let entry = self.recipients.get(recipient as usize)?;
+        self.expansions.get(entry.expansion? as usize)
     }
 
     /// Returns the addresses whose expansions led to the recipient number `recipient`, oldest
@@ -425,8 +425,8 @@ impl Expand {
             let bytes =
                 to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD_BYTES;
             if room < bytes {
-                let first = parts.iter().map(|part| part.into.len()).sum::<usize>();
-                let first = self.first.saturating_add(u32::try_from(first).unwrap_or(u32::MAX));
+                let placed = parts.iter().map(|part| part.into.len()).sum::<usize>();
+                let first = self.first.saturating_add(u32::try_from(placed).unwrap_or(u32::MAX));
                 parts.push(Self { first, ..empty.clone() });
                 room = EXPAND_PART_BYTES;
             }

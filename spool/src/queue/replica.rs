@@ -46,18 +46,18 @@ pub struct Replica {
     /// Returns the highest format of entries that all nodes can read.
     entry_version: EntryVersion,
     witness: bool,
-    sessions: Mutex<Sessions>,
+    local: Mutex<LocalState>,
 }
 
 /// The state of a replica that is not replicated.
 #[derive(Debug, Default)]
-struct Sessions {
+struct LocalState {
     /// Messages that are being written.
     writing: HashSet<MessageId>,
     /// Pending aborts: messages whose writer has given up, until the abort is applied.
     pending_aborts: BTreeSet<MessageId>,
     /// The term in which no new attempts may begin.
-    quiesced: Option<u64>,
+    quiesced_term: Option<u64>,
     /// Whether new messages are refused, whoever leads.
     closed: bool,
 }
@@ -78,7 +78,7 @@ impl Replica {
             copy: LastCopy::default(),
             entry_version,
             witness: false,
-            sessions: Mutex::default(),
+            local: Mutex::default(),
         }
     }
 
@@ -216,7 +216,7 @@ impl Replica {
     /// Returns the messages that [`Self::lend`] would lend.
     #[cfg(test)]
     pub(super) fn due(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<Arc<QueuedMessage>> {
-        let aborting = self.sessions().pending_aborts.clone();
+        let aborting = self.local().pending_aborts.clone();
         let due = self.machine.lock().index.lendable(now, turn, limit, &aborting);
         due.into_iter().filter_map(|id| self.get(id)).collect()
     }
@@ -225,7 +225,7 @@ impl Replica {
     /// not lent again until it is given back or the leader changes.
     pub fn lend(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
         // Their clients got `451`, so they are delivered only if the abort is refused.
-        let aborting = self.sessions().pending_aborts.clone();
+        let aborting = self.local().pending_aborts.clone();
         self.machine.lock().index.lend(now, turn, limit, &aborting)
     }
 
@@ -377,40 +377,40 @@ impl Replica {
 
     /// Sets whether new messages are refused here.
     pub(super) fn set_closed(&self, closed: bool) {
-        self.sessions().closed = closed;
+        self.local().closed = closed;
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.witness || self.sessions().closed
+        self.witness || self.local().closed
     }
 
     /// Whether the partition is closed, no message is being written, and no abort is pending.
     pub(super) fn is_drained(&self) -> bool {
-        let sessions = self.sessions();
-        sessions.closed && sessions.writing.is_empty() && sessions.pending_aborts.is_empty()
+        let local = self.local();
+        local.closed && local.writing.is_empty() && local.pending_aborts.is_empty()
     }
 
     /// Registers the writer of a new message. Returns false if the partition is closed.
     pub(super) fn admit(&self, id: MessageId) -> bool {
-        let mut sessions = self.sessions();
-        !self.witness && !sessions.closed && sessions.writing.insert(id)
+        let mut local = self.local();
+        !self.witness && !local.closed && local.writing.insert(id)
     }
 
     /// Registers a writer.
     pub(super) fn enter(&self, id: MessageId) {
-        self.sessions().writing.insert(id);
+        self.local().writing.insert(id);
     }
 
     /// Removes a writer. With `aborts`, also schedules the abort of its message.
     pub(super) fn leave(&self, id: MessageId, aborts: bool) {
-        let mut sessions = self.sessions();
-        sessions.writing.remove(&id);
+        let mut local = self.local();
+        local.writing.remove(&id);
         if !aborts {
             return;
         }
-        if sessions.pending_aborts.len() < PENDING_ABORTS_MAX {
-            sessions.pending_aborts.insert(id);
-            drop(sessions);
+        if local.pending_aborts.len() < PENDING_ABORTS_MAX {
+            local.pending_aborts.insert(id);
+            drop(local);
             self.machine.wake_upkeep();
         } else {
             warn!(%id, "too many aborts are waiting; left to the sweep of uploads");
@@ -418,32 +418,32 @@ impl Replica {
     }
 
     pub(super) fn is_writing(&self, id: MessageId) -> bool {
-        self.sessions().writing.contains(&id)
+        self.local().writing.contains(&id)
     }
 
     pub(super) fn has_pending_abort(&self, id: MessageId) -> bool {
-        self.sessions().pending_aborts.contains(&id)
+        self.local().pending_aborts.contains(&id)
     }
 
     pub(super) fn pending_aborts(&self) -> Vec<MessageId> {
-        self.sessions().pending_aborts.iter().copied().collect()
+        self.local().pending_aborts.iter().copied().collect()
     }
 
     /// Notes that the abort of a message is no longer pending.
     pub(super) fn aborted(&self, id: MessageId) {
-        self.sessions().pending_aborts.remove(&id);
+        self.local().pending_aborts.remove(&id);
     }
 
     /// Stops new attempts: `may_deliver` is false from now on. The deliverer waits for those in
     /// flight, then calls `hand_over`. Both `resume` and the end of this leadership undo it.
     pub fn quiesce(&self) {
         let term = self.machine.leading();
-        self.sessions().quiesced = term;
+        self.local().quiesced_term = term;
     }
 
     /// Allows attempts again.
     pub fn resume(&self) {
-        self.sessions().quiesced = None;
+        self.local().quiesced_term = None;
         // If the log contains a handover, the upkeep revokes it before anything is delivered.
         self.machine.wake_upkeep();
     }
@@ -455,8 +455,8 @@ impl Replica {
 
     /// Whether attempts have been stopped for a handover.
     pub fn is_quiesced(&self) -> bool {
-        let quiesced = self.sessions().quiesced;
-        quiesced.is_some() && quiesced == self.machine.leading()
+        let quiesced_term = self.local().quiesced_term;
+        quiesced_term.is_some() && quiesced_term == self.machine.leading()
     }
 
     /// Whether this node may deliver from this partition: it has the lease, is not handing over,
@@ -478,8 +478,8 @@ impl Replica {
             && !self.machine.handed_over()
     }
 
-    fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.locked()
+    fn local(&self) -> MutexGuard<'_, LocalState> {
+        self.local.locked()
     }
 }
 

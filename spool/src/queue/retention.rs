@@ -96,18 +96,10 @@ impl Spool {
     /// the rest. Returns whether it is too long.
     async fn retain(&self) -> bool {
         let retention = self.groups().log().retention();
-        let bytes: u64 = retention.segments.iter().map(|(_, bytes)| bytes).sum();
         let live = self.live_bytes();
         let bound = self.bound_bytes(live);
         self.groups().log().keep_files(bound);
-
-        gauge!("ppsw_log_bytes").set(bytes as f64);
-        gauge!("ppsw_log_live_bytes").set(live as f64);
-        for hold in &retention.holds {
-            let (segments, _) = kept_segments(*hold, &retention);
-            gauge!("ppsw_log_oldest_entry_segments", "group" => hold.group.to_string())
-                .set(segments as f64);
-        }
+        report_metrics(&retention, live);
 
         let Some(needed) = first_needed(&retention, bound) else { return false };
         for hold in retention.holds.iter().filter(|hold| hold.generation < needed) {
@@ -153,7 +145,7 @@ impl Spool {
     }
 
     fn pinned_range(&self, hold: Hold, retention: &Retention) -> PinnedRange {
-        let (segments, bytes) = kept_segments(hold, retention);
+        let PinnedSize { segments, bytes } = pinned_size(hold, retention);
         let reason = self.pin_reason(hold);
         PinnedRange { group: hold.group, first: hold.first, segments, bytes, reason }
     }
@@ -202,23 +194,42 @@ fn voter_that_lags(group: &Group, first: u64) -> Option<PinReason> {
     Some(PinReason::Voter { node: *node, silent_ms })
 }
 
-/// Number and size of the segments from the one with a group's first entry on.
-fn kept_segments(hold: Hold, retention: &Retention) -> (u64, u64) {
-    let mut count = 0;
-    let mut total_bytes = 0;
+fn report_metrics(retention: &Retention, live_bytes: u64) {
+    gauge!("ppsw_log_bytes").set(log_bytes(retention) as f64);
+    gauge!("ppsw_log_live_bytes").set(live_bytes as f64);
+    for hold in &retention.holds {
+        let segments = pinned_size(*hold, retention).segments;
+        gauge!("ppsw_log_oldest_entry_segments", "group" => hold.group.to_string())
+            .set(segments as f64);
+    }
+}
+
+fn log_bytes(retention: &Retention) -> u64 {
+    retention.segments.iter().map(|(_, bytes)| bytes).sum()
+}
+
+#[derive(Default)]
+struct PinnedSize {
+    segments: u64,
+    bytes: u64,
+}
+
+/// Measures the log from the segment with a group's first entry to its end.
+fn pinned_size(hold: Hold, retention: &Retention) -> PinnedSize {
+    let mut size = PinnedSize::default();
     for &(generation, bytes) in &retention.segments {
         if generation >= hold.generation {
-            count += 1;
-            total_bytes += bytes;
+            size.segments += 1;
+            size.bytes += bytes;
         }
     }
-    (count, total_bytes)
+    size
 }
 
 /// The first generation to keep, so that the log is not longer than `bound`. `None` if it is short
 /// enough. The segment that is being written always stays.
 fn first_needed(retention: &Retention, bound: u64) -> Option<u64> {
-    let mut bytes: u64 = retention.segments.iter().map(|(_, bytes)| bytes).sum();
+    let mut bytes = log_bytes(retention);
     let mut needed = None;
     for pair in retention.segments.windows(2) {
         if bytes <= bound {
@@ -246,6 +257,7 @@ mod tests {
         assert_eq!(first_needed(&retention, 24), Some(6));
         assert_eq!(first_needed(&retention, 0), Some(6), "never the one that is being written");
         let hold = Hold { group: 1, first: 7, generation: 5 };
-        assert_eq!(kept_segments(hold, &retention), (2, 25));
+        let size = pinned_size(hold, &retention);
+        assert_eq!((size.segments, size.bytes), (2, 25));
     }
 }

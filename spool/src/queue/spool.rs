@@ -161,23 +161,27 @@ impl Spool {
         if let Some(checkpoints) = &inner.checkpoints {
             // The old file is continued only if the group has accepted its content.
             let continued = continued.filter(|_| machine.has_recalled());
-            let noting = group.clone();
-            let note = Box::new(move |at| noting.note(at));
-            checkpoints.keep(Arc::clone(&machine), continued, note);
+            let group = group.clone();
+            let note_at = Box::new(move |position| group.note(position));
+            checkpoints.keep(Arc::clone(&machine), continued, note_at);
         }
 
         let clock = Arc::clone(&inner.clock);
         let version = Arc::clone(&inner.entry_version);
         let replica = Replica::new(machine, Arc::new(group.clone()), clock, version);
         let partition = Partition::start(Arc::new(replica.on_witness(inner.witness)), group);
-        self.partitions_mut().insert(id, partition.clone());
+        self.lock_partitions().insert(id, partition.clone());
+        self.start_tasks_once();
+        Ok(partition)
+    }
+
+    fn start_tasks_once(&self) {
         self.inner.tasks.get_or_init(|| {
             [
                 tokio::spawn(retention::run(Arc::downgrade(&self.inner))).abort_handle(),
                 tokio::spawn(outage::run(Arc::downgrade(&self.inner))).abort_handle(),
             ]
         });
-        Ok(partition)
     }
 
     fn new_machine(&self, id: PartitionId) -> QueueMachine {
@@ -220,7 +224,7 @@ impl Spool {
 
     /// Stops a replica, and deletes its local checkpoint.
     async fn stop(&self, id: PartitionId) {
-        let stopped = self.partitions_mut().remove(&id);
+        let stopped = self.lock_partitions().remove(&id);
         if let Some(checkpoints) = &self.inner.checkpoints {
             checkpoints.forget(id);
         }
@@ -232,12 +236,12 @@ impl Spool {
 
     /// Returns a partition that has a replica here.
     pub fn get(&self, id: PartitionId) -> Option<Partition> {
-        self.partitions_mut().get(&id).cloned()
+        self.lock_partitions().get(&id).cloned()
     }
 
     /// Returns all partitions that have a replica here, by number.
     pub fn partitions(&self) -> Vec<Partition> {
-        self.partitions_mut().values().cloned().collect()
+        self.lock_partitions().values().cloned().collect()
     }
 
     /// Begins a message in the home partition if this node leads it, otherwise in another one that
@@ -300,10 +304,10 @@ impl Spool {
         });
         let mut error = AcceptError::NoPartition;
         for partition in led {
-            match self.begin_at(&partition) {
+            match self.new_writer(&partition) {
                 Err(AcceptError::NoPartition) => {}
-                Err(later @ (AcceptError::NoMajority | AcceptError::NoSpace)) => error = later,
-                done => return done,
+                Err(cause @ (AcceptError::NoMajority | AcceptError::NoSpace)) => error = cause,
+                result => return result,
             }
         }
         Err(error)
@@ -315,10 +319,10 @@ impl Spool {
     /// As for `begin`.
     pub fn begin_in(&self, partition: PartitionId) -> Result<MessageWriter, AcceptError> {
         let partition = self.get(partition).filter(Partition::accepts_messages);
-        self.begin_at(&partition.ok_or(AcceptError::NoPartition)?)
+        self.new_writer(&partition.ok_or(AcceptError::NoPartition)?)
     }
 
-    fn begin_at(&self, partition: &Partition) -> Result<MessageWriter, AcceptError> {
+    fn new_writer(&self, partition: &Partition) -> Result<MessageWriter, AcceptError> {
         let inner = &self.inner;
         let term = partition.leading().ok_or(AcceptError::NoPartition)?;
         if !partition.group().has_lease() {
@@ -339,7 +343,7 @@ impl Spool {
     /// # Errors
     /// `NoSpace`; `NoMajority` or `NoPartition` after [`OUTAGE_MAX`].
     pub fn check(&self, bytes: u64) -> Result<(), AcceptError> {
-        let usable = self.usable();
+        let usable = self.accepting_groups();
         let headrooms = usable.iter().filter(|group| group.has_lease()).map(Group::headroom);
         match headrooms.max() {
             Some(most) if most == 0 || most < bytes => Err(AcceptError::NoSpace),
@@ -352,7 +356,7 @@ impl Spool {
 
     /// How long this node has been unable to store messages.
     pub(super) fn outage(&self) -> Duration {
-        let ages = self.usable().into_iter().filter_map(|group| group.majority_age());
+        let ages = self.accepting_groups().into_iter().filter_map(|group| group.majority_age());
         self.inner.last_usable.outage(self.inner.clock.instant(), ages.min())
     }
 
@@ -363,7 +367,7 @@ impl Spool {
     }
 
     /// Groups of the partitions that take messages here, perhaps without a majority.
-    fn usable(&self) -> Vec<Group> {
+    fn accepting_groups(&self) -> Vec<Group> {
         self.partitions().iter().filter(|p| p.accepts_messages()).map(Partition::group).collect()
     }
 
@@ -385,7 +389,7 @@ impl Spool {
         self.inner.log_floor.load(Ordering::Relaxed)
     }
 
-    fn partitions_mut(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition>> {
+    fn lock_partitions(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition>> {
         self.inner.partitions.locked()
     }
 }

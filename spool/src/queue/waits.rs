@@ -123,12 +123,12 @@ impl RecipientEntry {
         for wait in self.waits.values_mut() {
             wait.wake(due);
         }
-        self.sum_up();
+        self.summarise_waits();
     }
 
     /// Creates the wait for [`OTHERS`] if it is missing, so that a change to one address leaves the
     /// other addresses as they are.
-    fn keep_others(&mut self) {
+    fn ensure_others_wait(&mut self) {
         if self.waits.contains_key(OTHERS) {
             return;
         }
@@ -144,26 +144,26 @@ impl RecipientEntry {
 
     /// Returns the wait of an address. If it has none, it gets a copy of the one for [`OTHERS`].
     fn wait_of(&mut self, address: &str) -> &mut Wait {
-        self.keep_others();
+        self.ensure_others_wait();
         let others = self.waits.get(OTHERS).cloned().unwrap_or_default();
         self.waits.entry(address.to_owned()).or_insert(others)
     }
 
     /// Summarises the waits in the recipient's own fields. If only one wait is left, the summary
     /// replaces it.
-    fn sum_up(&mut self) {
+    fn summarise_waits(&mut self) {
         let waits = self.waits.values();
-        let Some(first) = waits.clone().map(|wait| wait.due).min() else { return };
-        self.next_due = first;
-        let is_last = self.waits.len() == 1;
+        let Some(earliest) = waits.clone().map(|wait| wait.due).min() else { return };
+        self.next_due = earliest;
         let attempts = waits.clone().map(|wait| wait.attempts).max().unwrap_or(0);
         self.attempts = attempts.max(1);
         if let Some(wait) = waits.filter(|wait| wait.attempts > 0).min_by_key(|wait| wait.due) {
             self.last_error.clone_from(&wait.error);
             self.reason = wait.reason;
         }
+
         self.obstacle = None;
-        if is_last {
+        if self.waits.len() == 1 {
             self.obstacle = self.waits.pop_first().and_then(|(_, wait)| wait.obstacle);
         }
     }
@@ -184,7 +184,7 @@ impl RecipientEntry {
 
     /// Records a result that leaves the recipient's other addresses as they are.
     fn record_for_one(&mut self, result: &AddressOutcome) {
-        self.keep_others();
+        self.ensure_others_wait();
         let AddressStatus::Deferred { next_due } = result.verdict else {
             self.waits.remove(&result.address);
             return self.note_end(result);
@@ -202,21 +202,25 @@ impl RecipientEntry {
     fn record(&mut self, results: &[&AddressOutcome], finishes: bool) {
         self.state = RecipientState::Deferred;
         let only_delivers = results.iter().all(|result| result.verdict == AddressStatus::Delivered);
-        let is_for_one = results.iter().any(|result| result.has_siblings)
-            || only_delivers && !self.waits.is_empty();
-        if is_for_one {
+        let is_per_address = results.iter().any(|result| result.has_siblings)
+            || (only_delivers && !self.waits.is_empty());
+        if is_per_address {
             for result in results {
                 self.record_for_one(result);
             }
-            return;
+        } else {
+            // The remaining addresses inherit the count of attempts, so a delivery to another
+            // address must not raise it.
+            let counts_as_attempt = finishes || !only_delivers || self.attempts == 0;
+            self.record_for_all(results, counts_as_attempt);
         }
+    }
 
-        // The results concern the whole recipient, so its own fields replace any waits.
+    /// Records results that concern the whole recipient, whose own fields then replace any waits.
+    fn record_for_all(&mut self, results: &[&AddressOutcome], counts_as_attempt: bool) {
         self.waits.clear();
-        // The remaining addresses inherit this count, so a delivery to another address must not
-        // raise it.
         let before = self.own_schedule();
-        if finishes || !only_delivers || self.attempts == 0 {
+        if counts_as_attempt {
             self.attempts = before.attempts_after_result();
         }
 
@@ -267,8 +271,8 @@ fn due_after(result: &AddressOutcome, stored: Schedule, next_due: UnixMs) -> Uni
 }
 
 impl QueuedMessage {
-    fn open_mut(&mut self, recipient: u32) -> Option<&mut RecipientEntry> {
-        self.recipients.get_mut(recipient as usize).filter(|attempt| attempt.is_open())
+    fn open_recipient_mut(&mut self, recipient: u32) -> Option<&mut RecipientEntry> {
+        self.recipients.get_mut(recipient as usize).filter(|entry| entry.is_open())
     }
 
     /// Returns those of `recipients` with an address for which a former leader awaits an answer.
@@ -278,8 +282,8 @@ impl QueuedMessage {
         now: UnixMs,
     ) -> impl Iterator<Item = &'a RecipientEntry> {
         let named = recipients.iter().filter_map(|number| self.recipients.get(*number as usize));
-        let open = named.filter(|attempt| attempt.is_open());
-        open.filter(move |attempt| attempt.schedules().any(|(_, it)| it.is_parked(now)))
+        let open = named.filter(|entry| entry.is_open());
+        open.filter(move |entry| entry.schedules().any(|(_, it)| it.is_parked(now)))
     }
 
     /// Updates the message with the results of an attempt.
@@ -290,26 +294,26 @@ impl QueuedMessage {
         }
         let finished = BTreeSet::from_iter(outcome.finished.iter().copied());
         for (number, results) in &named {
-            if let Some(attempt) = self.open_mut(*number) {
-                attempt.record(results, finished.contains(number));
+            if let Some(entry) = self.open_recipient_mut(*number) {
+                entry.record(results, finished.contains(number));
             }
         }
 
         for FinalAddress { recipient, address } in &outcome.obsolete {
-            if let Some(attempt) = self.open_mut(*recipient) {
-                attempt.waits.remove(address);
+            if let Some(entry) = self.open_recipient_mut(*recipient) {
+                entry.waits.remove(address);
                 named.entry(*recipient).or_default();
             }
         }
         for number in named.into_keys() {
-            if let Some(attempt) = self.open_mut(number) {
-                attempt.sum_up();
+            if let Some(entry) = self.open_recipient_mut(number) {
+                entry.summarise_waits();
             }
         }
 
         for number in finished {
-            if let Some(attempt) = self.open_mut(number) {
-                attempt.finish();
+            if let Some(entry) = self.open_recipient_mut(number) {
+                entry.finish();
             }
         }
         self.warned |= outcome.warned;
@@ -318,32 +322,32 @@ impl QueuedMessage {
     /// Sets the due time of these addresses, or of all if there are none.
     pub(super) fn wake(&mut self, addresses: &[FinalAddress], due: UnixMs) {
         if addresses.is_empty() {
-            for attempt in self.recipients.iter_mut().filter(|attempt| attempt.is_open()) {
-                attempt.wake_all(due);
+            for entry in self.recipients.iter_mut().filter(|entry| entry.is_open()) {
+                entry.wake_all(due);
             }
             return;
         }
 
-        let mut split = BTreeSet::new();
+        let mut needs_summary = BTreeSet::new();
         for FinalAddress { recipient, address } in addresses {
-            let Some(attempt) = self.open_mut(*recipient) else { continue };
-            if attempt.done.contains(address) {
+            let Some(entry) = self.open_recipient_mut(*recipient) else { continue };
+            if entry.done.contains(address) {
                 continue;
             }
-            if attempt.waits.is_empty() {
-                attempt.wake_all(due);
+            if entry.waits.is_empty() {
+                entry.wake_all(due);
                 continue;
             }
-            match attempt.waits.get_mut(address) {
+            match entry.waits.get_mut(address) {
                 Some(wait) => wait.wake(due),
                 // Its first deferral may be on its way to the log.
-                None => attempt.wait_of(address).wake(due),
+                None => entry.wait_of(address).wake(due),
             }
-            split.insert(*recipient);
+            needs_summary.insert(*recipient);
         }
-        for number in split {
-            if let Some(attempt) = self.open_mut(number) {
-                attempt.sum_up();
+        for number in needs_summary {
+            if let Some(entry) = self.open_recipient_mut(number) {
+                entry.summarise_waits();
             }
         }
     }

@@ -46,12 +46,12 @@ pub struct MessageWriter {
     chunked_bytes: u64,
     /// Number of chunks so far.
     chunks: u32,
-    /// Set once the message counts as a long upload.
-    long: Option<LongUpload>,
+    /// Held once the message reaches `LONG_UPLOAD_BYTES`, so that it counts as a long upload.
+    long_upload: Option<LongUpload>,
     /// The proposals of chunks that are not yet committed.
     in_flight: JoinSet<Result<Reply, ProposeError>>,
     /// Whether the log may contain parts of the message, so that a failure needs an abort.
-    proposed: bool,
+    needs_abort: bool,
     /// Whether the message comes from another cluster. It is never aborted: once it is committed, a
     /// repeated import is refused. Chunks without it are left to the sweep of uploads.
     is_import: bool,
@@ -69,9 +69,9 @@ impl MessageWriter {
             buffer: BytesMut::new(),
             chunked_bytes: 0,
             chunks: 0,
-            long: None,
+            long_upload: None,
             in_flight: JoinSet::new(),
-            proposed: false,
+            needs_abort: false,
             is_import: false,
             failed: None,
         }
@@ -98,15 +98,18 @@ impl MessageWriter {
             let buffered = self.buffer.len();
             // The chunk size may change while small messages arrive, so check it whenever a chunk
             // could end.
-            let end = if buffered < CHUNK_BESIDE_SHORT_BYTES {
+            let boundary = if buffered < CHUNK_BESIDE_SHORT_BYTES {
                 CHUNK_BESIDE_SHORT_BYTES
             } else {
                 CHUNK_BYTES_MAX
             };
-            let (now, later) = rest.split_at((end - buffered).min(rest.len()));
-            self.buffer.extend_from_slice(now);
-            rest = later;
-            if self.buffer.len() == end && end >= self.replica.permits.chunk_bytes(self.chunks) {
+            let room = boundary - buffered;
+            let (fitting, excess) = rest.split_at(room.min(rest.len()));
+            self.buffer.extend_from_slice(fitting);
+            rest = excess;
+
+            let is_at_boundary = self.buffer.len() == boundary;
+            if is_at_boundary && boundary >= self.replica.permits.chunk_bytes(self.chunks) {
                 // Boxed, so that the future of every write does not grow.
                 Box::pin(self.flush()).await?;
             }
@@ -145,7 +148,7 @@ impl MessageWriter {
         let reply = self.finish(deadline, |id, body| entry::accept(id, *envelope, body)).await?;
         self.require_committed(Ok(reply))?;
         // Nothing is left to abort.
-        self.proposed = false;
+        self.needs_abort = false;
         Ok(self.id)
     }
 
@@ -206,16 +209,15 @@ impl MessageWriter {
 
         self.check_usable()?;
         self.check_space()?;
-        self.proposed = true;
+        self.needs_abort = true;
         if faults::active(Fault::AckBeforeCommit) {
+            // A deliberate bug, with which tests prove that they would notice lost mail.
             let raft = Arc::clone(&self.replica.raft);
             tokio::spawn(async move { raft.propose(payload, deadline).await });
             return Ok(Reply::Done);
         }
-        match self.replica.raft.propose(payload, deadline).await {
-            Ok(reply) => Ok(reply),
-            failed => self.require_committed(failed).map(|()| Reply::Done),
-        }
+        let result = self.replica.raft.propose(payload, deadline).await;
+        result.map_err(|error| self.fail_proposal(&error))
     }
 
     /// Commits everything as chunks, for an outcome that creates the message, and returns their
@@ -225,7 +227,7 @@ impl MessageWriter {
         self.check_usable()?;
         let flushed = tokio::time::timeout(deadline, self.flush_all()).await;
         flushed.unwrap_or(Err(AcceptError::NoMajority))?;
-        self.proposed = false;
+        self.needs_abort = false;
         Ok(self.chunks)
     }
 
@@ -258,12 +260,12 @@ impl MessageWriter {
         let data = self.buffer.split().freeze();
         self.chunked_bytes += data.len() as u64;
         if self.chunked_bytes >= LONG_UPLOAD_BYTES {
-            self.long.get_or_insert_with(|| self.replica.permits.long_upload());
+            self.long_upload.get_or_insert_with(|| self.replica.permits.long_upload());
         }
         // The entry is a copy, so the next chunk can use the same buffer.
         let payload = entry::chunk(self.id, self.chunks, data);
         self.chunks += 1;
-        self.proposed = true;
+        self.needs_abort = true;
 
         // Runs as a task, so that the chunk proceeds while the client is slow to send more.
         let replica = Arc::clone(&self.replica);
@@ -316,10 +318,17 @@ impl MessageWriter {
                 debug!(id = %self.id, "not accepted: {why}");
                 Err(self.fail(AcceptError::Moved))
             }
-            Err(ProposeError::NotLeader { .. }) => Err(self.fail(AcceptError::Moved)),
-            Err(ProposeError::Timeout(_)) => Err(self.fail(AcceptError::NoMajority)),
-            Err(error) => Err(self.fail(AcceptError::Stopped(error.to_string()))),
+            Err(error) => Err(self.fail_proposal(&error)),
         }
+    }
+
+    /// Fails the message because one of its entries is not known to be committed.
+    fn fail_proposal(&mut self, error: &ProposeError) -> AcceptError {
+        self.fail(match error {
+            ProposeError::NotLeader { .. } => AcceptError::Moved,
+            ProposeError::Timeout(_) => AcceptError::NoMajority,
+            _ => AcceptError::Stopped(error.to_string()),
+        })
     }
 
     /// Remembers an error, so that all further calls return it too.
@@ -332,6 +341,6 @@ impl MessageWriter {
 impl Drop for MessageWriter {
     fn drop(&mut self) {
         self.in_flight.abort_all();
-        self.replica.leave(self.id, self.proposed && !self.is_import);
+        self.replica.leave(self.id, self.needs_abort && !self.is_import);
     }
 }

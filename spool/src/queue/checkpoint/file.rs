@@ -32,8 +32,8 @@ const VERSION: u32 = 1;
 
 /// Length of the file's header: magic number, version, salt, node, partition, identity of the log,
 /// padding and checksum.
-const HEADER: usize = 64;
-const HEADER_CRC: usize = HEADER - 4;
+const HEADER_LEN: usize = 64;
+const HEADER_CRC: usize = HEADER_LEN - 4;
 
 /// Offsets of the fields in the file's header. Each field ends where the next one begins.
 mod header_field {
@@ -46,7 +46,14 @@ mod header_field {
 }
 
 /// Length of a frame's header: checksum, length, kind, padding and sequence number.
-const FRAME: usize = 16;
+const FRAME_HEADER_LEN: usize = 16;
+
+/// Offsets of the fields in a frame's header. The checksum comes first.
+mod frame_field {
+    pub(super) const LENGTH: usize = 4;
+    pub(super) const KIND: usize = 8;
+    pub(super) const NUMBER: usize = 12;
+}
 
 /// Kind of a frame with messages.
 const PIECE: u8 = 1;
@@ -100,7 +107,7 @@ struct Cursor {
 
 impl Cursor {
     const fn after_header(crc: u32) -> Self {
-        Self { offset: HEADER as u64, crc, number: 0 }
+        Self { offset: HEADER_LEN as u64, crc, number: 0 }
     }
 
     /// Moves past a frame with this length and checksum.
@@ -127,7 +134,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Creates a file.
     pub(super) fn create(disk: &dyn Disk, path: PathBuf, owner: &Owner) -> io::Result<Self> {
-        let mut head = [0; HEADER];
+        let mut head = [0; HEADER_LEN];
         head[..header_field::VERSION].copy_from_slice(MAGIC);
         head[header_field::VERSION..header_field::SALT].copy_from_slice(&VERSION.to_le_bytes());
         head[header_field::SALT..header_field::NODE].copy_from_slice(&rand::random::<[u8; 4]>());
@@ -174,15 +181,15 @@ impl Writer {
             )));
         }
 
-        let mut head = [0; FRAME];
-        head[4..8].copy_from_slice(&len.to_le_bytes());
-        head[8] = kind;
-        head[12..].copy_from_slice(&self.cursor.number.to_le_bytes());
+        let mut head = [0; FRAME_HEADER_LEN];
+        head[frame_field::LENGTH..frame_field::KIND].copy_from_slice(&len.to_le_bytes());
+        head[frame_field::KIND] = kind;
+        head[frame_field::NUMBER..].copy_from_slice(&self.cursor.number.to_le_bytes());
         let crc = frame_checksum(self.cursor.crc, &head, payload);
-        head[..4].copy_from_slice(&crc.to_le_bytes());
+        head[..frame_field::LENGTH].copy_from_slice(&crc.to_le_bytes());
         self.file.write_at(self.cursor.offset, &[&head, payload])?;
 
-        let bytes = (FRAME + payload.len()) as u64;
+        let bytes = (FRAME_HEADER_LEN + payload.len()) as u64;
         self.cursor.advance(bytes, crc);
         self.unsynced += bytes;
         if self.unsynced >= LOCAL_SYNC_BYTES { self.sync() } else { Ok(()) }
@@ -214,8 +221,8 @@ impl Writer {
     }
 }
 
-fn frame_checksum(before: u32, head: &[u8; FRAME], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(before, &head[4..]), payload)
+fn frame_checksum(before: u32, head: &[u8; FRAME_HEADER_LEN], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c_append(before, &head[frame_field::LENGTH..]), payload)
 }
 
 /// Reads a file up to its last mark.
@@ -246,7 +253,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
     }
 
     let (mut rest, cursor) = last.ok_or(FormatError::Invalid("no round in it is complete"))?;
-    let base = loaded.bytes + HEADER as u64;
+    let base = loaded.bytes + HEADER_LEN as u64;
     let note = std::mem::take(&mut rest.group);
     let index = Index::read(loaded, rest)?;
     let writer = Writer {
@@ -270,10 +277,10 @@ struct Frames {
 impl Frames {
     fn begin(file: Arc<dyn DiskFile>, owner: &Owner) -> Result<Self, LoadError> {
         let len = file.len()?;
-        if len < HEADER as u64 {
+        if len < HEADER_LEN as u64 {
             return Err(FormatError::Invalid("it has no header").into());
         }
-        let mut head = [0; HEADER];
+        let mut head = [0; HEADER_LEN];
         file.read_at(0, &mut head)?;
         let crc = crc32c::crc32c(&head[..HEADER_CRC]);
         if !head.starts_with(MAGIC) || head[HEADER_CRC..] != crc.to_le_bytes() {
@@ -301,28 +308,28 @@ impl Frames {
     fn next(&mut self) -> io::Result<Option<(u8, Bytes)>> {
         let cursor = self.cursor;
         let remaining = self.len - cursor.offset;
-        if remaining < FRAME as u64 {
+        if remaining < FRAME_HEADER_LEN as u64 {
             return Ok(None);
         }
-        let mut head = [0; FRAME];
+        let mut head = [0; FRAME_HEADER_LEN];
         self.file.read_at(cursor.offset, &mut head)?;
-        let bytes = u32_at(&head, 4) as usize;
-        let frame_len = (FRAME + bytes) as u64;
+        let bytes = u32_at(&head, frame_field::LENGTH) as usize;
+        let frame_len = (FRAME_HEADER_LEN + bytes) as u64;
         if bytes > LOCAL_FRAME_BYTES_MAX
             || frame_len > remaining
-            || u32_at(&head, 12) != cursor.number
+            || u32_at(&head, frame_field::NUMBER) != cursor.number
         {
             return Ok(None);
         }
 
         let mut payload = vec![0; bytes];
-        self.file.read_at(cursor.offset + FRAME as u64, &mut payload)?;
+        self.file.read_at(cursor.offset + FRAME_HEADER_LEN as u64, &mut payload)?;
         let crc = frame_checksum(cursor.crc, &head, &payload);
-        if head[..4] != crc.to_le_bytes() {
+        if head[..frame_field::LENGTH] != crc.to_le_bytes() {
             return Ok(None);
         }
         self.cursor.advance(frame_len, crc);
-        Ok(Some((head[8], payload.into())))
+        Ok(Some((head[frame_field::KIND], payload.into())))
     }
 }
 

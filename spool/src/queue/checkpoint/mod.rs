@@ -90,7 +90,7 @@ impl Checkpoints {
         let thread_shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("ppsw-keeper".to_owned())
-            .spawn(move || write(&thread_shared))?;
+            .spawn(move || write_periodically(&thread_shared))?;
 
         let inner = Inner {
             directory,
@@ -197,7 +197,7 @@ impl Shared {
 }
 
 /// Main function of the writing thread.
-fn write(shared: &Shared) {
+fn write_periodically(shared: &Shared) {
     let mut writers = shared.lock();
     while !shared.ending.load(Ordering::Acquire) {
         let waited = shared.end.wait_timeout(writers, LOCAL_CHECKPOINT_PERIOD);

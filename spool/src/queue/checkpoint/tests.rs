@@ -241,7 +241,7 @@ fn writing_is_retried_after_a_disk_error() {
     let directory = world.writing.directory.dir.clone();
     world.writing.directory.dir = directory.join("nowhere");
     world.round();
-    assert!(world.machine.lock().index.all_changed());
+    assert!(world.machine.lock().index.needs_full_round());
     world.writing.directory.dir = directory;
     world.round();
     assert_eq!(read(&world.file()).unwrap().index.view(), world.view());

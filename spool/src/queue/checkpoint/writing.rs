@@ -78,7 +78,7 @@ impl CheckpointWriter {
     fn try_round(&mut self, speed: Speed) -> io::Result<()> {
         let (applied, all) = {
             let state = self.machine.lock();
-            (state.index.position(), state.index.all_changed())
+            (state.index.position(), state.index.needs_full_round())
         };
         if applied.is_none() || (applied == self.written && !all) {
             return Ok(());
@@ -98,7 +98,7 @@ impl CheckpointWriter {
         }
         let path = self.directory.next(self.owner.partition)?;
         let mut writer = Writer::create(&*self.directory.disk, path, &self.owner)?;
-        self.machine.lock().index.none_changed();
+        self.machine.lock().index.mark_all_saved();
 
         let mut after = None;
         loop {
@@ -144,7 +144,7 @@ impl CheckpointWriter {
     fn mark(&mut self) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         let mut state = self.machine.lock();
-        if state.index.all_changed() {
+        if state.index.needs_full_round() {
             // The index was restored, or too many messages have changed. The next round begins a
             // new file.
             return Ok(());

@@ -41,24 +41,24 @@ impl Index {
             Change::Chunk { id, number, bytes } => {
                 let upload = self.upload_for_chunk(at, id, number);
                 let result = upload.map(|upload| upload.chunks.insert(number, (at.index, bytes)));
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result.map(|_| Effects::default())
             }
             Change::RecordChunk { id, number, data } => {
                 let upload = self.upload_for_chunk(at, id, number);
                 let result =
                     upload.map(|upload| upload.record_chunks.insert(number, (at.index, data)));
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result.map(|_| Effects::default())
             }
             Change::Accept { id, envelope, body } => {
                 let result = self.apply_accept(at.index, id, envelope, body);
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
             Change::Abort { id, upload_only } => {
                 let result = self.apply_abort(id, upload_only);
-                self.touch(at.index, id, true);
+                self.touch_aborted(at.index, id);
                 result.map(|()| Effects { aborted: 1, ..Effects::default() })
             }
             Change::Outcome(outcome) => {
@@ -66,32 +66,32 @@ impl Index {
                 let created = created_ids(&outcome);
                 let result = self.apply_outcome(at.index, outcome);
                 for made in created {
-                    self.touch(at.index, made, false);
+                    self.touch(at.index, made);
                 }
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result
             }
             Change::Carry { id, made_at, record, rest, body } => {
                 let result = self.apply_carry(at.index, id, made_at, record, rest, body);
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result.map(|()| Effects::default())
             }
             Change::Import { id, former, at: time, record, body } => {
                 let result = self.apply_import(at.index, id, &former, time, record, body);
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
             Change::Handover { to } => {
                 self.handover = Some(Handover { term: at.term, to });
                 // The leader has waited until its attempts had ended.
-                self.end_begun();
+                self.clear_attempt_marks();
                 self.history.touch_all(at.index);
                 Ok(Effects::default())
             }
             Change::Begin { ids } => {
                 for id in ids {
                     self.begin(id);
-                    self.touch(at.index, id, false);
+                    self.touch(at.index, id);
                 }
                 Ok(Effects::default())
             }
@@ -102,7 +102,7 @@ impl Index {
             | Change::Wake { id, .. }
             | Change::Edit { id, .. } => {
                 let result = self.revise(id, change);
-                self.touch(at.index, id, false);
+                self.touch(at.index, id);
                 result
             }
         }
@@ -135,13 +135,13 @@ impl Index {
         envelope: Envelope,
         body: NewBody,
     ) -> Result<(), Refusal> {
-        let partial = self.take_upload(id);
+        let upload = self.take_upload(id);
         self.check_new(index, id)?;
         if envelope.recipients.is_empty() {
             return Err(format!("{id} has no recipient"));
         }
 
-        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
         self.insert(fresh(id, envelope, body, bytes), pin, index, AttemptFlags::default());
         Ok(())
     }
@@ -170,11 +170,11 @@ impl Index {
     ) -> Result<(), Refusal> {
         // Older nodes of this cluster may not support a due time for each address. Without the
         // waits, all addresses of a recipient are due with the earliest one.
-        for attempt in &mut record.recipients {
-            attempt.waits.clear();
+        for entry in &mut record.recipients {
+            entry.waits.clear();
         }
 
-        let partial = self.take_upload(id);
+        let upload = self.take_upload(id);
         self.check_new(index, id)?;
         if self.imports.contains(former, at) {
             return Err(format!("{former} was imported before"));
@@ -183,7 +183,7 @@ impl Index {
             return Err(format!("the record of {former} has no unfinished recipient"));
         }
 
-        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
         let (message, tried) = message_from_record(id, record, body, bytes);
         self.insert(message, pin, index, tried);
         self.imports.take(index, former, at);
@@ -192,7 +192,7 @@ impl Index {
 
     /// Discards an upload. Unless `upload_only`, also removes the message if it is still untried.
     fn apply_abort(&mut self, id: MessageId, upload_only: bool) -> Result<(), Refusal> {
-        let upload = self.take_upload(id).is_some();
+        let had_upload = self.take_upload(id).is_some();
         match self.head(id) {
             Some(head) if !upload_only && (head.tried.recorded || head.tried.begun) => {
                 Err(format!("{id} cannot be aborted: an attempt has begun"))
@@ -201,7 +201,7 @@ impl Index {
                 self.remove(id);
                 Ok(())
             }
-            _ if upload => Ok(()),
+            _ if had_upload => Ok(()),
             _ => Err(format!("nothing of {id} is there to be aborted")),
         }
     }
@@ -218,6 +218,36 @@ impl Index {
         }
 
         // Whatever becomes of the outcome, it ends the uploads of its messages.
+        let uploads = self.take_created_uploads(&outcome);
+
+        let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
+        check_outcome(&message, &outcome)?;
+        let new = self.new_messages(index, &message, &outcome, uploads)?;
+        let mut effects = Effects::default();
+        for (created, body_pin) in new {
+            if body_pin < index {
+                // A replay that began among the chunks would refuse this outcome.
+                self.history.refused(index, body_pin);
+            }
+            self.history.made(index, created.id);
+            self.insert(created, head.pin.min(body_pin), index, AttemptFlags::default());
+            effects.accepted += 1;
+        }
+
+        message.record(&outcome);
+        let begun = head.tried.begun && outcome.partial;
+        let tried = AttemptFlags { recorded: true, begun };
+        let stays_in_grace = begun && self.is_in_grace(id, &head);
+        effects.completed += u64::from(self.replace(&head, message, tried));
+        if stays_in_grace {
+            // The attempt of the former leader continues.
+            self.add_to_grace(id);
+        }
+        Ok(effects)
+    }
+
+    /// Takes the upload of each message that an outcome creates. An inline message has none.
+    fn take_created_uploads(&mut self, outcome: &AttemptOutcome) -> Vec<Option<PendingUpload>> {
         let mut uploads = Vec::with_capacity(outcome.creates.len());
         for created in &outcome.creates {
             uploads.push(match NewBody::from(created) {
@@ -225,31 +255,7 @@ impl Index {
                 NewBody::Inline { .. } => None,
             });
         }
-
-        let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
-        check_outcome(&message, &outcome)?;
-        let new = self.new_messages(index, &message, &outcome, uploads)?;
-        let mut effects = Effects::default();
-        for (created, first) in new {
-            if first < index {
-                // A replay that began among the chunks would refuse this outcome.
-                self.history.refused(index, first);
-            }
-            self.history.made(index, created.id);
-            self.insert(created, head.pin.min(first), index, AttemptFlags::default());
-            effects.accepted += 1;
-        }
-
-        message.record(&outcome);
-        let begun = head.tried.begun && outcome.partial;
-        let tried = AttemptFlags { recorded: true, begun };
-        let waits = begun && self.is_in_grace(id, &head);
-        effects.completed += u64::from(self.replace(&head, message, tried));
-        if waits {
-            // The attempt of the former leader continues.
-            self.add_to_grace(id);
-        }
-        Ok(effects)
+        uploads
     }
 
     /// Returns the messages that an outcome adds to the queue, each with the pin of its body. If
@@ -287,18 +293,6 @@ impl Index {
     /// be open.
     fn revise(&mut self, id: MessageId, change: Change) -> Result<Effects, Refusal> {
         let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
-        let unfinished = match &change {
-            Change::Expand(expand) => Some(expand.from.recipient),
-            Change::Edit { recipient, .. } => Some(*recipient),
-            _ => None,
-        };
-        if let Some(recipient) = unfinished {
-            let found = message.recipients.get(recipient as usize);
-            if !found.is_some_and(RecipientEntry::is_open) {
-                return Err(format!("{id} has no unfinished recipient {recipient}"));
-            }
-        }
-
         match change {
             Change::Hold { quarantine, .. } => {
                 message.state = MessageState::Held;
@@ -316,18 +310,12 @@ impl Index {
             }
             Change::Wake { addresses, due, .. } => message.wake(&addresses, due),
             Change::Edit { recipient, address, due, .. } => {
-                if let Some(attempt) = message.recipients.get_mut(recipient as usize) {
-                    attempt.recipient.address = address;
-                    attempt.recipient.owner = Owner::Redirected;
-                    attempt.state = RecipientState::New;
-                    attempt.next_due = due;
-                    attempt.done.clear();
-                    attempt.failed.clear();
-                    attempt.waits.clear();
-                    attempt.obstacle = None;
-                }
+                redirect(require_open(&mut message, recipient)?, address, due);
             }
-            Change::Expand(expand) => expand_into(&mut message, expand)?,
+            Change::Expand(expand) => {
+                require_open(&mut message, expand.from.recipient)?;
+                expand_into(&mut message, expand)?;
+            }
             _ => {}
         }
         let completed = u64::from(self.replace(&head, message, head.tried));
@@ -340,11 +328,11 @@ impl Index {
         if made_at >= index || index - made_at > self.history.entries() {
             return Err(format!("the record of {id} as of {made_at} comes too late at {index}"));
         }
-        if let Some(settled) = self.history.settled_behind(made_at) {
+        if let Some(settled) = self.history.settled_after(made_at) {
             self.history.refused(index, settled);
             return Err(format!("the record of {id} as of {made_at} comes behind a settle"));
         }
-        if let Some(last) = self.history.last_of_all(made_at) {
+        if let Some(last) = self.history.last_touch_of_all(made_at) {
             // The handover has ended attempts that the record may contain as begun.
             self.history.refused(index, last);
             return Err(format!(
@@ -368,13 +356,13 @@ impl Index {
         rest: Option<RecordChunks>,
         body: NewBody,
     ) -> Result<(), Refusal> {
-        let partial = self.take_upload(id);
+        let upload = self.take_upload(id);
         self.check_carry(index, id, made_at)?;
 
         let mut first = index;
         if let Some(rest) = rest {
             let found =
-                partial.as_ref().and_then(|upload| join_record_chunks(&upload.record_chunks, rest));
+                upload.as_ref().and_then(|upload| join_record_chunks(&upload.record_chunks, rest));
             let (bytes, at) =
                 found.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
             record.complete(&bytes).map_err(|error| error.to_string())?;
@@ -383,10 +371,16 @@ impl Index {
         if !record.recipients.iter().any(RecipientEntry::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
-        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, partial)?;
-        let pin = pin.min(first);
+        let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
+        let (message, tried) = message_from_record(id, record, body, bytes);
+        self.reinsert(message, pin.min(first), index, tried);
+        Ok(())
+    }
 
-        // The state that only the leader has must survive the replacement.
+    /// Like [`Self::insert`], but replaces the message, and preserves the state that only the
+    /// leader has: its grace, its loan, and whether it has left the backlog.
+    fn reinsert(&mut self, message: QueuedMessage, pin: u64, index: u64, tried: AttemptFlags) {
+        let id = message.id;
         let grace_entry = self.grace_entry(id);
         let was_tried = self.was_tried(id);
         let lent = Key::of(id).filter(|key| self.loans.suspend(*key));
@@ -394,7 +388,7 @@ impl Index {
         if let Some(key) = lent {
             self.loans.resume(key);
         }
-        let (message, tried) = message_from_record(id, record, body, bytes);
+
         self.insert(message, pin, index, tried);
         if was_tried {
             self.note_tried(id);
@@ -404,7 +398,6 @@ impl Index {
         {
             self.grace.waiting.insert(due);
         }
-        Ok(())
     }
 
     fn apply_settle(&mut self, index: u64, upto: u64) -> Result<Effects, Refusal> {
@@ -414,6 +407,26 @@ impl Index {
         self.history.settle(index, upto);
         Ok(Effects::default())
     }
+}
+
+/// Returns a recipient, or a refusal if it is unknown or finished.
+fn require_open(message: &mut QueuedMessage, number: u32) -> Result<&mut RecipientEntry, Refusal> {
+    match message.recipients.get_mut(number as usize) {
+        Some(entry) if entry.is_open() => Ok(entry),
+        _ => Err(format!("{} has no unfinished recipient {number}", message.id)),
+    }
+}
+
+/// Gives a recipient another address, and forgets what became of the old one.
+fn redirect(entry: &mut RecipientEntry, address: String, due: UnixMs) {
+    entry.recipient.address = address;
+    entry.recipient.owner = Owner::Redirected;
+    entry.state = RecipientState::New;
+    entry.next_due = due;
+    entry.done.clear();
+    entry.failed.clear();
+    entry.waits.clear();
+    entry.obstacle = None;
 }
 
 /// Joins the record chunks of a rewrite, and also returns the lowest index among them. Returns
@@ -445,7 +458,7 @@ fn locate_body(
     index: u64,
     id: MessageId,
     body: NewBody,
-    partial: Option<PendingUpload>,
+    upload: Option<PendingUpload>,
 ) -> Result<PlacedBody, Refusal> {
     let (count, bytes) = match body {
         NewBody::Inline { bytes } => {
@@ -454,7 +467,7 @@ fn locate_body(
         NewBody::Chunks { count, bytes } => (count, bytes),
     };
 
-    let chunks = partial.map(|partial| partial.chunks).unwrap_or_default();
+    let chunks = upload.map(|upload| upload.chunks).unwrap_or_default();
     let mut indexes = Vec::new();
     let mut found = 0_u64;
     for number in 0..count {
@@ -515,26 +528,26 @@ fn message_from_record(
 fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusal> {
     let Expand { from, into, due, first, partial, .. } = expand;
     let known = message.recipients.len();
-    let Some(attempt) = message.recipients.get_mut(from.recipient as usize) else {
+    let Some(entry) = message.recipients.get_mut(from.recipient as usize) else {
         return Err(format!("{} has no recipient {}", message.id, from.recipient));
     };
     if from.address.is_empty() {
         // In format 1, an expansion names no address, and replaces the whole recipient.
-        attempt.state = RecipientState::Delivered;
-        attempt.done.clear();
+        entry.state = RecipientState::Delivered;
+        entry.done.clear();
         message.recipients.extend(into.into_iter().map(|to| RecipientEntry::untried(to, due)));
         return Ok(());
     }
 
     let key = Expansion::key(&from.address);
-    if attempt.done.contains(&key) {
+    if entry.done.contains(&key) {
         return Err(format!("<{}> of {} is expanded already", from.address, message.id));
     }
     if known != first as usize {
         return Err(format!("{} has {known} recipients, and not {first}", message.id));
     }
     if !partial {
-        attempt.done.insert(key);
+        entry.done.insert(key);
     }
 
     let number = match message.expansions.iter().position(|one| *one == from) {
@@ -555,10 +568,10 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
 fn check_outcome(message: &QueuedMessage, outcome: &AttemptOutcome) -> Result<(), Refusal> {
     let mut open = false;
     for number in outcome.named_recipients() {
-        let attempt = message.recipients.get(number as usize).ok_or_else(|| {
+        let entry = message.recipients.get(number as usize).ok_or_else(|| {
             format!("an outcome names recipient {number} of {}, which it has not", message.id)
         })?;
-        open |= attempt.is_open();
+        open |= entry.is_open();
     }
     if !open && outcome.named_recipients().next().is_some() {
         return Err(format!("this outcome of {} is recorded already", message.id));

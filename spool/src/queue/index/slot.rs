@@ -154,8 +154,10 @@ struct Progress {
     done: Vec<String>,
 }
 
-fn is_open(attempt: &Progress) -> bool {
-    matches!(attempt.state(), pb::RecipientState::New | pb::RecipientState::Deferred)
+impl Progress {
+    fn is_open(&self) -> bool {
+        matches!(self.state(), pb::RecipientState::New | pb::RecipientState::Deferred)
+    }
 }
 
 impl Slot {
@@ -217,6 +219,7 @@ impl Slot {
     /// Reads an encoded message from a checkpoint. `None` if it is invalid.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let slot = Self { bytes: bytes.into() };
+        // Decoding validates the bytes. The result is discarded, so any id will do.
         slot.open(MessageId { second: 0, counter: 0, node: 0 })?;
         Some(slot)
     }
@@ -245,9 +248,9 @@ impl Slot {
             let Some((_, bytes)) = attempts.find(|(at, _)| *at == number as usize) else {
                 return false;
             };
-            let Ok(attempt) = Progress::decode(bytes) else { return false };
-            if !is_open(&attempt)
-                || attempt.done.iter().any(|done| addresses.contains(&done.as_str()))
+            let Ok(progress) = Progress::decode(bytes) else { return false };
+            if !progress.is_open()
+                || progress.done.iter().any(|done| addresses.contains(&done.as_str()))
             {
                 return false;
             }
@@ -262,8 +265,8 @@ impl Slot {
         // This is the number of the current recipient, and after the loop the total.
         let mut count = 0;
         for bytes in self.attempts() {
-            let Ok(attempt) = Progress::decode(bytes) else { return false };
-            if is_open(&attempt) && finished.next() != Some(&count) {
+            let Ok(progress) = Progress::decode(bytes) else { return false };
+            if progress.is_open() && finished.next() != Some(&count) {
                 return false;
             }
             count += 1;

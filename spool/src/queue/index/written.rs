@@ -67,22 +67,22 @@ impl LoadedMessages {
     /// Adds the messages of a piece. Returns an error if it is invalid.
     pub(in crate::queue) fn enter(&mut self, mut piece: &[u8]) -> Result<(), FormatError> {
         while !piece.is_empty() {
-            let (key, slot) = take(&mut piece)?;
+            let (key, slot) = take_message(&mut piece)?;
             let replaced = match slot {
                 Some(slot) => {
-                    self.bytes += cost(&slot);
+                    self.bytes += encoded_len(&slot);
                     self.messages.insert(key, slot)
                 }
                 None => self.messages.remove(&key),
             };
-            self.bytes -= replaced.as_ref().map_or(0, cost);
+            self.bytes -= replaced.as_ref().map_or(0, encoded_len);
         }
         Ok(())
     }
 }
 
 /// Takes the first message from a piece. A message without a slot was removed.
-fn take(piece: &mut &[u8]) -> Result<(Key, Option<Slot>), FormatError> {
+fn take_message(piece: &mut &[u8]) -> Result<(Key, Option<Slot>), FormatError> {
     use FormatError::Invalid;
 
     let (key, rest) = piece.split_first_chunk().ok_or(Invalid("a message without a key"))?;
@@ -100,12 +100,12 @@ fn take(piece: &mut &[u8]) -> Result<(Key, Option<Slot>), FormatError> {
 }
 
 /// Size of a message in a piece.
-fn cost(slot: &Slot) -> u64 {
+fn encoded_len(slot: &Slot) -> u64 {
     (size_of::<Key>() + size_of::<u32>() + slot.bytes().len()) as u64
 }
 
-/// Appends a message to a piece, as [`take`] reads it.
-fn put(piece: &mut Vec<u8>, key: Key, slot: Option<&Slot>) {
+/// Appends a message to a piece, as [`take_message`] reads it.
+fn put_message(piece: &mut Vec<u8>, key: Key, slot: Option<&Slot>) {
     piece.extend_from_slice(&key.write());
     // An entry, and so a message, is far shorter than 4 GiB.
     let len = slot.map_or(GONE, |slot| u32::try_from(slot.bytes().len()).unwrap_or(GONE));
@@ -117,23 +117,34 @@ fn put(piece: &mut Vec<u8>, key: Key, slot: Option<&Slot>) {
     }
 }
 
-fn write_upload(id: MessageId, partial: &PendingUpload) -> pb::Upload {
-    let chunks = partial.chunks.iter().map(|(&number, &(index, bytes))| pb::UploadedChunk {
+fn write_upload(id: MessageId, upload: &PendingUpload) -> pb::Upload {
+    let chunks = upload.chunks.iter().map(|(&number, &(index, bytes))| pb::UploadedChunk {
         number,
         index,
         bytes,
         ..Default::default()
     });
-    let record_chunks = partial.record_chunks.iter().map(|(&number, (index, data))| {
+    let record_chunks = upload.record_chunks.iter().map(|(&number, (index, data))| {
         pb::UploadedChunk { number, index: *index, bytes: 0, data: data.clone() }
     });
     pb::Upload {
         message: Some(write_id(id)),
-        pin: partial.pin,
-        term: partial.term,
+        pin: upload.pin,
+        term: upload.term,
         chunks: chunks.collect(),
         record_chunks: record_chunks.collect(),
     }
+}
+
+fn read_upload(stored: pb::Upload) -> Result<(MessageId, PendingUpload), FormatError> {
+    let mut upload = PendingUpload { pin: stored.pin, term: stored.term, ..Default::default() };
+    for chunk in stored.chunks {
+        upload.chunks.insert(chunk.number, (chunk.index, chunk.bytes));
+    }
+    for chunk in stored.record_chunks {
+        upload.record_chunks.insert(chunk.number, (chunk.index, chunk.data));
+    }
+    Ok((read_id(stored.message)?, upload))
 }
 
 impl Index {
@@ -144,12 +155,12 @@ impl Index {
 
     /// Whether the next round must begin with all messages, because none were written or too many
     /// have changed.
-    pub(in crate::queue) fn all_changed(&self) -> bool {
+    pub(in crate::queue) fn needs_full_round(&self) -> bool {
         self.changed.all
     }
 
     /// Starts to track changes, with all messages written or about to be.
-    pub(in crate::queue) fn none_changed(&mut self) {
+    pub(in crate::queue) fn mark_all_saved(&mut self) {
         self.changed = Changed { tracked: true, all: false, keys: BTreeSet::new() };
     }
 
@@ -165,7 +176,7 @@ impl Index {
         let mut last = None;
         for (key, slot) in self.messages.range((from, Bound::Unbounded)).take(LOCAL_PIECE_MESSAGES)
         {
-            put(&mut piece, *key, Some(slot));
+            put_message(&mut piece, *key, Some(slot));
             last = Some(*key);
             if piece.len() >= LOCAL_PIECE_BYTES {
                 break;
@@ -179,7 +190,7 @@ impl Index {
         let mut piece = Vec::new();
         for _ in 0..LOCAL_PIECE_MESSAGES {
             let Some(key) = self.changed.keys.pop_first() else { break };
-            put(&mut piece, key, self.messages.get(&key));
+            put_message(&mut piece, key, self.messages.get(&key));
             if piece.len() >= LOCAL_PIECE_BYTES {
                 break;
             }
@@ -196,7 +207,7 @@ impl Index {
     /// exists only on the leader. `None` before the first entry.
     pub(in crate::queue) fn rest(&self) -> Option<pb::IndexState> {
         let applied = self.position()?;
-        let uploads = self.uploads.iter().map(|(id, partial)| write_upload(*id, partial));
+        let uploads = self.uploads.iter().map(|(id, upload)| write_upload(*id, upload));
         let (marks, volume) = self.volume.write();
         Some(pb::IndexState {
             version: VERSION,
@@ -251,14 +262,10 @@ impl Index {
             });
         }
 
-        for upload in rest.uploads {
-            let chunks = upload.chunks.iter().map(|c| (c.number, (c.index, c.bytes))).collect();
-            let record_chunks = upload.record_chunks.into_iter();
-            let record_chunks = record_chunks.map(|c| (c.number, (c.index, c.data))).collect();
-            let partial =
-                PendingUpload { chunks, record_chunks, pin: upload.pin, term: upload.term };
-            index.pins.add(partial.pin);
-            index.uploads.insert(read_id(upload.message)?, partial);
+        for stored in rest.uploads {
+            let (id, upload) = read_upload(stored)?;
+            index.pins.add(upload.pin);
+            index.uploads.insert(id, upload);
         }
         for id in rest.highest {
             index.note_id(read_id(Some(id))?);

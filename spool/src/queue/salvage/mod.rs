@@ -308,22 +308,29 @@ impl Queue {
         let (highest, imports) =
             entry::read_checkpoint_state(&checkpoint.state).map_err(|e| misuse(group, e))?;
         let imports = Imports::read(imports).map_err(|e| misuse(group, e))?;
-        let mut index = Index::restored(highest, imports);
+        let mut queue = Self { entries, index: Index::restored(highest, imports) };
+        queue.apply_entries(group, losses)?;
+        Ok(Some(queue))
+    }
 
-        let mut gap = false;
+    /// Applies all readable entries to the index. Fails if a newer program wrote one of them.
+    fn apply_entries(&mut self, group: GroupId, losses: &mut Losses) -> Result<(), LogError> {
+        let Self { entries, index } = self;
+        let mut is_after_gap = false;
         for at in entries.range() {
             let payload = match entries.entry(at) {
                 Some(Ok(payload)) => payload,
                 missing => {
                     losses.unreadable.extend(missing.and_then(Result::err));
-                    gap = true;
+                    is_after_gap = true;
                     continue;
                 }
             };
             let Some(proposal) = proposal_of(&payload) else { continue };
             let Some((_, position)) = entries.find(at) else { continue };
             match entry::decode(&proposal) {
-                Ok(change) if gap => apply_after_gap(&mut index, position, change, losses),
+                Ok(change) if is_after_gap => apply_after_gap(index, position, change, losses),
+                // A refusal is no loss here, because every replica has made it too.
                 Ok(change) => drop(index.apply(position, proposal.len() as u64, change)),
                 Err(EntryError::Newer(why)) => {
                     return Err(misuse(group, format!("entry {at}: {why}")));
@@ -332,7 +339,7 @@ impl Queue {
                 Err(EntryError::Bad(_)) => {}
             }
         }
-        Ok(Some(Self { entries, index }))
+        Ok(())
     }
 }
 

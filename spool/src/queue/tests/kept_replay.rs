@@ -48,7 +48,7 @@ proptest! {
             if let Some(round) = rounds.iter().find(|(begin, _)| *begin == at) {
                 begun.get_or_insert(at + round.1);
                 if !all {
-                    index.none_changed();
+                    index.mark_all_saved();
                 }
             }
             let Some(end) = begun else { continue };
