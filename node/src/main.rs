@@ -213,19 +213,8 @@ fn run_command(command: Command) -> Result<(), Failure> {
         }
         Command::Init(args) => run::blocking(setup::init(args)),
         Command::Join(args) => run::blocking(setup::join(args)),
-        Command::Rejoin { config } => run::blocking(async {
-            let config = read_config(&config)?;
-            let node = for_owner(&config.data, run::rejoin(&config)).await?;
-            println!("rejoined as node {node}; start it with `ppswd run`");
-            Ok(())
-        }),
-        Command::Recover { config, cluster } => run::blocking(async {
-            let config = read_config(&config)?;
-            let recovered =
-                for_owner(&config.data, run::recover(&config, cluster.as_deref())).await?;
-            print!("{}", describe_recovery(&recovered));
-            Ok(())
-        }),
+        Command::Rejoin { config } => run::blocking(rejoin(&config)),
+        Command::Recover { config, cluster } => run::blocking(recover(&config, cluster.as_deref())),
         Command::Salvage(args) => run::blocking(salvage(args)),
         Command::Credentials { name, config, out, role, lifetime } => {
             create_credential(&config, &name, role, lifetime, &out)
@@ -248,6 +237,20 @@ fn run_command(command: Command) -> Result<(), Failure> {
             run::blocking(async { dev::sink(smtp, lmtp, &maildir).await })
         }
     }
+}
+
+async fn rejoin(path: &Path) -> Result<(), Failure> {
+    let config = read_config(path)?;
+    let node = for_owner(&config.data, run::rejoin(&config)).await?;
+    println!("rejoined as node {node}; start it with `ppswd run`");
+    Ok(())
+}
+
+async fn recover(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
+    let config = read_config(path)?;
+    let recovered = for_owner(&config.data, run::recover(&config, cluster)).await?;
+    print!("{}", describe_recovery(&recovered));
+    Ok(())
 }
 
 /// Runs `explode-list`. The transport copies its output into a bounce, and derives the result of the

@@ -121,7 +121,7 @@ impl Hooks {
     }
 
     /// Returns the explainer, with the configuration of `files`, or else the running one.
-    async fn explaining(
+    async fn explainer_for(
         &self,
         files: Option<Files>,
     ) -> Result<(&Explainer, Arc<Configuration>), HookError> {
@@ -467,7 +467,7 @@ impl DiagnosticHooks for Hooks {
         request: pb::RouteRequest,
         files: Option<Files>,
     ) -> Result<pb::RouteReply, HookError> {
-        let (explainer, configuration) = self.explaining(files).await?;
+        let (explainer, configuration) = self.explainer_for(files).await?;
         Ok(explainer.route(&request, &configuration).await)
     }
 
@@ -490,7 +490,7 @@ impl DiagnosticHooks for Hooks {
         open: pb::SessionOpen,
         files: Option<Files>,
     ) -> Result<Box<dyn DryRun>, HookError> {
-        let (explainer, configuration) = self.explaining(files).await?;
+        let (explainer, configuration) = self.explainer_for(files).await?;
         explainer.begin_dry_run(&open, configuration).map_err(Invalid)
     }
 }

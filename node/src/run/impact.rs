@@ -125,12 +125,18 @@ impl Sample {
     }
 }
 
+/// The baseline of a grace period, compared with the running version and with the new one.
+struct Baseline {
+    to_running: Comparison,
+    to_new: Comparison,
+}
+
 /// The check of one version on one node.
 pub(super) struct Assessment {
     /// The running version compared with the new one.
     push: Comparison,
-    /// During a grace period: its baseline compared with the running version, and with the new one.
-    repair: Option<(Comparison, Comparison)>,
+    /// Set during a grace period.
+    baseline: Option<Baseline>,
     impact: pb::PushImpact,
 }
 
@@ -142,21 +148,24 @@ impl Assessment {
     ) -> Self {
         Self {
             push: Comparison::new(running, new),
-            repair: baseline.map(|old| (Comparison::new(old, running), Comparison::new(old, new))),
+            baseline: baseline.map(|old| Baseline {
+                to_running: Comparison::new(old, running),
+                to_new: Comparison::new(old, new),
+            }),
             impact: pb::PushImpact::default(),
         }
     }
 
     /// Checks the oldest mail in `partitions`, and the newest in the mail log. Blocks.
     pub(super) async fn run(mut self, partitions: &[Partition], log: &Place) -> pb::PushImpact {
-        let queued = self.queued(partitions).await;
+        let queued = self.sample_queued(partitions).await;
 
         let oldest = UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS));
         let end = SystemClock.instant() + LOG_TIME;
         let (lines, problems) =
             newest_lines(log, Since::new(oldest.0), LOG_BYTES, || SystemClock.instant() < end);
         self.impact.gaps.extend(problems);
-        let recent = self.recent(&lines, oldest).await;
+        let recent = self.sample_recent(&lines, oldest).await;
 
         pb::PushImpact {
             queued: Some(queued.counts),
@@ -168,7 +177,7 @@ impl Assessment {
     }
 
     /// Samples the unfinished recipients in the queue. The sample is `partial` if it omits any.
-    async fn queued(&mut self, partitions: &[Partition]) -> Sample {
+    async fn sample_queued(&mut self, partitions: &[Partition]) -> Sample {
         let mut sample = Sample::begin();
         for partition in partitions {
             self.impact.partitions.push(partition.id());
@@ -192,7 +201,7 @@ impl Assessment {
     }
 
     /// Samples the arrivals in these lines of the mail log, from the newest back to `oldest`.
-    async fn recent(&mut self, lines: &[u8], oldest: UnixMs) -> Sample {
+    async fn sample_recent(&mut self, lines: &[u8], oldest: UnixMs) -> Sample {
         let mut sample = Sample::begin();
         let oldest = rfc3339(oldest);
         for line in lines.rsplit(|byte| *byte == b'\n') {
@@ -251,10 +260,10 @@ impl Assessment {
 
         // A recipient is repaired if the new version treats it as the baseline did, but the running
         // version does not.
-        let Some((running, new)) = &self.repair else { return };
-        if case.difference(new).await.is_some() {
+        let Some(baseline) = &self.baseline else { return };
+        if case.difference(&baseline.to_new).await.is_some() {
             self.impact.unrepaired += 1;
-        } else if case.difference(running).await.is_some() {
+        } else if case.difference(&baseline.to_running).await.is_some() {
             self.impact.repaired += 1;
         }
     }

@@ -181,12 +181,7 @@ pub(super) fn telemetry(
 impl Node<'_> {
     /// Starts everything. The listeners open only when the control plane can reach all other parts.
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
-        let load = Arc::new(if self.dialer.is_confined() {
-            // The nodes of a demo ignore the load: they share a machine, often with a compiler.
-            Load::new(Arc::new(|| None))
-        } else {
-            Load::of_machine()
-        });
+        let load = Arc::new(self.machine_load());
         let certificates = Certificates::load(&self.config.certificates)?;
         let (loaded, has_certificates) = watch::channel(false);
         let outgoing =
@@ -224,9 +219,15 @@ impl Node<'_> {
         tasks.spawn(check_daily(self.plane.clone()));
         self.start_certificate_tasks(&front.certificates, loaded, &outgoing.web, tasks);
         self.start_smtp(&front, &has_certificates, tasks)?;
-        self.start_queue_upkeep(&front, &deliverer, &outgoing, tasks);
+        self.start_reports(&front, &outgoing, tasks);
+        self.start_queue_upkeep(&front, &deliverer, tasks);
         self.start_http(pages.router, &front.certificates, tasks)?;
         Ok(Running { front, deliverer, cache, rate_file, traffic })
+    }
+
+    fn machine_load(&self) -> Load {
+        // The nodes of a demo ignore the load: they share a machine, often with a compiler.
+        if self.dialer.is_confined() { Load::new(Arc::new(|| None)) } else { Load::of_machine() }
     }
 
     /// Sets up outgoing HTTPS and SMTP connections, MTA-STS, OAuth tokens and callouts.
@@ -591,14 +592,8 @@ impl Node<'_> {
         )
     }
 
-    /// Starts the TLS and DMARC reports, and the expiry and rechecks of held mail.
-    fn start_queue_upkeep(
-        &self,
-        front: &FrontEnd,
-        deliverer: &Deliverer,
-        outgoing: &Outgoing,
-        tasks: &mut Tasks,
-    ) {
+    /// Starts the TLS and DMARC reports.
+    fn start_reports(&self, front: &FrontEnd, outgoing: &Outgoing, tasks: &mut Tasks) {
         let reporter = Reporter {
             sessions: self.hooks.tls_sessions.clone(),
             plane: self.plane.clone(),
@@ -620,7 +615,10 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(reporter.run());
+    }
 
+    /// Starts the expiry and the rechecks of held mail.
+    fn start_queue_upkeep(&self, front: &FrontEnd, deliverer: &Deliverer, tasks: &mut Tasks) {
         let expiry = Expiry {
             plane: self.plane.clone(),
             deliverer: deliverer.clone(),
@@ -649,7 +647,7 @@ impl Node<'_> {
         web: HttpsFetcher,
         tasks: &mut Tasks,
     ) -> Result<web::Pages, Failure> {
-        let pages = web::WebDeps {
+        let deps = web::WebDeps {
             plane: self.plane.clone(),
             front: front.clone(),
             configuration: self.configuration.clone(),
@@ -661,7 +659,7 @@ impl Node<'_> {
         };
         let configuration = self.configuration.clone();
         self.hooks.searcher.keep_index(move || configuration.borrow().has_mail_search())?;
-        let pages = web::pages(self.config, pages)?;
+        let pages = web::pages(self.config, deps)?;
         tasks.spawn(pages.upkeep(self.plane.clone()));
         self.hooks.lists.start(ListDeps {
             plane: self.plane.clone(),

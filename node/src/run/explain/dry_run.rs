@@ -57,12 +57,12 @@ pub(super) fn begin(
     callouts: bool,
     permit: OwnedSemaphorePermit,
 ) -> Dialogue {
-    let explained = Arc::new(ExplainingRules {
+    let rules = Arc::new(ExplainingRules {
         configuration,
         stages: Mutex::default(),
         notes: Mutex::default(),
     });
-    let simulated = Arc::new(simulated_front_end(front, &explained, callouts));
+    let simulated = Arc::new(simulated_front_end(front, &rules, callouts));
 
     let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
     let mut session = JoinSet::new();
@@ -73,7 +73,7 @@ pub(super) fn begin(
     )));
     Dialogue {
         pipe: BufReader::new(client_end),
-        explained,
+        rules,
         in_message: false,
         stuffer: DotStuffer::new(false),
         chunk_left: 0,
@@ -83,11 +83,7 @@ pub(super) fn begin(
 }
 
 /// Copies a front end, but replaces the parts that store, log or count anything.
-fn simulated_front_end(
-    front: &FrontEnd,
-    explained: &Arc<ExplainingRules>,
-    callouts: bool,
-) -> FrontEnd {
+fn simulated_front_end(front: &FrontEnd, rules: &Arc<ExplainingRules>, callouts: bool) -> FrontEnd {
     let eval_context = EvaluationContext {
         dns: Arc::clone(&front.eval_context.dns),
         facts: Arc::clone(&front.eval_context.facts),
@@ -103,12 +99,12 @@ fn simulated_front_end(
     FrontEnd {
         host_name: front.host_name.clone(),
         cluster_tag: front.cluster_tag.clone(),
-        rules: Arc::clone(explained) as _,
+        rules: Arc::clone(rules) as _,
         eval_context,
         keys: front.keys.clone(),
         filters: front.filters.clone(),
         intake: Arc::new(DiscardingIntake),
-        events: Arc::new(DryRunEvents(Arc::clone(explained))),
+        events: Arc::new(DryRunEvents(Arc::clone(rules))),
         certificates: front.certificates.clone(),
         is_locked: Arc::clone(&front.is_locked),
         lock_user: Arc::new(|_, _| {}),
@@ -133,7 +129,7 @@ fn unmetered<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Sen
 /// The operator's end of the pipe.
 pub(super) struct Dialogue {
     pipe: BufReader<DuplexStream>,
-    explained: Arc<ExplainingRules>,
+    rules: Arc<ExplainingRules>,
     /// The server has answered `354`, and the final dot has not been sent.
     in_message: bool,
     /// Encodes a message that comes from a file.
@@ -148,7 +144,7 @@ pub(super) struct Dialogue {
 #[async_trait]
 impl DryRun for Dialogue {
     async fn banner(&mut self) -> pb::SessionStep {
-        self.reply(String::new()).await
+        self.read_reply(String::new()).await
     }
 
     async fn line(&mut self, line: String) -> Result<pb::SessionStep, String> {
@@ -171,7 +167,7 @@ impl DryRun for Dialogue {
         if chunk > 0 || (self.in_message && line != ".") {
             return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
         }
-        Ok(self.reply(line).await)
+        Ok(self.read_reply(line).await)
     }
 
     async fn content(&mut self, part: pb::SessionContent) -> Option<pb::SessionStep> {
@@ -188,7 +184,7 @@ impl DryRun for Dialogue {
         self.stuffer = DotStuffer::new(false);
         bytes.extend_from_slice(b".\r\n");
         self.write(&bytes).await;
-        Some(self.reply(".".to_owned()).await)
+        Some(self.read_reply(".".to_owned()).await)
     }
 }
 
@@ -245,7 +241,7 @@ impl Dialogue {
         if self.chunk_left > 0 {
             return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
         }
-        Ok(self.reply(line).await)
+        Ok(self.read_reply(line).await)
     }
 
     async fn write(&mut self, bytes: &[u8]) {
@@ -254,7 +250,7 @@ impl Dialogue {
     }
 
     /// Reads the reply to a command, and adds the rules that led to it.
-    async fn reply(&mut self, command: String) -> pb::SessionStep {
+    async fn read_reply(&mut self, command: String) -> pb::SessionStep {
         let mut reply: Vec<String> = Vec::new();
         let closed = loop {
             let mut line = String::new();
@@ -265,14 +261,15 @@ impl Dialogue {
             let last = reply.last().map_or("", String::as_str);
             // A hyphen after the code announces another line.
             if last.as_bytes().get(3) != Some(&b'-') {
+                // The server closes the connection after these two codes.
                 break last.starts_with("421") || last.starts_with("221");
             }
         };
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
 
-        let mut stages = self.explained.stages.locked();
+        let mut stages = self.rules.stages.locked();
         let stages = std::mem::take(&mut *stages);
-        let mut notes = self.explained.notes.locked();
+        let mut notes = self.rules.notes.locked();
         pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
     }
 }

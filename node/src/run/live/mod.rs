@@ -50,12 +50,23 @@ pub(super) struct Live(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     running: Mutex<Running>,
-    /// Parsed files that some configuration still uses, by path and content.
-    known: Mutex<HashMap<(String, BlobHash), SharedTable>>,
+    /// Parsed files that some configuration still uses.
+    table_cache: Mutex<TableCache>,
     /// All configurations mark return paths with the same secrets.
     return_paths: ReturnPaths,
     /// The tables that have a `[[table_source]]`.
     sourced_tables: Vec<String>,
+}
+
+/// Weak references to parsed files, by path and content.
+type TableCache = HashMap<(String, BlobHash), SharedTable>;
+
+/// The files of a version, ready for compiling the policy.
+struct ParsedFiles {
+    policy: Option<Vec<u8>>,
+    tables: Vec<Parsed>,
+    /// The same tables, to be cached if the version turns out to be valid.
+    cacheable: TableCache,
 }
 
 #[derive(Default)]
@@ -174,12 +185,12 @@ impl Live {
         receiver.await.map_err(|error| CompileError::Unread(error.to_string()))?
     }
 
-    /// Parses the tables, compiles and reviews the policy, and offers the tables for reuse.
-    fn compile_blocking(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {
+    /// Reads the policy, and parses the tables that are not cached.
+    fn parse_files(&self, files: &Files) -> Result<ParsedFiles, CompileError> {
         let mut policy = None;
         let mut tables = Vec::new();
         let mut errors = Vec::new();
-        let mut known = HashMap::new();
+        let mut cacheable = TableCache::new();
         for (path, hash) in &files.paths {
             if path == POLICY {
                 policy = Some(files.read(hash).map_err(|error| read_error(path, &error))?);
@@ -195,7 +206,7 @@ impl Live {
             };
             match parsed {
                 Ok(table) => {
-                    known.insert(key, table.downgrade());
+                    cacheable.insert(key, table.downgrade());
                     tables.push(table);
                 }
                 Err(wrong) => errors.extend(wrong.iter().map(ToString::to_string)),
@@ -207,7 +218,12 @@ impl Live {
         if !errors.is_empty() {
             return Err(CompileError::Wrong(errors));
         }
+        Ok(ParsedFiles { policy, tables, cacheable })
+    }
 
+    /// Compiles and reviews a version, and offers its tables for reuse.
+    fn compile_blocking(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {
+        let ParsedFiles { policy, tables, cacheable } = self.parse_files(files)?;
         let built = Configuration::from_parts(policy.as_deref(), Tables::from_parsed(tables));
         let configuration = built.map_err(|reports| {
             CompileError::Wrong(
@@ -228,15 +244,15 @@ impl Live {
             configuration.await_tables(awaited);
         }
 
-        let mut shared = self.0.known.locked();
-        shared.retain(|_, table| table.upgrade().is_some());
-        shared.extend(known);
+        let mut cache = self.0.table_cache.locked();
+        cache.retain(|_, table| table.upgrade().is_some());
+        cache.extend(cacheable);
         Ok(configuration)
     }
 
     /// Returns the parsed form of a file, if some configuration still uses it.
     fn cached_table(&self, key: &(String, BlobHash)) -> Option<Parsed> {
-        self.0.known.locked().get(key)?.upgrade()
+        self.0.table_cache.locked().get(key)?.upgrade()
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Running> {

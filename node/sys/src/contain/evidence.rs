@@ -56,7 +56,7 @@ pub(super) struct Evidence {
     /// The messages that are [accused](is_accused).
     accused: BTreeSet<MessageId>,
     /// Messages about which other nodes have to be told.
-    update: BTreeSet<MessageId>,
+    unsent: BTreeSet<MessageId>,
     /// Whether something has changed since `take_unsaved`.
     unsaved: bool,
 }
@@ -84,7 +84,7 @@ impl Evidence {
 
     fn add(&mut self, id: MessageId, crash: u64, own: Suspicion) {
         if self.merge(id, crash, own) {
-            self.update.insert(id);
+            self.unsent.insert(id);
         }
     }
 
@@ -106,14 +106,14 @@ impl Evidence {
                 has_new = true;
                 if self.unsettled(id).count() > 1 {
                     // The other node may have been down when the earlier crash was reported.
-                    self.update.insert(id);
+                    self.unsent.insert(id);
                 }
             }
 
             let known = self.messages.get(&id).and_then(|crashes| crashes.get(&report.crash));
             if !report.settled && known.is_some_and(|known| known.settled) {
                 // The other node has not heard that the suspicion is settled.
-                self.update.insert(id);
+                self.unsent.insert(id);
             }
         }
         has_new
@@ -156,7 +156,7 @@ impl Evidence {
             suspicion.settled = true;
         }
         self.accused.remove(&id);
-        self.update.insert(id);
+        self.unsent.insert(id);
         self.unsaved = true;
     }
 
@@ -234,8 +234,8 @@ impl Evidence {
     /// Returns the news for other nodes. Crashes that count towards a hold are told again and
     /// again, so that nodes learn of them as soon as they are back.
     pub(super) fn take_update(&mut self) -> Vec<pb::Suspicion> {
-        let update = std::mem::take(&mut self.update);
-        self.reports(update.union(&self.accused))
+        let unsent = std::mem::take(&mut self.unsent);
+        self.reports(unsent.union(&self.accused))
     }
 
     /// Everything that is known, if something has changed since the last call.

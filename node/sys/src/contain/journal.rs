@@ -297,32 +297,37 @@ impl Activity {
         self.executing.load(Ordering::SeqCst) > 0
     }
 
+    /// Writes the current state into the line of a trial that is still running.
     fn record_state(&self) {
-        self.write(false);
-    }
-
-    fn end_trial(&self) {
-        self.write(true);
-    }
-
-    /// Writes the state of a trial, or erases it if it `ends`.
-    fn write(&self, ends: bool) {
         let Some(Trial { journal, id, ended }) = &self.trial else { return };
-        let mut ended = ended.locked();
-        if *ended {
-            return;
+        let ended = ended.locked();
+        if !*ended {
+            self.write_line(journal, &format!("{id}{}\n", self.state()));
         }
-        *ended = ends;
+    }
 
-        let line = if ends {
-            format!("{:1$}\n", "", LINE_BYTES - 1)
-        } else if self.programs.load(Ordering::SeqCst) > 0 {
-            format!("{id}{PROGRAM}\n")
+    /// Erases the line of a trial, and prevents further writes to it.
+    fn end_trial(&self) {
+        let Some(Trial { journal, ended, .. }) = &self.trial else { return };
+        let mut ended = ended.locked();
+        if !*ended {
+            *ended = true;
+            self.write_line(journal, &format!("{:1$}\n", "", LINE_BYTES - 1));
+        }
+    }
+
+    fn state(&self) -> char {
+        if self.programs.load(Ordering::SeqCst) > 0 {
+            PROGRAM
         } else if self.is_executing() {
-            format!("{id}{EXECUTING}\n")
+            EXECUTING
         } else {
-            format!("{id}{WAITING}\n")
-        };
+            WAITING
+        }
+    }
+
+    /// The caller must hold the lock of [`Trial::ended`].
+    fn write_line(&self, journal: &Journal, line: &str) {
         let offset = (self.line * LINE_BYTES) as u64;
         journal.note_failure(journal.trials.write_all_at(line.as_bytes(), offset));
     }

@@ -83,6 +83,19 @@ pub enum Reasons {
     Unknown,
 }
 
+impl Reasons {
+    /// Derives the answer from the cluster's feature level, for a node that began at `started`.
+    fn in_cluster(plane: &Plane, clock: &dyn Clock, started: Instant) -> Self {
+        if plane.supports(HOLD_LEVEL) {
+            Self::Stored
+        } else if clock.instant() < started + LEVEL_WAIT {
+            Self::Unknown
+        } else {
+            Self::Unsupported
+        }
+    }
+}
+
 /// The trial that has started last, for which other suspects may have to wait.
 struct Turn {
     activity: Arc<Activity>,
@@ -158,13 +171,7 @@ impl Suspects {
         loop {
             let mut others = plane.sharing();
             others.retain(|node| *node != plane.node());
-            let reasons = if plane.supports(HOLD_LEVEL) {
-                Reasons::Stored
-            } else if clock.instant() < started + LEVEL_WAIT {
-                Reasons::Unknown
-            } else {
-                Reasons::Unsupported
-            };
+            let reasons = Reasons::in_cluster(&plane, &*clock, started);
 
             // With a lease, this node has applied all changes of the membership.
             let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
@@ -308,13 +315,13 @@ impl State {
             return true;
         }
 
-        let lacks_reports = is_accused(role)
-            && self
-                .others
-                .iter()
-                .any(|node| self.last_reports.get(node).is_none_or(|at| *at < alerted));
+        let lacks_reports = is_accused(role) && !self.have_all_reported_since(alerted);
         let wait = if lacks_reports { WITNESS_WAIT } else { NEWS_WAIT };
         now >= alerted + wait
+    }
+
+    fn have_all_reported_since(&self, since: Instant) -> bool {
+        self.others.iter().all(|node| self.last_reports.get(node).is_some_and(|at| *at >= since))
     }
 }
 
