@@ -311,13 +311,11 @@ impl Message<'_> {
         writeln!(f, "  next retry {}", Time(item.next_retry_ms))?;
         writeln!(f, "  given up   {}", Time(item.given_up_ms))?;
         for recipient in &item.recipients {
-            writeln!(
-                f,
-                "  {} {}, {} attempts",
-                recipient.address, recipient.state, recipient.attempts
-            )?;
+            let attempts = counted(recipient.attempts, "attempt");
+            writeln!(f, "  {} {}, {attempts}", recipient.address, recipient.state)?;
             if !recipient.last_error.is_empty() {
-                writeln!(f, "      {}", recipient.last_error)?;
+                let label = if recipient.state == "delivered" { "earlier error: " } else { "" };
+                writeln!(f, "      {label}{}", recipient.last_error)?;
             }
         }
         Ok(())
@@ -488,5 +486,30 @@ struct AgeGroup {
 impl AgeGroup {
     fn new(age: &AgeSummary) -> Self {
         Self { from_seconds: age.from_ms / 1000, messages: age.messages }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_proto::control::QueueRecipient;
+
+    use super::*;
+
+    #[test]
+    fn error_of_a_delivered_recipient_is_marked_as_earlier() {
+        for (state, attempts, expected) in [
+            ("deferred", 1, "deferred, 1 attempt\n      451 busy\n"),
+            ("delivered", 2, "delivered, 2 attempts\n      earlier error: 451 busy\n"),
+        ] {
+            let recipient = QueueRecipient {
+                state: state.to_owned(),
+                attempts,
+                last_error: "451 busy".to_owned(),
+                ..QueueRecipient::default()
+            };
+            let item = QueueItem { recipients: vec![recipient], ..QueueItem::default() };
+            let text = Message(&item).to_string();
+            assert!(text.ends_with(expected), "{text}");
+        }
     }
 }

@@ -66,7 +66,7 @@ pub(crate) fn summary(stage: &mut Stage) {
 pub(crate) fn show(stage: &mut Stage) {
     let id = &stage.names["id1"];
     let words =
-        [id.as_str(), "deferred", "sender     <sender@example.org>", "next retry 20", "attempts"];
+        [id.as_str(), "deferred", "sender     <sender@example.org>", "next retry 20", "attempt"];
     let text = stage.human(0, &["queue", "show", id], &words[..1]);
     words[2..].iter().for_each(|word| assert!(text.contains(word), "{word}: {text}"));
     let shown = stage.json(0, &["queue", "show", id], &["id", "state", "recipients", "partition"]);
