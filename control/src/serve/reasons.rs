@@ -46,7 +46,7 @@ impl Errors {
 /// Shortens the last error of a recipient. Leaves out mail addresses, and what operators wrote.
 pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) -> String {
     let error = match reason {
-        Reason::Suspended { .. } => return "suspended by an operator".to_owned(),
+        Reason::Suspended { .. } => return "suspended by a queue rule".to_owned(),
         Reason::Locked => return "the user who sent it is locked".to_owned(),
         Reason::Other
         | Reason::Reply { .. }
@@ -134,7 +134,7 @@ mod tests {
     fn errors_contain_no_reasons_of_operators() {
         let shown = |reason| public_error(reason, "anna asked", "x@a.test");
         assert_eq!(shown(Reason::Locked), "the user who sent it is locked");
-        assert_eq!(shown(Reason::Suspended { rule: 7 }), "suspended by an operator");
+        assert_eq!(shown(Reason::Suspended { rule: 7 }), "suspended by a queue rule");
     }
 
     #[test]

@@ -131,9 +131,9 @@ fn status_page_fits_on_phone_and_desktop() {
     let destinations = texts(&browser, "#destinations tbody td");
     let rows = [
         (["physics.example.org", "120", "120"], "refused"),
-        (["example.org", "2", "2"], "suspended by an operator"),
-        (["hermes.cam.ac.uk", "1", "1"], "suspended by an operator"),
-        (["alumni.example.org undeliverable bounces: 1", "1", "1"], "suspended by an operator"),
+        (["example.org", "2", "2"], "suspended by a queue rule"),
+        (["hermes.cam.ac.uk", "1", "1"], "suspended by a queue rule"),
+        (["alumni.example.org undeliverable bounces: 1", "1", "1"], "suspended by a queue rule"),
     ];
     assert_eq!(destinations.len(), 6 * rows.len(), "{destinations:?}");
     for (cells, (counts, error)) in destinations.chunks(6).zip(rows) {
