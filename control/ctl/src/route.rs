@@ -262,7 +262,8 @@ impl fmt::Display for Target<'_> {
                     write!(f, "{host}")?;
                 }
                 if let Some(command) = command {
-                    writeln!(f, "   command {}", command.join(" "))?;
+                    let words: Vec<String> = command.iter().map(|word| quoted(word)).collect();
+                    writeln!(f, "   command {}", words.join(" "))?;
                 }
             }
             Some(TargetResult::Defer { reason }) => {
@@ -278,6 +279,15 @@ impl fmt::Display for Target<'_> {
         }
         Ok(())
     }
+}
+
+/// Quotes a program's argument as for a shell, unless it is a plain word.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_alphanumeric() || "@.-_+/:=,%".contains(c));
+    if is_plain && !word.is_empty() {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[derive(Serialize)]
@@ -386,5 +396,16 @@ impl fmt::Display for Tls<'_> {
             other => other,
         };
         writeln!(f, "     accepted: {accepted}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_are_quoted_unless_they_are_plain() {
+        let words = ["/bin/save", "--to=a@b.test", "two words", "", "o'neil"].map(quoted);
+        assert_eq!(words.join(" "), r"/bin/save --to=a@b.test 'two words' '' 'o'\''neil'");
     }
 }
