@@ -165,9 +165,22 @@ impl fmt::Display for Grace {
         };
         writeln!(
             f,
-            "failures that version {} causes are deferred until {}: {undo} saves the mail, and \
-         `ppswctl queue cancel {}` lets it fail now",
+            "failures that version {} causes are deferred until {}: if they are a mistake, {undo} \
+             saves the mail; otherwise `ppswctl queue cancel {}` lets it fail now",
             self.version, self.until, self.rule
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollback_is_advised_only_for_a_mistake() {
+        let grace = Grace { rule: 7, version: 1, baseline: 2, since: Time(1), until: Time(2) };
+        let text = grace.to_string();
+        assert!(text.contains("if they are a mistake, `ppswctl tables rollback 2`"), "{text}");
+        assert!(text.contains("otherwise `ppswctl queue cancel 7`"), "{text}");
     }
 }
