@@ -135,10 +135,11 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
     }
 
     let ages = facts.relays().filter_map(|report| Some(report.flow.as_ref()?.readiness_age_ms));
-    let headline = match ages.min() {
-        Some(age_ms) => format!("No mail is accepted since {}", facts.time_ago(age_ms)),
-        None => "No mail is accepted".to_owned(),
+    let since = match ages.min() {
+        Some(age_ms) => format!(" since {}", facts.time_ago(age_ms)),
+        None => String::new(),
     };
+    let headline = format!("No mail is accepted{since}");
     let silent = facts.members().filter(|(member, node)| member.started && node.report.is_none());
     let silent: Vec<NodeId> = silent.map(|(member, _)| member.id).collect();
     let has_lost_majority = facts.status.partitions.iter().any(|it| lacks_majority(facts, it));
@@ -152,7 +153,9 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
 
     let Some(report) = facts.relays().next() else { return Some(MAJORITY.critical(headline)) };
     let name = facts.name(report.node);
-    let text = format!("{headline}: no node is ready ({name}: {})", report.not_ready.join("; "));
+    // A node that is not ready may still accept some mail.
+    let text =
+        format!("No node is ready for mail{since} ({name}: {})", report.not_ready.join("; "));
     Some(advice_for(report).critical(text))
 }
 

@@ -143,6 +143,16 @@ fn one_dead_node_differs_from_two() {
 }
 
 #[test]
+fn unready_nodes_are_not_said_to_refuse_all_mail() {
+    let mut cluster = Cluster::new();
+    for node in 1..=3 {
+        cluster.report(node).not_ready = vec!["drained".to_owned()];
+    }
+    let expected = "No node is ready for mail since 01:19 UTC (ppsw-1 (node 1): drained).";
+    cluster.says(Level::Critical, expected);
+}
+
+#[test]
 fn damaged_entries_count_as_missing_replicas_but_are_no_outage() {
     let mut cluster = Cluster::new();
     let text = "has a damaged entry".to_owned();
