@@ -7,6 +7,20 @@ pub(crate) const CASES: &str = "test \"no relaying\" to=\"a@example.com\" { reje
 pub(crate) const LOG: &str = "2026-11-23 20:00:00 H=(a.example.org) [9.9.9.9] I=[127.10.1.1]:25 F=<a@example.org> \
                               rejected RCPT <b@example.com>: relay not permitted\n";
 
+const INVITATIONS: &str = r#"
+defaults service="submission" tls=#true to="dora@elsewhere.example"
+test "outsider" user="anna" from="anna@example.edu" {
+    header "From: chair@example.net"
+    header "Sender: anna@example.edu"
+    accept
+}
+test "colleague" user="anna" from="anna@example.edu" {
+    header "From: ben@example.edu"
+    header "Sender: anna@example.edu"
+    reject stage="data"
+}
+"#;
+
 pub(crate) fn policy_new(stage: &mut Stage) {
     let dir = stage.path("college").display().to_string();
     let new = ["policy", "new", &dir, "--domain", "College.test", "--hostname", "in.college.test"];
@@ -28,6 +42,16 @@ pub(crate) fn policy_new(stage: &mut Stage) {
         stage.human(0, &relay, &["Wrote 4 files"]);
         stage.human(0, &["policy", "check", &dir], &[": good"]);
         stage.human(0, &["policy", "test", &dir], &["5 tests passed, 0 failed"]);
+    }
+    users_forward_only_outside_invitations(stage);
+}
+
+fn users_forward_only_outside_invitations(stage: &mut Stage) {
+    let relay = stage.path("direct").display().to_string();
+    let gateway = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/microsoft365");
+    for (dir, domain) in [(relay.as_str(), "college.test"), (gateway, "example.edu")] {
+        let cases = stage.file("invitations.kdl", &INVITATIONS.replace("example.edu", domain));
+        stage.human(0, &["policy", "test", dir, "--file", &cases], &["2 tests passed, 0 failed"]);
     }
 }
 
