@@ -161,7 +161,7 @@ impl Tables {
 
         let key = map.form(key);
         let exact = map.entry(&key).map(|entry| TableMatch::new("exact", entry));
-        let wildcard = parent_wildcard(map, &key).map(|entry| TableMatch::new("wildcard", entry));
+        let wildcard = best_wildcard(map, &key).map(|entry| TableMatch::new("wildcard", entry));
         let address: Option<IpAddr> = key.parse().ok();
         let net =
             address.and_then(|address| map.net(address)).map(|net| TableMatch::new("network", net));
@@ -222,25 +222,8 @@ impl Tables {
     pub fn get_partial(&self, table: &str, domain: &str) -> Option<&str> {
         let map = self.map(table)?;
         let domain = map.form(domain);
-        if let Some(value) = map.get(&domain) {
-            return Some(value);
-        }
-        if !map.has_wildcards() {
-            return None;
-        }
-        // As in Exim, `*.example` does not match the bare `example`.
-        let own = Some(&*domain).filter(|domain| domain.contains('.'));
-        let parents = domain.match_indices('.').map(|(dot, _)| &domain[dot + 1..]);
-        let mut pattern = String::with_capacity(domain.len() + 2);
-        for name in own.into_iter().chain(parents) {
-            pattern.clear();
-            pattern.push_str("*.");
-            pattern.push_str(name);
-            if let Some(value) = map.get(&pattern) {
-                return Some(value);
-            }
-        }
-        map.get("*")
+        let entry = map.entry(&domain).or_else(|| best_wildcard(map, &domain))?;
+        Some(entry.value)
     }
 
     /// Returns the value of the longest prefix that contains `address`.
@@ -330,11 +313,24 @@ impl Tables {
     }
 }
 
-/// Finds the most specific wildcard above a key. For `a.b.c`, it tries `*.b.c`, `*.c` and `*`.
-fn parent_wildcard<'m>(map: &'m Map, key: &str) -> Option<map::EntryRef<'m>> {
-    let parents = std::iter::successors(key.split_once('.'), |(_, rest)| rest.split_once('.'));
-    let mut patterns = parents.map(|(_, parent)| format!("*.{parent}")).chain(["*".to_owned()]);
-    patterns.find_map(|pattern| map.entry(&pattern))
+/// Finds the most specific wildcard for a domain. For `a.b`, it tries `*.a.b`, `*.b` and `*`.
+fn best_wildcard<'m>(map: &'m Map, domain: &str) -> Option<map::EntryRef<'m>> {
+    if !map.has_wildcards() {
+        return None;
+    }
+    // As in Exim, `*.example` does not match the bare `example`.
+    let own = Some(domain).filter(|domain| domain.contains('.'));
+    let parents = domain.match_indices('.').map(|(dot, _)| &domain[dot + 1..]);
+    let mut pattern = String::with_capacity(domain.len() + 2);
+    for name in own.into_iter().chain(parents) {
+        pattern.clear();
+        pattern.push_str("*.");
+        pattern.push_str(name);
+        if let Some(entry) = map.entry(&pattern) {
+            return Some(entry);
+        }
+    }
+    map.entry("*")
 }
 
 /// An error in a table file.

@@ -32,6 +32,16 @@ fn entry_is_continued_only_after_a_comma() {
 }
 
 #[test]
+fn find_shows_the_wildcard_that_the_policy_uses() {
+    let t = tables(&[("tables/t", "*.example 1\n*.a.example 2\n")]).unwrap();
+    for domain in ["example", "a.example", "b.example", "b.a.example"] {
+        let found = t.find("t", domain).unwrap();
+        let value = found.first().map(|entry| &*entry.value);
+        assert_eq!(value, t.get_partial("t", domain), "{domain}");
+    }
+}
+
+#[test]
 fn most_specific_wildcard_wins() {
     let t = tables(&[("tables/t", "*.cam.ac.uk 1\n*.ch.cam.ac.uk 2\nx.ch.cam.ac.uk 3\n")]).unwrap();
     assert_eq!(t.get_partial("t", "x.ch.cam.ac.uk"), Some("3"));
