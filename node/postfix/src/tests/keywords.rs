@@ -1,6 +1,6 @@
 //! Keywords whose case Postfix ignores.
 
-use super::{imported, text};
+use super::{imported, mentions, text};
 
 /// Asserts that `start`, followed by a keyword in any case, gives one policy that has `expected`.
 #[track_caller]
@@ -22,6 +22,18 @@ fn mandatory_tls_is_kept_in_any_case() {
 fn default_action_of_a_milter_is_kept_in_any_case() {
     let start = "smtpd_milters = inet:localhost:8891\nmilter_default_action = ";
     assert_ignores_case(start, "Quarantine", &[], r#"unavailable="hold""#);
+}
+
+#[test]
+fn default_action_reject_is_reported_in_any_case() {
+    for (lines, is_reported) in [
+        ("smtpd_milters = inet:localhost:8891\nmilter_default_action = Reject", true),
+        ("smtpd_milters = { inet:localhost:8891, default_action=reject }", true),
+        ("smtpd_milters = inet:localhost:8891", false),
+    ] {
+        let result = imported(lines, &[]);
+        assert_eq!(mentions(&result, "main.cf:5", "becomes a deferral"), is_reported, "{lines}");
+    }
 }
 
 #[test]

@@ -111,6 +111,12 @@ impl<'a> Site<'a> {
             let unavailable = match action.to_ascii_lowercase().as_str() {
                 "accept" => "accept",
                 "quarantine" => "hold",
+                "reject" => {
+                    let what = "a milter's default action `reject` becomes a deferral";
+                    let advice = "Expect senders to try again while the milter is down.";
+                    self.report.note(&origin, what, advice);
+                    "defer"
+                }
                 _ => "defer",
             };
             let timeout = milter_setting(parameters, &words, "command_timeout");
