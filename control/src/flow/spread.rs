@@ -1,8 +1,13 @@
 //! Measures how widely failures are spread, to tell an outage from the trouble of a few addresses.
 //!
-//! Each sender, message or recipient that a failure has affected is a *witness* of it. The more
-//! different witnesses there are, the more likely it is that the step itself is broken. A witness
-//! of the kind `Proof` is enough by itself.
+//! The more different senders, messages or recipients are affected, the more likely it is that the
+//! step itself is broken. The protocol calls each of them a [`Witness`], which has nothing to do
+//! with voting in the cluster. These kinds decide whether there is an outage:
+//!
+//! - `Message`: a message that has failed.
+//! - `Victim`: a mailbox, login or domain that has failed in a way that no stranger can cause.
+//! - `OwnSender` and `OwnRecipient`: a user or host of this site, and a recipient of its mail.
+//! - `Proof`: marks a failure that no message can have caused. One is enough.
 
 use std::cmp::Reverse;
 
@@ -34,6 +39,16 @@ pub fn mailbox_checksum(address: &str) -> u32 {
     checksum(&format!("{name}@{domain}"))
 }
 
+/// A sender, message or recipient that failures have affected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Affected {
+    kind: Kind,
+    /// The [`checksum`] of its name.
+    id: u32,
+    /// The time of its latest failure.
+    at: UnixMs,
+}
+
 /// The failures of one step, in bounded memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failures {
@@ -43,15 +58,15 @@ pub struct Failures {
     /// Describes the last failure. It must be fit for the public status page.
     pub detail: String,
     /// The latest [`MANY`] of each kind, the latest first.
-    witnesses: Vec<(Witness, UnixMs)>,
+    affected: Vec<Affected>,
 }
 
 impl Failures {
     /// Describes a single failure.
     #[must_use]
     pub fn one(at: UnixMs, detail: String, witnesses: &[Witness]) -> Self {
-        let witnesses = witnesses.iter().map(|witness| (*witness, at)).collect();
-        Self { count: 1, first: at, last: at, detail, witnesses }
+        let affected = witnesses.iter().map(|&(kind, id)| Affected { kind, id, at }).collect();
+        Self { count: 1, first: at, last: at, detail, affected }
     }
 
     #[must_use]
@@ -70,24 +85,27 @@ impl Failures {
             self.last = other.last;
             self.detail.clone_from(&other.detail);
         }
-        for &(witness, at) in &other.witnesses {
-            self.add_witness(witness, at);
+        for &affected in &other.affected {
+            self.record(affected);
         }
     }
 
-    /// Adds a witness or updates its time, and keeps only the latest [`MANY`] of its kind.
-    fn add_witness(&mut self, witness: Witness, at: UnixMs) {
-        if let Some((_, known)) = self.witnesses.iter_mut().find(|(known, _)| *known == witness) {
-            *known = at.max(*known);
-        } else {
-            self.witnesses.push((witness, at));
+    /// Adds an entry or updates its time, and keeps only the latest [`MANY`] of its kind.
+    fn record(&mut self, new: Affected) {
+        let known = self.affected.iter_mut().find(|it| it.kind == new.kind && it.id == new.id);
+        match known {
+            Some(known) => known.at = known.at.max(new.at),
+            None => self.affected.push(new),
         }
-        self.witnesses.sort_by_key(|(_, at)| Reverse(*at));
-        let (kind, _) = witness;
-        let mut seen = 0;
-        self.witnesses.retain(|((other, _), _)| {
-            seen += usize::from(*other == kind);
-            *other != kind || seen <= MANY
+        self.affected.sort_by_key(|it| Reverse(it.at));
+
+        let mut of_same_kind = 0;
+        self.affected.retain(|it| {
+            if it.kind != new.kind {
+                return true;
+            }
+            of_same_kind += 1;
+            of_same_kind <= MANY
         });
     }
 
@@ -104,14 +122,14 @@ impl Failures {
         let mut later = self.clone();
         later.count = (self.count as f64 * share).ceil() as u64;
         later.first = success;
-        later.witnesses.retain(|(_, at)| *at > success);
+        later.affected.retain(|it| it.at > success);
         later
     }
 
-    /// Returns the number of different witnesses of a kind, up to [`MANY`].
+    /// Returns how many different names of a kind are affected, up to [`MANY`].
     #[must_use]
     pub fn spread(&self, kind: Kind) -> usize {
-        self.witnesses.iter().filter(|((other, _), _)| *other == kind).count()
+        self.affected.iter().filter(|it| it.kind == kind).count()
     }
 
     #[must_use]
@@ -135,7 +153,7 @@ impl Failures {
     #[must_use]
     pub fn to_report(&self, step: FlowStep, now: UnixMs) -> pb::FailureStreak {
         let mut witnesses = Vec::new();
-        for &((kind, id), at) in &self.witnesses {
+        for &Affected { kind, id, at } in &self.affected {
             witnesses.push(pb::Witness { kind: kind.into(), id, age_ms: age_ms(at, now) });
         }
         pb::FailureStreak {
@@ -157,15 +175,16 @@ impl Failures {
             first: time_of(report.first_age_ms, now),
             last: time_of(report.last_age_ms, now),
             detail: report.detail.clone(),
-            witnesses: Vec::new(),
+            affected: Vec::new(),
         };
         for witness in &report.witnesses {
-            failures.add_witness((witness.kind(), witness.id), time_of(witness.age_ms, now));
+            let at = time_of(witness.age_ms, now);
+            failures.record(Affected { kind: witness.kind(), id: witness.id, at });
         }
         // A node of 0.5.0 sends only its own conclusion, and does so for as long as that holds.
         if report.count == 0 && report.is_conclusive {
             failures.last = now;
-            failures.add_witness((Kind::Proof, 0), now);
+            failures.record(Affected { kind: Kind::Proof, id: 0, at: now });
         }
         failures
     }

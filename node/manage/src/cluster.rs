@@ -1,4 +1,7 @@
-//! The interface between the pages and their node.
+//! The interface between the management pages and the node that serves them.
+//!
+//! The node implements [`Cluster`], and the tests of the pages use a fake. The mail log and the
+//! queue are reached through its supertrait, [`Services`].
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -20,39 +23,51 @@ pub type Operation =
 /// The cluster, as one of its nodes sees it.
 #[async_trait]
 pub trait Cluster: Services + 'static {
+    // The configuration.
+
     /// Returns the policy and tables that this node uses now.
     fn configuration(&self) -> Arc<Configuration>;
+
     /// Returns the domains in which a user `anna` has the address `anna@…`. Managers are known by these addresses.
     fn user_domains(&self) -> Vec<String>;
+
     /// Returns the content of a file in the active configuration, if it exists.
     ///
     /// # Errors
-    /// Why it is not known, for the user.
+    /// Fails if the file cannot be read. The text is shown to the user.
     async fn read(&self, path: &str) -> Result<Option<Bytes>, String>;
+
     /// Returns the current point in the history of the cluster's state.
     fn stamp(&self) -> Stamp;
+
     /// Changes lines of tables on all nodes at once.
     ///
     /// # Errors
-    /// Why nothing has changed, as far as that is known.
+    /// Fails if the change conflicts with another, is refused, or cannot be confirmed.
     async fn write(&self, new: NewLines) -> Result<(), WriteError>;
+
     /// Stores the result of an operation on people.
     ///
     /// # Errors
-    /// Why nothing has changed, as far as that is known.
+    /// Fails if the change conflicts with another, is refused, or cannot be confirmed.
     async fn change_people(
         &self,
         by: &str,
         reason: &str,
         operation: Operation,
     ) -> Result<(), WriteError>;
-    /// Whether a login has ended that began at this revision of the state.
+
+    // Logins.
+
+    /// Whether a login has been ended. `revision` is the [`Stamp::revision`] at which it began.
     fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool;
+
     /// Ends a login on all nodes.
     ///
     /// # Errors
-    /// Why it may still be valid.
+    /// After an error, the login may still be valid.
     async fn end_login(&self, user: &str, login: &str) -> Result<(), WriteError>;
+
     /// Checks a user's password.
     ///
     /// # Errors
@@ -63,27 +78,41 @@ pub trait Cluster: Services + 'static {
         user: &str,
         password: Zeroizing<String>,
     ) -> Result<(), SignInError>;
+
+    // The status of domains, users and addresses.
+
     /// Compares the DNS of a domain with the cluster. `None` if this node cannot do that now.
     async fn check_dns(&self, domain: &str) -> Option<Vec<DnsFinding>>;
+
     /// Sums up the DMARC and TLS reports that have arrived for a domain.
     fn reports(&self, domain: &str) -> Vec<ReportedSource>;
+
     /// Whether administrators have locked a user.
     fn is_locked(&self, user: &str) -> bool;
-    /// Returns why mail to an address would fail, if a problem is known.
+
+    /// Routes an address, and returns why it is undeliverable. Returns `None` if it is
+    /// deliverable, or if that cannot be decided now.
     async fn fault(&self, address: &str) -> Option<String>;
+
     /// Returns the URL from which the aliases of a domain are fetched, if they are.
     fn fetched_from(&self, domain: &str) -> Option<String>;
+
+    // Mailing lists.
+
     /// Lists the messages that wait for a moderator of a list.
     async fn held(&self, list: &List<'_>) -> Waiting;
+
     /// Counts the messages that wait for the moderators of the lists in a domain, by list. Some may be missed.
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize>;
+
     /// Returns the beginning of a message that [`Self::held`] has listed, if a reachable node has it.
     async fn held_content(&self, id: &str, bytes_max: usize) -> Option<Vec<u8>>;
-    /// Decides about a held message of a list. The author of a rejected one gets `reason`. Returns false if it was already
-    /// moderated.
+
+    /// Applies the decision of the moderator `by` to a held message. The author of a rejected one
+    /// gets `reason`. Returns `Ok(false)` if the message was already moderated.
     ///
     /// # Errors
-    /// Why it did not work.
+    /// Fails if the decision cannot be applied.
     async fn decide(
         &self,
         list: &List<'_>,
@@ -92,11 +121,15 @@ pub trait Cluster: Services + 'static {
         by: &str,
         reason: &str,
     ) -> Result<bool, String>;
+
     /// Answers an address as if it had written to the list's `-subscribe` address, within the same limits.
     ///
     /// # Errors
-    /// Why it did not work, for the user.
+    /// Fails if the request cannot be handled. The text is shown to the user.
     async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<(), String>;
+
+    // The clock.
+
     /// Returns the time in milliseconds since 1970.
     fn now_ms(&self) -> u64;
 }
@@ -138,8 +171,10 @@ pub enum Decision {
 pub enum WriteError {
     #[error("somebody else has changed this at the same time")]
     Changed,
+    /// The change is not acceptable, for these reasons.
     #[error("{}", .0.join("\n"))]
     Refused(Vec<String>),
+    /// The cluster could not make or confirm the change.
     #[error("{0}")]
     Unable(String),
 }

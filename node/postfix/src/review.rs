@@ -39,8 +39,16 @@ pub(crate) struct PolicyError {
     what: String,
 }
 
+impl PolicyError {
+    fn new(file: &str, line: usize, what: String) -> Self {
+        Self { place: Origin::new(file, line), what }
+    }
+}
+
 pub(crate) struct Translation {
+    /// The policy directory.
     pub(crate) files: Files,
+    /// The files that stay outside the policy, such as keys.
     pub(crate) node_files: Files,
     pub(crate) report: Report,
 }
@@ -59,38 +67,45 @@ pub(crate) async fn translate(
         let output =
             translate::translate(&Tree::new(directory, &report), choices, &corrections, &report)?;
         let files = output.files();
-        let (faults, open_relay) = check(&files).await;
+        let (errors, open_relay) = check(&files).await;
 
         // Trace each error back to the entry of a Postfix table that has caused it, if any.
-        let mut entries = BTreeMap::new();
-        for fault in &faults {
-            entries.extend(output.entry_at(&fault.place).map(|entry| (entry, &fault.what)));
+        let mut bad_entries = BTreeMap::new();
+        for error in &errors {
+            if let Some(entry) = output.entry_at(&error.place) {
+                bad_entries.insert(entry, &error.what);
+            }
         }
-        let mut again = !entries.is_empty() && rounds < ROUNDS_MAX;
-        for (entry, what) in entries {
+
+        let can_correct_entries = !bad_entries.is_empty() && rounds < ROUNDS_MAX;
+        let can_restrict_relaying =
+            open_relay.is_some() && !matches!(corrections.relaying, Relaying::Stopped(_));
+        if !can_correct_entries && !can_restrict_relaying {
+            let files = if errors.is_empty() { files } else { set_aside(files, errors, &report) };
+            return Ok(Translation { files, node_files: output.node_files, report });
+        }
+
+        for (entry, what) in bad_entries {
             corrections.refused.entry(entry).or_default().push(what.clone());
         }
-
-        // While the policy is an open relay, each round tries the next stricter measure.
         if let Some(example) = open_relay {
-            again |= !matches!(corrections.relaying, Relaying::Stopped(_));
-            corrections.relaying = match corrections.relaying {
-                Relaying::AsConfigured => Relaying::Narrowed,
-                Relaying::Narrowed => Relaying::Guarded(example),
-                Relaying::Guarded(_) | Relaying::Stopped(_) => Relaying::Stopped(example),
-            };
-        }
-
-        if !again {
-            let files = if faults.is_empty() { files } else { set_aside(files, faults, &report) };
-            return Ok(Translation { files, node_files: output.node_files, report });
+            corrections.relaying = stricter_than(&corrections.relaying, example);
         }
     }
 }
 
+/// Returns the next measure against an open relay, after `tried` has let `example` through.
+fn stricter_than(tried: &Relaying, example: String) -> Relaying {
+    match tried {
+        Relaying::AsConfigured => Relaying::Narrowed,
+        Relaying::Narrowed => Relaying::Guarded(example),
+        Relaying::Guarded(_) | Relaying::Stopped(_) => Relaying::Stopped(example),
+    }
+}
+
 /// Replaces a translation that has errors by a valid policy, and keeps it as a draft.
-fn set_aside(files: Files, faults: Vec<PolicyError>, report: &Report) -> Files {
-    for PolicyError { place, what } in faults {
+fn set_aside(files: Files, errors: Vec<PolicyError>, report: &Report) -> Files {
+    for PolicyError { place, what } in errors {
         let place = Origin::new(&format!("{DRAFT}/{}", place.file), place.line);
         let what = format!("the imported policy has an error: {what}");
         let advice = "policy.kdl defers all mail instead. Correct the parameter that the draft names there, and import again.";
@@ -102,33 +117,37 @@ fn set_aside(files: Files, faults: Vec<PolicyError>, report: &Report) -> Files {
 
 /// Returns the errors of a policy directory and, if it is an open relay, an example of such mail.
 pub(crate) async fn check(files: &Files) -> (Vec<PolicyError>, Option<String>) {
-    let tables = files.iter().filter(|(path, _)| *path != POLICY);
-    let mut errors: Vec<_> =
-        tables.filter_map(|(path, content)| Parsed::of(path, content).err()).flatten().collect();
-
     // The policy as a whole is checked only if all its tables can be parsed.
-    let mut faults = Vec::new();
-    let mut open_relay = None;
-    if errors.is_empty() {
-        let loaded = Configuration::from_files(files);
-        if let Ok(configuration) = &loaded {
-            open_relay = configuration.open_relays().await.first().map(|relay| {
-                format!(
-                    "mail from <{}> to <{}> is accepted from anybody",
-                    relay.sender, relay.recipient
-                )
-            });
-        }
-        for problem in Configuration::problems_of(&loaded).await {
-            let file = problem.file.as_deref().unwrap_or(POLICY);
-            let place = Origin::new(file, problem.line.unwrap_or(0));
-            faults.push(PolicyError { place, what: problem.what });
-        }
-        errors = faults_of(files);
+    let mut errors = table_syntax_errors(files);
+    if !errors.is_empty() {
+        return (errors, None);
     }
 
-    for error in errors {
-        faults.push(PolicyError { place: Origin::new(&error.file, error.line), what: error.what });
+    let loaded = Configuration::from_files(files);
+    let open_relay = match &loaded {
+        Ok(configuration) => open_relay_example(configuration).await,
+        Err(_) => None,
+    };
+    for problem in Configuration::problems_of(&loaded).await {
+        let file = problem.file.as_deref().unwrap_or(POLICY);
+        errors.push(PolicyError::new(file, problem.line.unwrap_or(0), problem.what));
     }
-    (faults, open_relay)
+    // These errors do not prevent the policy from loading.
+    for error in faults_of(files) {
+        errors.push(PolicyError::new(&error.file, error.line, error.what));
+    }
+    (errors, open_relay)
+}
+
+fn table_syntax_errors(files: &Files) -> Vec<PolicyError> {
+    let tables = files.iter().filter(|(path, _)| *path != POLICY);
+    let errors = tables.filter_map(|(path, content)| Parsed::of(path, content).err()).flatten();
+    errors.map(|error| PolicyError::new(&error.file, error.line, error.what)).collect()
+}
+
+/// Describes mail that anybody can relay, if there is any.
+async fn open_relay_example(configuration: &Configuration) -> Option<String> {
+    let relays = configuration.open_relays().await;
+    let relay = relays.first()?;
+    Some(format!("mail from <{}> to <{}> is accepted from anybody", relay.sender, relay.recipient))
 }

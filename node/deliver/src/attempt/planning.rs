@@ -1,9 +1,10 @@
 //! Routes the addresses that are due, records their expansions, and admits them as a round.
 //!
-//! An *expansion* adds the members of a list to the message, which must then be routed again.
-//! Once a plan has none left, it is *admitted*: it loses the addresses that other rounds are working
-//! on, and is registered with the running attempt. So that one slow lookup does not delay all
-//! addresses, a second routing with a time limit may start a round for those that it can resolve.
+//! 1. Route the recipients that are due. This is the *whole* routing. If a slow lookup holds it up,
+//!    a *partial* routing runs beside it with a time limit, so that other addresses need not wait.
+//! 2. Record any *expansions*, which add the members of a list to the message, and go back to 1.
+//! 3. *Admit* the plan: remove the addresses that other rounds are working on, and register the rest
+//!    with the running attempt as a new round.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -41,6 +42,16 @@ pub(super) struct Admitted {
     pub(super) round: Arc<Round>,
 }
 
+/// The routing that has produced targets first.
+enum FirstRouted<'a> {
+    Whole(Routed),
+    /// A slow lookup still holds up `whole`.
+    Partial {
+        routed: Routed,
+        whole: SlowRouting<'a>,
+    },
+}
+
 impl Attempt<'_> {
     /// Admits a round, after recording all expansions that it needs. If a lookup holds it up, the round has only the
     /// other addresses, and comes with the routing that is still to end.
@@ -50,7 +61,10 @@ impl Attempt<'_> {
     ) -> Result<(Admitted, Option<SlowRouting<'r>>), AttemptEnd> {
         // A list may contain lists: each pass expands one level, and routing bounds the number of levels.
         for _ in 0..=ROUTE_DEPTH_MAX {
-            let (routed, slow) = self.route(routing).await;
+            let (routed, slow) = match self.route(routing).await {
+                FirstRouted::Whole(routed) => (routed, None),
+                FirstRouted::Partial { routed, whole } => (routed, Some(whole)),
+            };
             if let Some(admitted) = self.admit(routing, routed).await? {
                 return Ok((admitted, slow));
             }
@@ -59,30 +73,39 @@ impl Attempt<'_> {
         Err(AttemptEnd::Postponed)
     }
 
-    /// Routes the recipients that are due. If a lookup holds that up, returns the targets of the other addresses instead,
-    /// together with the whole routing that is still to end.
-    async fn route<'r>(&self, routing: &'r dyn Routing) -> (Routed, Option<SlowRouting<'r>>) {
+    /// Routes the recipients that are due, in a race between the whole and the partial routing.
+    async fn route<'r>(&self, routing: &'r dyn Routing) -> FirstRouted<'r> {
         let message = self.latest();
         let at = self.now();
         let due = self.idle_due_recipients(&message, at);
         let mut whole = route_whole(Arc::clone(&message), routing, due, at).boxed();
-        let partial = async {
-            sleep(LOOKUP_PATIENCE).await;
-            let recipients = self.idle_due_recipients(&message, at);
-            if recipients.len() > PARTIAL_RECIPIENTS_MAX {
-                return None;
-            }
-            let targets = routing.route_within(&message, &recipients, LOOKUP_PATIENCE).await;
-            let mut results = targets.iter().flatten().map(|target| &target.result);
-            let has_work =
-                results.any(|it| matches!(it, RouteResult::Deliver(_) | RouteResult::Expand(_)));
-            if has_work { Some(Routed { at, recipients, targets, is_whole: false }) } else { None }
-        };
+        let partial = self.route_partially(&message, routing, at);
         tokio::select! {
             biased;
-            whole = &mut whole => (whole, None),
-            Some(partial) = partial => (partial, Some(whole)),
+            routed = &mut whole => FirstRouted::Whole(routed),
+            Some(routed) = partial => FirstRouted::Partial { routed, whole },
         }
+    }
+
+    /// Gives the whole routing a head start, and then routes the addresses whose lookups are quick.
+    /// Returns `None` if there are too many recipients, or nothing to deliver or expand.
+    async fn route_partially(
+        &self,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+        at: UnixMs,
+    ) -> Option<Routed> {
+        sleep(LOOKUP_PATIENCE).await;
+        let recipients = self.idle_due_recipients(message, at);
+        if recipients.len() > PARTIAL_RECIPIENTS_MAX {
+            return None;
+        }
+
+        let targets = routing.route_within(message, &recipients, LOOKUP_PATIENCE).await;
+        let mut results = targets.iter().flatten().map(|target| &target.result);
+        let has_work =
+            results.any(|it| matches!(it, RouteResult::Deliver(_) | RouteResult::Expand(_)));
+        if has_work { Some(Routed { at, recipients, targets, is_whole: false }) } else { None }
     }
 
     /// Makes a round of the routed addresses that no other round has. Returns `None` if it has recorded expansions
@@ -94,10 +117,10 @@ impl Attempt<'_> {
     ) -> Result<Option<Admitted>, AttemptEnd> {
         let Self { context, replica, running, .. } = *self;
         let mut ledger = self.ledger.lock().await;
-        let message = match std::mem::take(&mut ledger.is_message_stale) {
-            true => self.reread().ok_or(AttemptEnd::Done)?,
-            false => self.latest(),
-        };
+        let was_stale = std::mem::take(&mut ledger.is_message_stale);
+        let message =
+            if was_stale { self.reread().ok_or(AttemptEnd::Done)? } else { self.latest() };
+
         let mut plan = plan(&message, routing, routed).await;
         if !plan.expansions.is_empty() {
             // The round may be cancelled while these are on their way to the log.
@@ -134,7 +157,8 @@ impl Attempt<'_> {
         keys
     }
 
-    /// Returns the due recipients, except those whose only address a round has, so that a long list is not routed again.
+    /// Returns the due recipients that need routing. A recipient is left out if it has only one
+    /// address and a round is working on that, so that a long list is not routed again.
     fn idle_due_recipients(&self, message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
         let mut busy = HashSet::<u32>::new();
         for round in self.running.rounds() {
@@ -186,9 +210,9 @@ async fn route_whole(
     Routed { at, recipients, targets, is_whole: true }
 }
 
-/// Returns when the first of the addresses becomes due that were not due at `time`.
+/// Returns the earliest moment after `time` at which an address becomes due.
 fn first_due_after(message: &QueuedMessage, time: UnixMs) -> Option<UnixMs> {
-    let open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    let schedules = open.flat_map(|attempt| attempt.schedules());
+    let open = message.recipients.iter().filter(|recipient| recipient.is_open());
+    let schedules = open.flat_map(|recipient| recipient.schedules());
     schedules.map(|(_, schedule)| schedule.due).filter(|due| *due > time).min()
 }

@@ -1,14 +1,18 @@
 //! Decides from the rules whether a stranger can get a recipient in a foreign domain accepted.
 //!
-//! The search runs the rules once for all sessions of a stranger, as sets that each condition
-//! splits (`walk`, `conditions`). The declarations of the conditions say which splits the stranger
-//! controls. If some sessions are accepted in the end, it looks for a HELO name, a sender and a
-//! recipient that give the answers which their path needs, and discards paths whose answers
-//! contradict each other (`solve`). Whatever it cannot rule out counts as possible.
+//! This is symbolic execution, with these terms:
 //!
-//! This is symbolic execution. A *stranger* is a client that the site has no reason to trust. A
-//! *text* is an input that it chooses, and a *question* is a yes-or-no test, mostly of one text.
-//! A session is described by its *answers* to all questions.
+//! - A *stranger* is a client that the site has no reason to trust.
+//! - A *text* is an input that it chooses, such as its HELO name, a sender or a recipient.
+//! - A *question* is a yes-or-no test, mostly of one text.
+//! - A *session* is described by its *answers* to all questions.
+//!
+//! The search has two steps. Whatever it cannot rule out counts as possible.
+//!
+//! 1. Run the rules once for all sessions, as sets that each condition splits (`walk`,
+//!    `conditions`). The declarations of the conditions say which splits the stranger controls.
+//! 2. Pick an accepted session, and look for texts that give its answers (`solve`). If the answers
+//!    contradict each other, discard it and pick another.
 
 pub(crate) mod address_classes;
 pub(crate) mod candidates;
@@ -53,7 +57,8 @@ const CONFLICTS_MAX: usize = 2_000;
 /// A way through the rules.
 #[derive(Debug)]
 pub(crate) struct Path<'a> {
-    /// The rules that match on it, each with its stage and whether it runs for an earlier command.
+    /// The rules that match on it, as `(rule, stage, is_earlier_command)`. The flag is false only
+    /// for the final `RCPT`, which names the foreign recipient.
     pub(crate) rules: Vec<(&'a Rule, Stage, bool)>,
     /// The texts that the stranger gives. They are only a guess if some condition is undecided.
     pub(crate) client_name: String,
@@ -125,7 +130,9 @@ pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Conne
     let connection = connection.clone();
     let stranger =
         UntrustedClient { acls, personality, connection, context, suffixes: cache.suffixes };
-    let mut search = RelaySearch::new(&stranger, &mut cache, Variables::unset(), true);
+    let routes_foreign_domains = true;
+    let mut search =
+        RelaySearch::new(&stranger, &mut cache, Variables::unset(), routes_foreign_domains);
     let sessions = search.sessions_before_last_recipient(relevant_repetitions(acls));
     search.latest_inputs.has_domain = true;
     search.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
@@ -142,11 +149,21 @@ fn relevant_repetitions(acls: Acls<'_>) -> usize {
     names.len().min(REPETITIONS_MAX)
 }
 
-/// Returns the number for a new text of the client.
-fn next_number(last_number: &mut u32) -> u32 {
-    *last_number += 1;
-    *last_number
+/// Numbers the texts of the client, so that a repeated command can have a different one.
+#[derive(Default)]
+struct TextNumbers {
+    last: u32,
 }
+
+impl TextNumbers {
+    const fn fresh(&mut self) -> u32 {
+        self.last += 1;
+        self.last
+    }
+}
+
+/// Answers that no text can give together.
+type Conflict = Vec<Assignment>;
 
 impl<'a> RelaySearch<'_, 'a> {
     /// Returns the sessions in which a foreign recipient is accepted.
@@ -159,55 +176,57 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Returns the sessions that reach the final `RCPT`. Before each required command, the client
     /// may send `repetitions` rounds of optional ones, whose rules can set variables.
     fn sessions_before_last_recipient(&mut self, repetitions: usize) -> SessionSet {
-        let mut last_number = 0;
+        let mut numbers = TextNumbers::default();
         let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
 
         // Optional greetings and transactions come before the greeting that stays in force.
         for _ in 0..repetitions {
-            self.latest_inputs.helo = next_number(&mut last_number);
-            let greeting = self.split_by_free_choice(sessions).yes;
-            let greeted = self.run_stage(Stage::Helo, greeting);
-            self.earlier_commands(greeted, next_number(&mut last_number));
+            self.latest_inputs.helo = numbers.fresh();
+            let greeted = self.optional_command(Stage::Helo, sessions);
+            self.earlier_commands(greeted, numbers.fresh());
         }
-        let helo = next_number(&mut last_number);
+        let helo = numbers.fresh();
         self.latest_inputs.helo = helo;
         sessions = self.stage_without_deferral(Stage::Helo, sessions);
         for _ in 0..repetitions {
             // A refused greeting leaves the former name in force, but its rules have run.
-            self.latest_inputs.helo = next_number(&mut last_number);
-            let greeting = self.split_by_free_choice(sessions).yes;
-            let greeted = self.run_stage(Stage::Helo, greeting);
+            self.latest_inputs.helo = numbers.fresh();
+            let greeted = self.optional_command(Stage::Helo, sessions);
             sessions = self.sets.minus(sessions, greeted);
             self.latest_inputs.helo = helo;
-            self.earlier_commands(sessions, next_number(&mut last_number));
+            self.earlier_commands(sessions, numbers.fresh());
         }
 
         // The final transaction may have other recipients before the last one.
         self.variables.forget_message();
-        self.latest_inputs.sender = next_number(&mut last_number);
+        self.latest_inputs.sender = numbers.fresh();
         sessions = self.stage_without_deferral(Stage::Mail, sessions);
         for _ in 0..repetitions {
-            self.latest_inputs.recipient = next_number(&mut last_number);
-            let with_more = self.split_by_free_choice(sessions).yes;
-            self.run_stage(Stage::Rcpt, with_more);
+            self.latest_inputs.recipient = numbers.fresh();
+            self.optional_command(Stage::Rcpt, sessions);
         }
-        self.latest_inputs.recipient = next_number(&mut last_number);
+        self.latest_inputs.recipient = numbers.fresh();
         sessions
     }
 
+    /// Lets the client choose whether to send a command. Returns the sessions in which it does so
+    /// and the rules accept the command.
+    fn optional_command(&mut self, stage: Stage, sessions: SessionSet) -> SessionSet {
+        let sending = self.split_by_free_choice(sessions).yes;
+        self.run_stage(stage, sending)
+    }
+
     /// Lets the client try the other commands, and a transaction with any recipient.
-    fn earlier_commands(&mut self, sessions: SessionSet, number: u32) {
+    fn earlier_commands(&mut self, sessions: SessionSet, text_number: u32) {
         for stage in [Stage::Starttls, Stage::Auth] {
-            let trying = self.split_by_free_choice(sessions).yes;
-            self.run_stage(stage, trying);
+            self.optional_command(stage, sessions);
         }
         self.variables.forget_message();
-        self.latest_inputs.sender = number;
-        self.latest_inputs.recipient = number;
+        self.latest_inputs.sender = text_number;
+        self.latest_inputs.recipient = text_number;
         let mut accepted = sessions;
         for stage in [Stage::Mail, Stage::Rcpt, Stage::Predata, Stage::Data] {
-            let going_on = self.split_by_free_choice(accepted).yes;
-            accepted = self.run_stage(stage, going_on);
+            accepted = self.optional_command(stage, accepted);
         }
         self.variables.forget_message();
     }
@@ -226,15 +245,18 @@ impl<'a> RelaySearch<'_, 'a> {
                 Err(conflict) => conflict,
             };
             conflicts += 1;
-
-            // Keep only the sessions that differ from the conflict in at least one answer.
-            let mut consistent = SessionSet::NONE;
-            for (question, truth) in conflict {
-                let other = self.sets.with_answer((question, !truth));
-                self.sets.add(&mut consistent, other);
-            }
-            accepted = self.sets.and(accepted, consistent);
+            accepted = self.without_conflict(accepted, conflict);
         }
+    }
+
+    /// Returns the sessions that differ from a conflict in at least one answer.
+    fn without_conflict(&mut self, sessions: SessionSet, conflict: Conflict) -> SessionSet {
+        let mut consistent = SessionSet::NONE;
+        for (question, truth) in conflict {
+            let other = self.sets.with_answer((question, !truth));
+            self.sets.add(&mut consistent, other);
+        }
+        self.sets.and(sessions, consistent)
     }
 
     /// Finds a text for each input of the client, such that the questions get these answers.
@@ -245,11 +267,12 @@ impl<'a> RelaySearch<'_, 'a> {
         &self,
         answers: &[Assignment],
         budget: &Cell<usize>,
-    ) -> Result<HashMap<ClientInputId, String>, Vec<Assignment>> {
+    ) -> Result<HashMap<ClientInputId, String>, Conflict> {
         // Group the answers by the input that they concern. Each group is solved on its own.
         let mut problems: Vec<ConstraintProblem<'_, 'a>> = Vec::new();
         for answer in answers {
-            let Some((input, question)) = self.questions.get(&answer.0) else { continue };
+            let (question_number, _) = answer;
+            let Some((input, question)) = self.questions.get(question_number) else { continue };
             let constraint = Constraint { question, answer: *answer };
             match problems.iter_mut().find(|problem| problem.input == *input) {
                 Some(problem) => problem.constraints.push(constraint),
@@ -280,15 +303,16 @@ impl<'a> RelaySearch<'_, 'a> {
         answers: &[Assignment],
         texts: &HashMap<ClientInputId, String>,
     ) -> Path<'a> {
-        let contains = self.sets.membership_test(answers);
+        let has_this_session = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
         for effect in &self.rule_effects {
             let matters =
                 effect.variable.is_none_or(|name| self.variables.read_variables.contains(name));
             let is_repeated =
                 rules.last().is_some_and(|(last, ..)| std::ptr::eq(*last, effect.rule));
-            if matters && !is_repeated && contains(effect.sessions) {
-                rules.push((effect.rule, effect.stage, !effect.is_relaying));
+            if matters && !is_repeated && has_this_session(effect.sessions) {
+                let is_earlier_command = !effect.is_relaying;
+                rules.push((effect.rule, effect.stage, is_earlier_command));
             }
         }
         let tls = self.tls_questions.get(&self.latest_inputs.helo);

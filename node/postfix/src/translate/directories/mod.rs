@@ -7,7 +7,7 @@ mod ldap;
 mod query;
 mod sql;
 
-use self::query::{Export, QueryError, Settings};
+use self::query::{QueryError, Settings};
 use super::{
     output::table_name,
     site::{Role, Site},
@@ -28,6 +28,33 @@ impl From<QueryError> for TableError {
     }
 }
 
+/// What the copy of a table stores for each key.
+enum Values {
+    /// Always `OK`, because only the keys count.
+    Ignored,
+    /// The result of the query, in the table's `result_format`.
+    Unchanged,
+    /// The same, but the format describes a route and must be translated.
+    Routes,
+}
+
+impl Values {
+    /// Returns `None` if a table with this role cannot be filled by a query.
+    const fn for_role(role: Role) -> Option<Self> {
+        match role {
+            Role::Members | Role::Hosts => Some(Self::Ignored),
+            Role::Plain
+            | Role::VirtualAliases
+            | Role::LocalAliases
+            | Role::Access
+            | Role::EarlyAccess
+            | Role::RelayHosts => Some(Self::Unchanged),
+            Role::Transports => Some(Self::Routes),
+            Role::Unenforced | Role::HeaderChecks | Role::TlsPolicy => None,
+        }
+    }
+}
+
 impl Site<'_> {
     /// Writes an empty table with its `[[table_source]]` as a comment, and returns its name.
     pub(super) fn directory_table(
@@ -37,19 +64,11 @@ impl Site<'_> {
         role: Role,
         origin: &Origin,
     ) -> Result<String, TableError> {
-        let is_list = matches!(role, Role::Members | Role::Hosts);
-        let keeps_values = matches!(
-            role,
-            Role::Plain
-                | Role::VirtualAliases
-                | Role::LocalAliases
-                | Role::Access
-                | Role::EarlyAccess
-                | Role::RelayHosts
-                | Role::Transports
-        );
+        let Some(values) = Values::for_role(role) else {
+            return Err(TableError::Type(kind.to_owned()));
+        };
         // For Postfix, only a name that begins with `/` or `.` is a file with the table's settings.
-        if !is_list && !keeps_values || !path.starts_with(['/', '.']) {
+        if !path.starts_with(['/', '.']) {
             return Err(TableError::Type(kind.to_owned()));
         }
 
@@ -57,34 +76,42 @@ impl Site<'_> {
         let settings = Settings::read(&file.text);
         let export = match kind {
             "ldap" => ldap::export(&settings)?,
-            "mysql" => sql::from_mysql(&settings, is_list)?,
-            _ => sql::from_postgresql(&settings, is_list)?,
+            "mysql" => sql::from_mysql(&settings, role.has_only_keys())?,
+            _ => sql::from_postgresql(&settings, role.has_only_keys())?,
         };
-        let format = match role {
-            _ if is_list => "OK".to_owned(),
-            Role::Transports => self.format_of_routes(settings.result_format(), origin),
-            _ => settings.result_format().to_owned(),
+        let format = match values {
+            Values::Ignored => "OK".to_owned(),
+            Values::Unchanged => settings.result_format().to_owned(),
+            Values::Routes => self.format_of_routes(settings.result_format(), origin),
         };
-        let section = export.section(&settings, &format)?;
-
-        let table =
-            self.out.new_table("tables", source::base_name(path).trim_end_matches(".cf"), "");
-        let name = table_name(&table).to_owned();
-        let section = format!("[[table_source]]\ntable = \"{name}\"\nevery = \"5m\"\n{section}");
-        let head = "# This section of ppswd.toml fills the table (docs/guides/ldap.md).".to_owned();
-        let lines = std::iter::once(head).chain(section.lines().map(|line| format!("#| {line}")));
-        self.out.tables.insert(table.clone(), lines.map(|line| (line, None)).collect());
+        let source_options = export.section(&settings, &format)?;
+        let table = self.add_empty_table(path, &source_options);
 
         let what = format!(
             "{kind}:{path} becomes a copy that is empty until it is loaded, and then up to five minutes old"
         );
-        let Export { password_advice, .. } = export;
+        let password_advice = export.password_advice;
         let advice = format!(
             "Add the table_source in the comments of {table} to each node's ppswd.toml.{password_advice} \
              docs/guides/ldap.md lists the differences from a live lookup."
         );
         self.report.blocker(origin, &what, &advice);
-        Ok(name)
+        Ok(table_name(&table).to_owned())
+    }
+
+    /// Adds a table that has only its `[[table_source]]`, as a comment. Returns the table's path.
+    fn add_empty_table(&mut self, settings_path: &str, source_options: &str) -> String {
+        let stem = source::base_name(settings_path).trim_end_matches(".cf");
+        let table = self.out.new_table("tables", stem, "");
+        let name = table_name(&table);
+        let section =
+            format!("[[table_source]]\ntable = \"{name}\"\nevery = \"5m\"\n{source_options}");
+
+        let head = "# This section of ppswd.toml fills the table (docs/guides/ldap.md).".to_owned();
+        let lines = std::iter::once(head).chain(section.lines().map(|line| format!("#| {line}")));
+        // No line comes from an entry of a Postfix table, hence `None`.
+        self.out.tables.insert(table.clone(), lines.map(|line| (line, None)).collect());
+        table
     }
 
     /// Defines the transports that the results are likely to name, and translates their format.
