@@ -379,8 +379,10 @@ async fn entry_that_a_follower_needs_depends_on_the_node_with_the_copy() {
     cluster.say(1, "news for 3").await.unwrap();
     fill(&cluster, 1).await;
     cluster.node(1).tape.leaves.store(u64::MAX, Ordering::Relaxed);
-    rot(&cluster, 1, "news for 3");
     cluster.net.cut_off(2);
+    rot(&cluster, 1, "news for 3");
+    // The leader keeps trying to reach 3, and may hold a copy that it read before the damage.
+    until("1 has found the damage", || !cluster.node(1).groups.damage().is_empty()).await;
     cluster.start(3).await;
     let damage = || cluster.node(1).groups.damage().pop().unwrap_or_default();
     until("1 depends on 2", || damage().last_hope() == Some(&[2])).await;
