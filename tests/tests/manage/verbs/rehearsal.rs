@@ -46,7 +46,7 @@ pub(crate) fn policy_new(stage: &mut Stage) {
     users_forward_only_outside_invitations(stage);
 }
 
-fn users_forward_only_outside_invitations(stage: &mut Stage) {
+fn users_forward_only_outside_invitations(stage: &Stage) {
     let relay = stage.path("direct").display().to_string();
     let gateway = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/microsoft365");
     for (dir, domain) in [(relay.as_str(), "college.test"), (gateway, "example.edu")] {
