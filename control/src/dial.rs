@@ -45,7 +45,7 @@ pub(crate) struct PeerDialer {
     answered: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-/// What is needed to connect to the members, and the channels that were opened with it.
+/// The TLS settings and addresses for reaching the members, and the channels opened with them.
 struct PeerAddresses {
     tls: ClientTlsConfig,
     /// The addresses that the control group has recorded.

@@ -13,7 +13,7 @@ use crate::limits;
 
 const LABEL_BYTES_MAX: usize = 63;
 
-/// What is wrong with the settings of a fetched domain.
+/// An error in the settings of a fetched domain.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
     #[error("expected a domain of a-z, 0-9, `-`, `_` and dots, not {0:?}")]

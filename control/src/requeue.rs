@@ -80,7 +80,7 @@ pub struct History {
     pub diverged: bool,
 }
 
-/// What has become of the messages.
+/// The outcomes of requeuing the messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Whether each message was added or already known. Several logs may contain the same one.

@@ -201,7 +201,7 @@ fn print_activation(
     Ok(())
 }
 
-/// What a push has had to upload.
+/// The amount of data that a push has had to upload.
 #[derive(Serialize)]
 struct Uploaded {
     files: usize,

@@ -1,4 +1,4 @@
-//! What a node knows about its own faults and those of its peers.
+//! Tracks a node's own faults and those of its peers.
 //!
 //! A node's *peers* are the other voters of its home partition. They help it by answering DNS
 //! queries, and by *lending* their IP addresses for deliveries. A node that cannot work at all

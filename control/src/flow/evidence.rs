@@ -41,7 +41,7 @@ struct Mail<'a> {
     count: u64,
 }
 
-/// What a failure shows about one step.
+/// The evidence that a failure gives about one step.
 struct StepEvidence<'a> {
     step: FlowStep,
     name: &'a str,

@@ -27,7 +27,7 @@ pub struct Facts<'a> {
     pub zone: &'a TimeZone,
 }
 
-/// What an operator should do about a problem.
+/// Advice to an operator on how to handle a problem.
 #[derive(Clone, Copy)]
 pub(super) struct Advice {
     pub(super) next_step: &'static str,

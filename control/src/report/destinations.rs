@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::hooks::DestinationAction;
 
-/// What the nodes have learned about destinations, or have just forgotten.
+/// The facts about destinations that the nodes have learned, or have just forgotten.
 #[derive(Clone, Debug, Serialize)]
 pub struct Destinations {
     pub remembered: Vec<Remembered>,

@@ -13,7 +13,7 @@ use crate::limits;
 /// replica does not know, and the machines that have them must be refused.
 const NUMBERS_SKIPPED: NodeId = 100;
 
-/// What a recovery needs to know about the surviving node, besides its control state.
+/// The facts that a recovery needs about the surviving node, besides its control state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecoveryInput {
     /// Its partitions, with the lineage that each continues with.

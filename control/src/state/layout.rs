@@ -38,7 +38,7 @@ struct Candidate {
     node: NodeId,
 }
 
-/// What speaks against adding a voter to a group. The fields are compared in order.
+/// The cost of adding a voter to a group. The fields are compared in order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct VoterCost {
     gives_witnesses_majority: bool,

@@ -1,4 +1,4 @@
-//! What the control group stores about policy and tables: the active version, the files that were
+//! Holds the control group's record of policy and tables: the active version, the files that were
 //! changed since, and the history. It stores only the hashes of files.
 //!
 //! A *version* is a set of files that was pushed together. The *generation* counts all pushes,

@@ -8,7 +8,7 @@ const REMARKS_MAX: usize = 1_000;
 /// Characters of a file that a remark quotes.
 const QUOTED_CHARS_MAX: usize = 80;
 
-/// What became of a row. The worst case comes first.
+/// The outcome of a row. The worst case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowStatus {
     /// It was meant as an entry, but has a mistake. Without a preview, the file should be refused.

@@ -26,7 +26,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Findings {
     pub(crate) notices: Vec<String>,
-    /// What has become of each row that was pasted or uploaded.
+    /// The outcome of each row that was pasted or uploaded.
     pub(crate) report: Report,
 }
 

@@ -31,7 +31,7 @@ pub enum Stop {
         "{why}\nThis node cannot use its log, and could not rejoin: {refusal}. Exit code {EXIT_DAMAGED}"
     )]
     NotReadmitted {
-        /// What is wrong with the log.
+        /// The problem with the log.
         why: String,
         /// The answer of the cluster, which says what to do.
         refusal: String,

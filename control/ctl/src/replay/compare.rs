@@ -69,9 +69,9 @@ pub(super) struct Change {
     /// The same text for all changes with one cause.
     pub(super) cause: String,
     pub(super) recipient: String,
-    /// What the log shows, in words.
+    /// The outcome that the log shows, in words.
     pub(super) was: String,
-    /// What the policy would do, in words.
+    /// The outcome that the policy would give, in words.
     pub(super) now: String,
     /// Set if routing this address has caused the change. The caller then finds the responsible
     /// router, and names it in `cause`.

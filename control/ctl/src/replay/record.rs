@@ -47,7 +47,7 @@ pub(super) struct Refused {
     pub(super) suspects: Unknowns,
 }
 
-/// What became of a message that the server has accepted.
+/// The fate of a message that the server has accepted.
 #[derive(Debug, Default)]
 pub(super) struct Accepted {
     /// The sender after rewriting.

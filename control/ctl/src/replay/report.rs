@@ -192,7 +192,7 @@ impl Report {
     }
 }
 
-/// What is printed of a report.
+/// The printed form of a report.
 #[derive(Serialize)]
 pub(super) struct Summary<'a> {
     recipients: usize,

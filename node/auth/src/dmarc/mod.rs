@@ -262,7 +262,7 @@ async fn check_author(
     Dmarc { result, domain: author.to_owned(), published: known.published, why }
 }
 
-/// What is known of an author's policy so far. Each answer of the DNS updates it, so that it is
+/// An author's policy as far as it is known. Each answer of the DNS updates it, so that it is
 /// current whenever a query fails or the time runs out.
 struct KnownPolicy {
     published: Option<Policy>,

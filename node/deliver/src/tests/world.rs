@@ -34,7 +34,7 @@ const LATENCY: Duration = Duration::from_millis(20);
 /// A large message takes longer.
 const BYTES_PER_SECOND: u64 = 10_000;
 
-/// What a server has seen of a transaction.
+/// A transaction as a server has seen it.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
     pub(super) host: IpAddr,

@@ -102,7 +102,7 @@ impl Peers for Plane {
     }
 }
 
-/// What the resolver remembers about comparing its answers with those of the peers.
+/// The resolver's state for comparing its answers with those of the peers.
 pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.

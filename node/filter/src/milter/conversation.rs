@@ -63,7 +63,7 @@ struct OpenLink {
     next_position: usize,
 }
 
-/// What follows from a milter's decision about one command.
+/// The consequence of a milter's decision about one command.
 enum AfterDecision {
     /// The remaining commands are still sent.
     Continue,

@@ -24,7 +24,7 @@ pub(crate) struct Row {
     pub(crate) outcomes: Vec<RecipientOutcome>,
 }
 
-/// What has become of a message for one recipient.
+/// The outcome of a message for one recipient.
 #[derive(Debug)]
 pub(crate) struct RecipientOutcome {
     /// Empty if the client was refused before it named a recipient.

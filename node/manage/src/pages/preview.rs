@@ -28,7 +28,7 @@ pub(crate) struct Preview<'a> {
     pub(crate) form: &'a Form,
     /// The reasons why the change was not saved, or warnings to read before saving it.
     pub(crate) notices: &'a [String],
-    /// What has become of each row that was pasted or uploaded.
+    /// The outcome of each row that was pasted or uploaded.
     pub(crate) report: &'a Report,
     /// New addresses of which it is not known whether mail would reach them.
     pub(crate) unchecked: usize,

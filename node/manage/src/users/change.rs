@@ -131,9 +131,9 @@ struct Job<'a> {
     by: &'a str,
     reason: String,
     is_dry_run: bool,
-    /// What the command has changed, or would change.
+    /// The changes that the command has made, or would make.
     changed: Vec<String>,
-    /// What is left for the administrator to do.
+    /// The tasks that are left for the administrator.
     remaining: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What the history of accounts forgets, leaves out, and repairs.
+//! Tests how the history of accounts forgets, leaves out, and repairs entries.
 
 use super::*;
 use crate::accounts::history::NAMES;

@@ -108,7 +108,7 @@ pub struct Configuration {
     routing: Arc<Routing>,
     rewrites: Arc<Rewrites>,
     retry: Arc<RetryRules>,
-    /// What each ACL needs, in the order of `acls`. It is computed once, as every session asks.
+    /// The needs of each ACL, in the order of `acls`. Computed once, as every session asks.
     needs: Arc<[AclNeeds]>,
     /// Faults that fail `policy check`, but do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,

@@ -82,7 +82,7 @@ struct Turnover<'a> {
     new_grants: OnceCell<Grants>,
     /// How many users will have each password hash.
     hash_counts: OnceCell<HashMap<&'a str, usize>>,
-    /// What still refers to former owners after the change.
+    /// The references to former owners that remain after the change.
     references: OnceCell<References<'a>>,
 }
 

@@ -36,7 +36,7 @@ pub(super) struct RouteVerifier<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
     pub(super) callouts: &'a dyn Callouts,
-    /// What `is_own_client` needs to run simulations. It is `None` within a simulation, which must
+    /// The input for the simulations of `is_own_client`. `None` within a simulation, which must
     /// not start another one.
     pub(super) trust: Option<(&'a Configuration, &'a EvaluationContext)>,
 }

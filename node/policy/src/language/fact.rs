@@ -74,7 +74,7 @@ facts! {
     DnsList "a client" Connect..=NotQuit Site;
     /// Rates, greylisting, reputation and load. A client changes them by sending mail, or by waiting.
     History "a client" Connect..=NotQuit Anybody;
-    /// What an earlier condition has found: its reason, or the DNS list that matched.
+    /// The finding of an earlier condition: its reason, or the DNS list that matched.
     Finding "an earlier condition" Connect..=NotQuit Anybody;
 }
 

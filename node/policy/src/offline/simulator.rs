@@ -134,7 +134,7 @@ pub struct Recipient {
     pub held: Option<String>,
 }
 
-/// What becomes of a recipient.
+/// The outcome for a recipient.
 #[derive(Clone, Debug)]
 pub enum Fate {
     Refused(Stage, Reply),

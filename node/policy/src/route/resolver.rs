@@ -116,7 +116,7 @@ impl StepResult {
     }
 }
 
-/// What the routers that declined an address have found out about it.
+/// The findings about an address from the routers that declined it.
 #[derive(Default)]
 struct DeclineReasons {
     /// The last reason that was meant for the sender, with its status code.

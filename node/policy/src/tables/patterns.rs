@@ -66,7 +66,7 @@ enum Pattern {
     Net(IpNet),
 }
 
-/// What a rule does with a key that passes its tests.
+/// The action of a rule for a key that passes its tests.
 #[derive(Debug)]
 enum Then {
     /// `pieces` is empty if the text contains no `$`.

@@ -18,7 +18,7 @@ use crate::{
 /// Local parts that Postfix accepts although no table lists them.
 pub(super) const ALWAYS_LISTED: [&str; 3] = ["postmaster", "mailer-daemon", "double-bounce"];
 
-/// What the local delivery agent does with the mail of Unix accounts.
+/// The local delivery agent's handling of the mail of Unix accounts.
 #[derive(Clone, Copy)]
 pub(super) struct Mailboxes {
     /// It writes their mail to mailboxes.

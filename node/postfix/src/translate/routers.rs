@@ -36,7 +36,7 @@ pub(super) struct AddressClass<'c> {
 
 /// The parameters of an address class whose recipients are listed in tables.
 struct ListedClass {
-    /// What the reply to an unknown recipient calls those tables.
+    /// The name of those tables in the reply to an unknown recipient.
     table_title: &'static str,
     recipient_maps: &'static str,
     reject_code: &'static str,

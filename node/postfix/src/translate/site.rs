@@ -15,7 +15,7 @@ use crate::{
 /// The start of the reply to mail that depends on something that was not translated.
 pub(super) const UNFINISHED: &str = "4.3.5 The configuration of this server is not complete";
 
-/// What the checks of earlier rounds have found, and the next translation must avoid.
+/// The faults that the checks of earlier rounds have found, and the next translation must avoid.
 #[derive(Debug, Default)]
 pub(crate) struct Corrections {
     /// The errors of table entries, one for each time that the entry was refused.

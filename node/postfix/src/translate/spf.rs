@@ -45,7 +45,7 @@ const HARMLESS_SETTINGS: [&str; 9] = [
     "debugLevel",
 ];
 
-/// What an SPF service does.
+/// The behaviour of an SPF service.
 struct SpfCheck {
     /// The SPF results that it refuses, separated by spaces.
     refused: &'static str,

@@ -37,7 +37,7 @@ pub const DAY_MS: u64 = 86_400_000;
 /// By this time after midnight, all nodes have broadcast their last counts of the day.
 pub const SETTLED: Duration = Duration::from_secs(60);
 
-/// What an event is about. Events with the same subject are counted together.
+/// The subject of an event. Events with the same subject are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
     /// Since 1970.

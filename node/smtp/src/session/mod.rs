@@ -120,7 +120,7 @@ struct Synchronization {
 
 /// One session.
 struct Session {
-    /// What all sessions of this node share.
+    /// The state that all sessions of this node share.
     front: Arc<FrontEnd>,
     wire: Wire,
     /// Copies the dialogue to operators who trace this client.

@@ -29,7 +29,7 @@ const OTHERS_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// are remembered beyond that.
 const MESSAGES_MAX: usize = 20_000;
 
-/// What is known about one message in one crash.
+/// The evidence about one message in one crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Suspicion {
     role: Role,

@@ -56,7 +56,7 @@ impl Retried {
     }
 }
 
-/// What was done about the refused recipients of a message.
+/// The action taken for the refused recipients of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
     /// None was needed, or none was possible because the spool cannot be written.

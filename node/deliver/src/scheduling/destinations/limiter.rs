@@ -60,7 +60,7 @@ pub(super) struct QueueLoad {
     pub(super) now: Instant,
 }
 
-/// What a node tells the others about its use of a destination.
+/// A node's announcement to the others about its use of a destination.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Announcement {
     pub(super) wanted_connections: u32,

@@ -8,7 +8,7 @@ const EBCDIC: [&str; 7] = ["cp037", "cp500", "cp1047", "ibm037", "ibm500", "ibm1
 /// Labels of character sets that write other characters with the bytes of ASCII.
 const SHIFTING: [&str; 4] = ["utf-7", "utf7", "iso-2022", "hz"];
 
-/// What the header of a text says about its character set.
+/// The character set that the header of a text declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Declared {
     /// There is no label, or one that we do not know. It is taken for a superset of ASCII.

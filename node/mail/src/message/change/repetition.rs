@@ -26,7 +26,7 @@ const WORD_BYTES_MAX: usize = 256;
 const BLOCK_ELEMENTS: [&str; 9] = ["blockquote", "body", "br", "div", "hr", "li", "p", "td", "tr"];
 const NAME_BYTES_MAX: usize = 10;
 
-/// What separates a character from the one before it.
+/// The gap between a character and the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Gap {
     None,

@@ -38,7 +38,7 @@ pub(crate) struct DestinationsPage<'a> {
     /// The groups of waiting mail, and a sample of its messages.
     pub(crate) queue: Option<(QueueGroups, Vec<QueueItem>)>,
     pub(crate) slowed: Vec<Slowed>,
-    /// What the nodes remember about servers that are down or throttle them.
+    /// The nodes' records of servers that are down or throttle them.
     pub(crate) known: Destinations,
     pub(crate) suspensions: Vec<StandingRule>,
 }

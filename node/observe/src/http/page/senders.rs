@@ -14,7 +14,7 @@ use super::words;
 const PAGE_SENDERS_MAX: usize = 5;
 
 struct Row {
-    /// What the name stands for: a user, a domain or a client.
+    /// The kind of sender that the name stands for: a user, a domain or a client.
     kind: &'static str,
     name: String,
     recipients: u64,

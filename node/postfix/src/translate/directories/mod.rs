@@ -28,7 +28,7 @@ impl From<QueryError> for TableError {
     }
 }
 
-/// What the copy of a table stores for each key.
+/// The value that the copy of a table stores for each key.
 enum Values {
     /// Always `OK`, because only the keys count.
     Ignored,
