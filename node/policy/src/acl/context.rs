@@ -95,8 +95,6 @@ pub(crate) trait Verifier: Send + Sync {
     -> Verification;
     /// Whether redirections lead from an address to `mailbox`, which is in canonical form.
     async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool;
-    /// Whether the route of an address depends on a table that its source has not filled yet.
-    async fn awaits_table(&self, address: &str, personality: &str) -> bool;
     /// Whether the client is one of the site's own.
     async fn is_own_client(&self, connection: &Connection, sender: &str) -> bool;
     /// Returns the account that gets the mail for an address or a bare name.

@@ -291,22 +291,3 @@ async fn rules_compare_the_envelope_sender_with_the_user() {
         assert_eq!(verdict == Verdict::Accept, is_theirs, "{who} {sender}");
     }
 }
-
-#[tokio::test]
-async fn possible_alias_of_a_user_is_deferred_until_its_table_is_loaded() {
-    for condition in ["sender-is-user", "author-is-user"] {
-        let stages = format!("rcpt {{ {ONE_ADDRESS} }}; data {{ accept {condition}=#true }}");
-        let policy = configuration("mx", &stages, "");
-        policy.await_tables(vec!["domains/hosted.example/aliases".to_owned()]);
-        for (address, expected) in [
-            ("sales@hosted.example", "defer"),
-            ("office@hosted.example", "accept"),
-            ("anna@ours.example", "accept"),
-            ("ben@ours.example", "deny"),
-            ("anna@far.example", "deny"),
-        ] {
-            let verdict = send(&policy, "anna", address, address).await.0;
-            assert_eq!(verdict.name(), expected, "{condition} {address}");
-        }
-    }
-}

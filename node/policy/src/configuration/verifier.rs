@@ -87,11 +87,6 @@ impl Verifier for RouteVerifier<'_> {
         })
     }
 
-    async fn awaits_table(&self, address: &str, personality: &str) -> bool {
-        let context = MessageContext { personality, ..<_>::default() };
-        route::awaits_table(self.routes, &Permissive, &context, address).await
-    }
-
     fn owner_of(&self, name: &str) -> Option<Account> {
         self.routes.owner_of(name)
     }

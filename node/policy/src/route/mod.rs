@@ -74,24 +74,6 @@ pub async fn route_to_mailboxes(
     resolver.route(&QueuedRecipient::new(address)).await
 }
 
-/// Whether an address, or one that it leads to, is sought in a table that has not been loaded yet.
-pub(crate) async fn awaits_table(
-    routes: Routes<'_>,
-    dns: &dyn Dns,
-    context: &MessageContext<'_>,
-    address: &str,
-) -> bool {
-    let awaited = routes.definitions.awaited_tables.get().map_or(&[][..], Vec::as_slice);
-    if awaited.is_empty() {
-        return false;
-    }
-    let targets = route_to_mailboxes(routes, dns, context, address).await;
-    let resolver = resolver::AddressResolver::new(routes, dns, context);
-    let originals = targets.iter().filter(|target| target.copy.is_none());
-    let mut addresses = originals.filter_map(|target| address::Address::new(&target.address, ""));
-    addresses.any(|address| resolver.seeks_in(&address, awaited))
-}
-
 /// Routes the recipients of a queued message. Stops at a mailing list that is expanded only once,
 /// because the expansion must be recorded first. Each reason begins with its status code
 /// ([`ppsw_mail::message::Status`]), for programs. Looks up hosts in parallel, up to a limit. With
