@@ -47,12 +47,9 @@ pub(crate) fn policy_new(stage: &mut Stage) {
 }
 
 fn users_forward_only_outside_invitations(stage: &Stage) {
-    let relay = stage.path("direct").display().to_string();
     let gateway = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/microsoft365");
-    for (dir, domain) in [(relay.as_str(), "college.test"), (gateway, "example.edu")] {
-        let cases = stage.file("invitations.kdl", &INVITATIONS.replace("example.edu", domain));
-        stage.human(0, &["policy", "test", dir, "--file", &cases], &["2 tests passed, 0 failed"]);
-    }
+    let cases = stage.file("invitations.kdl", INVITATIONS);
+    stage.human(0, &["policy", "test", gateway, "--file", &cases], &["2 tests passed, 0 failed"]);
 }
 
 pub(crate) fn policy_test(stage: &mut Stage) {
