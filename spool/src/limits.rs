@@ -4,6 +4,10 @@
 //! second rewrites a queued message so that old segments can be freed. A large message is written
 //! in *chunks* before its `Accept`, and is called an *upload* until then. docs/internals/spool.md
 //! describes these mechanisms.
+//!
+//! An *attempt mark* records in the log that a delivery attempt has begun, and an *outcome* records
+//! its result. A *local checkpoint* is a copy of the queue index on the node's own disk, which
+//! shortens the next start. The *scrub* reads the whole log in the background to find damage.
 
 use std::time::Duration;
 
@@ -42,8 +46,8 @@ pub const CHUNKS_THROTTLED_DIVISOR: usize = 8;
 /// longer, so that a message slightly too long for its `Accept` needs only one.
 pub const CHUNK_BESIDE_SHORT_BYTES: usize = 64 * 1024;
 
-/// Number of chunks of a message that may be that short (256 MiB). The rest must fit into
-/// `CHUNKS_PER_MESSAGE_MAX`.
+/// Number of chunks of a message that may be as short as [`CHUNK_BESIDE_SHORT_BYTES`] (256 MiB in
+/// all). The rest must fit into `CHUNKS_PER_MESSAGE_MAX`.
 pub const CHUNKS_BESIDE_SHORT_MAX: u32 = 4 * 1024;
 
 /// The longest pause after a chunk while uploads are throttled.
@@ -120,15 +124,16 @@ pub const LOG_CONFIRM_AFTER: Duration = Duration::from_secs(1);
 /// damaged. A bad page in memory or a disk that was briefly unreachable should not cost a replica.
 pub const LOG_READ_TRIES: u32 = 3;
 
-/// Pause between two of these attempts.
+/// Pause between two attempts to read from a disk that has reported an error.
 pub const LOG_READ_PAUSE: Duration = Duration::from_millis(200);
 
 /// A record up to this size is searched for a single wrong bit if there is no other copy of it. At
 /// this size, other damage passes for one wrong bit once in 8,000 times; below it, less often.
 pub const LOG_CORRECT_BYTES_MAX: usize = 64 * 1024;
 
-/// The same for an entry of which other replicas have copies. An entry without a proposal is
-/// shorter, so a group can start before it hears from other nodes.
+/// An entry of which other replicas have copies is searched for a single wrong bit only up to this
+/// size. An entry without a proposal is shorter, so a group can start before it hears from other
+/// nodes.
 pub const LOG_CORRECT_SHORT_BYTES: usize = 256;
 
 /// The limit for reading the file with the ends of other nodes' logs: enough for a thousand nodes.
@@ -178,7 +183,7 @@ pub const NOTIFICATION_MAX_DELAY: Duration = Duration::from_millis(5);
 /// The first wait of the log when its disk is full. Most waits end when a purge has freed a file.
 pub const LOG_FULL_RETRY_MIN: Duration = Duration::from_millis(10);
 
-/// The longest such wait. By then an operator has to make room.
+/// The longest wait of the log when its disk is full. By then an operator has to make room.
 pub const LOG_FULL_RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// The reserve of the last segment, as a fraction (one part in this many). When a log without a
@@ -265,8 +270,8 @@ pub const LOG_CACHE_BYTES: usize = 4 * 1024 * 1024;
 /// or two.
 pub const RETENTION_PERIOD: Duration = Duration::from_secs(2);
 
-/// The same while the log is too long, because segments become free as soon as their messages are
-/// rewritten.
+/// Replaces [`RETENTION_PERIOD`] while the log is too long. It is shorter because segments become
+/// free as soon as their messages are rewritten.
 pub const RETENTION_PERIOD_LONG_LOG: Duration = Duration::from_millis(500);
 
 /// How often a leader that was asked to free the beginning of its log checks whether it can
@@ -307,15 +312,15 @@ pub const AGE_MARK_PERIOD: Duration = Duration::from_secs(10);
 /// of the log record, and field numbers.
 pub const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Entries between two notes of the log's length. The number of bytes that a trim frees is
-/// estimated from these notes.
+/// Entries between two *volume marks*, which are samples of the log's length. The number of bytes
+/// that a trim frees is estimated from them.
 pub const VOLUME_MARK_ENTRIES: u64 = 256;
 
-/// Number of such notes, enough for 16 million entries. Beyond that, the oldest are merged into
+/// Number of volume marks, enough for 16 million entries. Beyond that, the oldest are merged into
 /// one.
 pub const VOLUME_MARKS_MAX: usize = 64 * 1024;
 
-/// Number of such notes in a local checkpoint: enough to decide when to trim, and few enough to
+/// Number of volume marks in a local checkpoint: enough to decide when to trim, and few enough to
 /// write every few seconds.
 pub const VOLUME_MARKS_KEPT: usize = 512;
 
@@ -327,7 +332,7 @@ pub const CHANGED_MAX: usize = 400_000;
 /// too, for less than a millisecond.
 pub const LOCAL_PIECE_MESSAGES: usize = 1000;
 
-/// The same limit in bytes of messages.
+/// Bytes of messages that are copied at a time for a local checkpoint.
 pub const LOCAL_PIECE_BYTES: usize = 1024 * 1024;
 
 /// The longest frame of a local checkpoint: one message with all recipients that an expansion may
@@ -497,7 +502,8 @@ pub const REPAIR_PAUSE: Duration = Duration::from_millis(500);
 /// replace a damaged entry.
 pub const REPAIR_APPLY_MAX: Duration = Duration::from_secs(10);
 
-/// How long a leader waits for such a checkpoint, before it asks other nodes for the entry again.
+/// How long a leader waits for a checkpoint that replaces a damaged entry, before it asks other
+/// nodes for the entry again.
 pub const REPAIR_CHECKPOINT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a node may take to send an entry, or a checkpoint of some megabytes instead.

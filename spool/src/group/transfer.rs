@@ -1,4 +1,6 @@
 //! Transfers the leadership of a group to another voter.
+//!
+//! A successor is *fit* if it is a voter, lacks few entries, and has answered a heartbeat lately.
 
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ impl Group {
     /// `NotNow` if leadership did not move in time or another transfer is under way; `Propose` if
     /// this replica does not lead.
     pub async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
+        // The guard keeps a second transfer from starting until this one has ended.
         let Ok(_guard) = self.transferring().try_lock() else {
             return Err(ChangeError::NotNow("another transfer is under way".to_owned()));
         };
@@ -26,14 +29,14 @@ impl Group {
             return Ok(());
         }
         self.check_successor(to)?;
-        self.await_entries_at(to).await?;
+        self.wait_until_replicated_to(to).await?;
 
         let term = self.status().term;
         self.give_up_lease(term);
-        let asked = self.raft().trigger().transfer_leader(to).await;
-        asked.map_err(|error| ProposeError::Stopped(error.to_string()))?;
+        let triggered = self.raft().trigger().transfer_leader(to).await;
+        triggered.map_err(|error| ProposeError::Stopped(error.to_string()))?;
 
-        let Ok(leader) = timeout(deadline, self.leader_after(term)).await else {
+        let Ok(leader) = timeout(deadline, self.wait_for_leader_after(term)).await else {
             let why = format!("leadership has not moved within {deadline:?}");
             return Err(ChangeError::NotNow(why));
         };
@@ -50,8 +53,9 @@ impl Group {
     #[must_use]
     pub fn best_successor(&self) -> Option<NodeId> {
         let status = self.status();
-        let fit = status.voters.iter().copied().filter(|node| self.transfer_is_possible(*node));
-        fit.max_by_key(|node| status.matched.get(node).copied().flatten())
+        let candidates =
+            status.voters.iter().copied().filter(|node| self.transfer_is_possible(*node));
+        candidates.max_by_key(|node| status.matched.get(node).copied().flatten())
     }
 
     /// Whether [`Group::transfer`] to this node would be tried now.
@@ -74,15 +78,16 @@ impl Group {
         }
 
         let matched = status.matched.get(&to).copied().flatten();
-        let last = status.last_index.unwrap_or(0);
-        if matched.is_none_or(|m| m + limits::TRANSFER_LAG_MAX < last) {
+        let last_index = status.last_index.unwrap_or(0);
+        if matched.is_none_or(|index| index + limits::TRANSFER_LAG_MAX < last_index) {
             return Err(unfit(to, "it lags behind; wait until it has caught up"));
         }
 
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&to).copied().flatten());
-        if heard.is_none_or(|at| at.elapsed() > self.timing().election_min) {
+        let last_answer =
+            metrics.heartbeat.as_ref().and_then(|all| all.get(&to).copied().flatten());
+        if last_answer.is_none_or(|at| at.elapsed() > self.timing().election_min) {
             return Err(unfit(to, "it has not answered a heartbeat lately"));
         }
         Ok(())
@@ -90,11 +95,11 @@ impl Group {
 
     /// Waits until a successor has stored the entries that exist now. One whose disk hangs still
     /// answers heartbeats for a while, and a transfer to it would stop the group for a second.
-    async fn await_entries_at(&self, to: NodeId) -> Result<(), ChangeError> {
-        let last = self.status().last_index;
+    async fn wait_until_replicated_to(&self, to: NodeId) -> Result<(), ChangeError> {
+        let last_index = self.status().last_index;
         let mut metrics = self.raft().metrics();
         let stored = async {
-            while self.status().matched.get(&to).is_some_and(|matched| *matched < last) {
+            while self.status().matched.get(&to).is_some_and(|matched| *matched < last_index) {
                 if metrics.changed().await.is_err() {
                     break;
                 }
@@ -109,12 +114,12 @@ impl Group {
     }
 
     /// Returns the next leader after `term`.
-    async fn leader_after(&self, term: u64) -> Result<NodeId, ChangeError> {
+    async fn wait_for_leader_after(&self, term: u64) -> Result<NodeId, ChangeError> {
         let mut metrics = self.raft().server_metrics();
         loop {
             let leader = {
-                let now = metrics.borrow_watched();
-                if now.vote.leader_id.term > term { now.current_leader } else { None }
+                let current = metrics.borrow_watched();
+                if current.vote.leader_id.term > term { current.current_leader } else { None }
             };
             if let Some(leader) = leader {
                 return Ok(leader);

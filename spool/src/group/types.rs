@@ -136,7 +136,7 @@ pub(crate) fn blank() -> Bytes {
 pub(super) fn voters_since(checkpoint: &wire::StoredCheckpoint, index: u64) -> Bytes {
     let stored = stored_membership_from_wire(&checkpoint.membership.clone().unwrap_or_default());
     match stored.log_id() {
-        Some(changed) if changed.index >= index => {
+        Some(last_change) if last_change.index >= index => {
             encode_payload(&EntryPayload::Membership(stored.membership().clone()))
         }
         _ => blank(),
@@ -159,12 +159,13 @@ pub(crate) fn position(log_id: &LogId) -> Position {
     Position { term: *log_id.leader_id, index: log_id.index }
 }
 
+/// Decodes an entry of the log into openraft's type.
 pub(crate) fn entry(position: Position, payload: &Bytes) -> Result<Entry, FormatError> {
     Ok(Entry { log_id: log_id(position), payload: decode_payload(payload)? })
 }
 
-/// An entry that stands for the one at this position in the log. No real proposal is empty, because
-/// each begins with its kind.
+/// Returns an entry without content that stands for the one at this position in the log. It is
+/// recognised by its empty buffer: that of a real proposal has at least the byte for its kind.
 pub(crate) fn placeholder(position: Position) -> Entry {
     Entry { log_id: log_id(position), payload: EntryPayload::Normal(Proposal(Bytes::new())) }
 }
@@ -202,6 +203,8 @@ pub(crate) fn vote_from_wire(vote: &wire::Ballot) -> Vote {
     }
 }
 
+/// Converts an append request, leaving `terms` and `previous_checksum` empty. `ends` says how far
+/// the logs of the nodes reach, which reveals a log that was restored from a backup.
 pub(crate) fn append_to_wire(
     target: Option<wire::Target>,
     request: AppendEntriesRequest<TypeConfig>,
@@ -238,8 +241,11 @@ pub(crate) fn membership_to_wire(membership: &Membership) -> wire::Membership {
 }
 
 fn membership_from_wire(membership: &wire::Membership) -> Membership {
-    let configurations: Vec<BTreeSet<u64>> =
-        membership.configurations.iter().map(|c| c.nodes.iter().copied().collect()).collect();
+    let configurations: Vec<BTreeSet<u64>> = membership
+        .configurations
+        .iter()
+        .map(|voters| voters.nodes.iter().copied().collect())
+        .collect();
     // openraft adds voters that the list of nodes lacks, so this cannot fail.
     Membership::new_with_defaults(configurations, membership.nodes.iter().copied())
 }
@@ -273,6 +279,8 @@ pub(crate) fn stored_membership_from_wire(stored: &wire::StoredMembership) -> St
     )
 }
 
+/// Returns the metadata of a checkpoint and the encoded state machine. Fails if the checkpoint has
+/// another version than [`CHECKPOINT_VERSION`].
 pub(crate) fn checkpoint_from_wire(
     stored: wire::StoredCheckpoint,
 ) -> Result<(SnapshotMeta, Bytes), FormatError> {

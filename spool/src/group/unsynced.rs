@@ -8,15 +8,17 @@ use std::{collections::VecDeque, sync::Mutex, time::Duration};
 use ppsw_base::MutexExt as _;
 use tokio::time::Instant;
 
-/// The beginning of each append that is not durable yet. The log finishes them in order.
+/// The start time of each append that is not durable yet. The log finishes them in order.
 #[derive(Debug, Default)]
 pub(super) struct Unsynced(Mutex<VecDeque<Instant>>);
 
 impl Unsynced {
+    /// Records that an append starts now.
     pub(super) fn begin(&self) {
         self.0.locked().push_back(Instant::now());
     }
 
+    /// Records that the oldest append has finished.
     pub(super) fn end(&self) {
         self.0.locked().pop_front();
     }

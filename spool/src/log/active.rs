@@ -4,6 +4,11 @@
 //! The writer collects records in a [`Frame`]. [`ActiveSegment::write`] adds the commit marker,
 //! writes the frame, and syncs. When the segment is full, its successor is made durable first, and
 //! only then is it sealed. So a seal proves that there must be a next segment.
+//!
+//! The first flush of a segment is its *head*, which repeats the state of all groups. A *release*
+//! is a record that declares older segments unneeded. A *confirmation* is an empty flush, which
+//! proves that the flush before it was synced. The *spare* is a file that was allocated in advance
+//! for the next segment.
 
 use std::{
     collections::VecDeque,
@@ -29,7 +34,7 @@ use crate::{
 
 /// Payloads up to this size are copied next to their headers. Longer ones are written from their
 /// own buffers.
-const COPIED_MAX: usize = 8 * 1024;
+const COPIED_PAYLOAD_BYTES_MAX: usize = 8 * 1024;
 
 /// Bytes of a flush besides the callers' records: a release and the marker.
 const FLUSH_OVERHEAD: usize = HEADER + MARKER;
@@ -39,7 +44,7 @@ const ENDING_BYTES: usize = MARKER + HEADER;
 
 /// Bytes that each flush leaves free in a segment: for the ending, and for a flush with only a
 /// release, which frees files when the disk is full.
-const RESERVE: usize = FLUSH_OVERHEAD + ENDING_BYTES;
+const RESERVED_BYTES: usize = FLUSH_OVERHEAD + ENDING_BYTES;
 
 /// The bytes of one flush. The writer reuses its frame, so that the buffer stays allocated.
 #[derive(Default)]
@@ -51,9 +56,9 @@ pub(super) struct Frame {
     /// Total length of the pieces.
     len: usize,
     /// Number of records.
-    count: u32,
+    record_count: u32,
     /// Checksum over the records, for the commit marker.
-    check: u32,
+    checksum: u32,
 }
 
 /// A part of a frame.
@@ -70,18 +75,18 @@ impl Frame {
         self.staged.clear();
         self.pieces.clear();
         self.len = 0;
-        self.count = 0;
-        self.check = 0;
+        self.record_count = 0;
+        self.checksum = 0;
     }
 
     /// Adds a record. Returns its offset in the frame.
     pub(super) fn push(&mut self, stamp: Stamp, record: &Record) -> u64 {
         let begin = self.len;
-        let head = record.header(stamp);
-        self.check = add_check(self.check, &head);
-        self.count += 1;
-        self.stage(&head);
-        if record.payload.len() <= COPIED_MAX {
+        let record_header = record.header(stamp);
+        self.checksum = add_check(self.checksum, &record_header);
+        self.record_count += 1;
+        self.stage(&record_header);
+        if record.payload.len() <= COPIED_PAYLOAD_BYTES_MAX {
             self.stage(&record.payload);
         } else {
             self.pieces.push(Piece::Shared(record.payload.clone()));
@@ -177,11 +182,13 @@ impl ActiveSegment {
         for record in plan.records {
             frame.push(stamp, record);
         }
-        let head = SEGMENT_HEADER + frame.len + MARKER;
-        let min_size = (head + FLUSH_OVERHEAD + plan.first_record_bytes + RESERVE) as u64;
+        let head_bytes = SEGMENT_HEADER + frame.len + MARKER;
+        let min_size =
+            (head_bytes + FLUSH_OVERHEAD + plan.first_record_bytes + RESERVED_BYTES) as u64;
         let size = plan.segment_bytes.max(min_size);
 
         let file = supply.allocated_file(disk, &path, size).map_err(|e| begin_error(&path, &e))?;
+        // A reused file may be longer than was asked for.
         let size = file.len().map_err(|e| begin_error(&path, &e))?;
 
         // Sync the name before writing. Otherwise a power cut could undo the rename, and the free
@@ -202,7 +209,7 @@ impl ActiveSegment {
     /// How many bytes of records fit into the next flush, or `None` if not even a release fits.
     pub(super) fn space(&self) -> Option<usize> {
         let left = self.size.checked_sub(self.offset)?;
-        usize::try_from(left).ok()?.checked_sub(FLUSH_OVERHEAD + RESERVE)
+        usize::try_from(left).ok()?.checked_sub(FLUSH_OVERHEAD + RESERVED_BYTES)
     }
 
     /// Whether a confirmation still fits in front of the seal.
@@ -225,9 +232,9 @@ impl ActiveSegment {
         wait_for_space: &WaitForSpace<'_>,
     ) -> Result<u64, LogError> {
         let start = self.offset;
-        self.unconfirmed = frame.count > 0;
-        let end = marker(self.flushes, start, frame.count, frame.check);
-        frame.push(self.stamp, &end);
+        self.unconfirmed = frame.record_count > 0;
+        let commit_marker = marker(self.flushes, start, frame.record_count, frame.checksum);
+        frame.push(self.stamp, &commit_marker);
         self.write_synced(start, &frame.slices(), wait_for_space)?;
         metrics::counter!("ppsw_log_bytes_total").increment(frame.len as u64);
         self.offset += frame.len as u64;
@@ -260,6 +267,8 @@ impl ActiveSegment {
         self.write_synced(range.start as u64, &[bytes, &zeros], NEVER_WAIT)
     }
 
+    /// Writes `bufs` at `offset` and syncs the file.
+    ///
     /// A write that failed on a full disk may be repeated: nothing was written behind it, and
     /// nobody was told that it succeeded. A failed sync must not be repeated, because the kernel
     /// may treat pages as clean that never reached the disk.
@@ -274,26 +283,26 @@ impl ActiveSegment {
             return Err(LogError::from_io(&operation, &error));
         }
 
-        let begun: Instant = SystemClock.instant();
+        let sync_start: Instant = SystemClock.instant();
         if !faults::active(Fault::SkipSync) {
             self.file.sync_data().map_err(|e| sync_error(&self.path, &e))?;
         }
-        let took = SystemClock.instant().saturating_duration_since(begun);
-        metrics::histogram!("ppsw_log_sync_seconds").record(took.as_secs_f64());
+        let sync_time = SystemClock.instant().saturating_duration_since(sync_start);
+        metrics::histogram!("ppsw_log_sync_seconds").record(sync_time.as_secs_f64());
         metrics::counter!("ppsw_log_syncs_total").increment(1);
         Ok(())
     }
 }
 
 impl FileSupply<'_> {
-    /// Like [`Self::file`], but extends a reused file that is shorter than `bytes`.
+    /// Like [`Self::reuse_or_create`], but extends a reused file that is shorter than `bytes`.
     fn allocated_file(
         &self,
         disk: &dyn Disk,
         path: &Path,
         bytes: u64,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.file(disk, path, bytes)?;
+        let file = self.reuse_or_create(disk, path, bytes)?;
         if file.len()? < bytes {
             retry_while_full(self.wait_for_space, || file.allocate(bytes))?;
         }
@@ -302,10 +311,15 @@ impl FileSupply<'_> {
 
     /// Returns a file under its new name: a free file, the spare, or a new file of `bytes`. After
     /// each wait for space it looks for a free file again.
-    fn file(&self, disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+    fn reuse_or_create(
+        &self,
+        disk: &dyn Disk,
+        path: &Path,
+        bytes: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
         loop {
-            if let Some(old) = (self.take_file)() {
-                retry_while_full(self.wait_for_space, || disk.rename(&old, path))?;
+            if let Some(reusable_path) = (self.take_file)() {
+                retry_while_full(self.wait_for_space, || disk.rename(&reusable_path, path))?;
                 return disk.open(path);
             }
             match create(disk, path, bytes) {

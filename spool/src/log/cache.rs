@@ -15,9 +15,9 @@ pub(super) type Ticket = u64;
 pub(super) struct Recent {
     items: VecDeque<(Ticket, Entry)>,
     /// Number of entries, from the first on, that are on disk. Only these may be evicted.
-    placed: usize,
-    /// Memory that the `placed` entries use.
-    placed_bytes: usize,
+    durable_count: usize,
+    /// Memory that the entries on disk use.
+    evictable_bytes: usize,
 }
 
 impl Recent {
@@ -28,8 +28,8 @@ impl Recent {
 
     /// The entry with this index, if it is in memory.
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        let first = self.first()?;
-        let at = usize::try_from(index.checked_sub(first)?).ok()?;
+        let first_index = self.first_index()?;
+        let at = usize::try_from(index.checked_sub(first_index)?).ok()?;
         self.items.get(at).map(|(_, entry)| entry)
     }
 
@@ -39,12 +39,12 @@ impl Recent {
     }
 
     /// Marks an entry as on disk. Ignored if the entry was dropped or replaced meanwhile.
-    pub(super) fn place(&mut self, ticket: Ticket) {
-        if let Some((found, entry)) = self.items.get(self.placed)
-            && *found == ticket
+    pub(super) fn mark_durable(&mut self, ticket: Ticket) {
+        if let Some((next_ticket, entry)) = self.items.get(self.durable_count)
+            && *next_ticket == ticket
         {
-            self.placed_bytes += cost(entry);
-            self.placed += 1;
+            self.evictable_bytes += memory_bytes(entry);
+            self.durable_count += 1;
         }
     }
 
@@ -52,23 +52,23 @@ impl Recent {
     pub(super) fn drop_from(&mut self, index: u64) {
         while let Some((_, entry)) = self.items.pop_back_if(|(_, e)| e.position.index >= index) {
             // The removed entry was at position `len()`. Check whether it was among those on disk.
-            if self.placed > self.items.len() {
-                self.placed -= 1;
-                self.placed_bytes -= cost(&entry);
+            if self.durable_count > self.items.len() {
+                self.durable_count -= 1;
+                self.evictable_bytes -= memory_bytes(&entry);
             }
         }
     }
 
     /// Drops the entries up to and including `index`.
-    pub(super) fn drop_to(&mut self, index: u64) {
+    pub(super) fn drop_through(&mut self, index: u64) {
         while let Some((_, entry)) = self.items.pop_front_if(|(_, e)| e.position.index <= index) {
-            self.dropped_front(&entry);
+            self.account_for_removed_front(&entry);
         }
     }
 
     /// Ticket of the oldest entry that may be evicted.
-    pub(super) fn oldest(&self) -> Option<Ticket> {
-        if self.placed == 0 {
+    pub(super) fn oldest_evictable(&self) -> Option<Ticket> {
+        if self.durable_count == 0 {
             return None;
         }
         self.items.front().map(|(ticket, _)| *ticket)
@@ -76,33 +76,33 @@ impl Recent {
 
     /// Drops the oldest entry if it is on disk.
     pub(super) fn evict(&mut self) {
-        if self.placed > 0
+        if self.durable_count > 0
             && let Some((_, entry)) = self.items.pop_front()
         {
-            self.dropped_front(&entry);
+            self.account_for_removed_front(&entry);
         }
     }
 
     /// Memory used by the entries that may be evicted.
-    pub(super) const fn placed_bytes(&self) -> usize {
-        self.placed_bytes
+    pub(super) const fn evictable_bytes(&self) -> usize {
+        self.evictable_bytes
     }
 
-    fn first(&self) -> Option<u64> {
+    fn first_index(&self) -> Option<u64> {
         self.items.front().map(|(_, entry)| entry.position.index)
     }
 
     /// Updates the counts of entries on disk after the first entry has been removed.
-    fn dropped_front(&mut self, entry: &Entry) {
-        if self.placed > 0 {
-            self.placed -= 1;
-            self.placed_bytes -= cost(entry);
+    fn account_for_removed_front(&mut self, entry: &Entry) {
+        if self.durable_count > 0 {
+            self.durable_count -= 1;
+            self.evictable_bytes -= memory_bytes(entry);
         }
     }
 }
 
 /// Memory that an entry uses.
-pub(super) fn cost(entry: &Entry) -> usize {
+pub(super) fn memory_bytes(entry: &Entry) -> usize {
     entry.payload.len() + LOG_RECORD_OVERHEAD
 }
 
@@ -124,15 +124,15 @@ mod tests {
         }
         recent.evict();
         assert_eq!(recent.get(10), Some(&entry(10)));
-        recent.place(0);
-        recent.place(1);
-        assert_eq!(recent.placed_bytes(), 2 * cost(&entry(0)));
-        assert_eq!(recent.oldest(), Some(0));
+        recent.mark_durable(0);
+        recent.mark_durable(1);
+        assert_eq!(recent.evictable_bytes(), 2 * memory_bytes(&entry(0)));
+        assert_eq!(recent.oldest_evictable(), Some(0));
         recent.evict();
         recent.evict();
         recent.evict();
         assert_eq!((recent.get(11), recent.get(12)), (None, Some(&entry(12))));
-        assert_eq!(recent.placed_bytes(), 0);
+        assert_eq!(recent.evictable_bytes(), 0);
     }
 
     #[test]
@@ -142,15 +142,15 @@ mod tests {
         recent.push(1, entry(6));
         recent.drop_from(6);
         recent.push(2, entry(6));
-        recent.place(0);
-        recent.place(1);
-        assert_eq!(recent.placed_bytes(), cost(&entry(5)));
-        recent.place(2);
-        assert_eq!(recent.placed_bytes(), 2 * cost(&entry(5)));
-        recent.drop_to(5);
-        assert_eq!(recent.placed_bytes(), cost(&entry(6)));
+        recent.mark_durable(0);
+        recent.mark_durable(1);
+        assert_eq!(recent.evictable_bytes(), memory_bytes(&entry(5)));
+        recent.mark_durable(2);
+        assert_eq!(recent.evictable_bytes(), 2 * memory_bytes(&entry(5)));
+        recent.drop_through(5);
+        assert_eq!(recent.evictable_bytes(), memory_bytes(&entry(6)));
         recent.drop_from(0);
-        assert_eq!((recent.placed_bytes(), recent.last()), (0, None));
+        assert_eq!((recent.evictable_bytes(), recent.last()), (0, None));
     }
 
     #[test]
@@ -159,11 +159,11 @@ mod tests {
         for i in 0..3 {
             recent.push(i, entry(i));
         }
-        recent.drop_to(1);
-        recent.place(0);
-        recent.place(1);
-        assert_eq!(recent.placed_bytes(), 0);
-        recent.place(2);
-        assert_eq!(recent.oldest(), Some(2));
+        recent.drop_through(1);
+        recent.mark_durable(0);
+        recent.mark_durable(1);
+        assert_eq!(recent.evictable_bytes(), 0);
+        recent.mark_durable(2);
+        assert_eq!(recent.oldest_evictable(), Some(2));
     }
 }

@@ -15,7 +15,7 @@ use crate::{env::Disk, limits::APPEND_BYTES_MAX};
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Extension of the directory until the copy is complete.
-const UNFINISHED: &str = "copying";
+const UNFINISHED_EXTENSION: &str = "copying";
 
 impl Log {
     /// Copies the checkpoint and the entries of a group into a new directory beside this log, and
@@ -34,10 +34,11 @@ impl Log {
     ) -> Result<PathBuf, LogError> {
         let disk = &self.inner.shared.disk;
         let dir = &self.inner.shared.dir;
-        let unfinished = dir.with_extension(format!("{UNFINISHED}-{group}"));
+        let unfinished = dir.with_extension(format!("{UNFINISHED_EXTENSION}-{group}"));
         let finished = dir.with_extension(extension);
 
-        clear(&**disk, &unfinished).map_err(|e| LogError::disk("copying to", &finished, &e))?;
+        create_empty_dir(&**disk, &unfinished)
+            .map_err(|e| LogError::disk("copying to", &finished, &e))?;
         let options =
             Options { dir: unfinished.clone(), segment_bytes: SEGMENT_BYTES, cache_bytes: 0 };
         self.copy_to(&Self::open(Arc::clone(disk), options)?, group, blank)?;
@@ -49,16 +50,16 @@ impl Log {
     fn copy_to(&self, copy: &Self, group: GroupId, blank: &Bytes) -> Result<(), LogError> {
         let state = self.state(group);
         if let Some(checkpoint) = state.checkpoint {
-            wait(|done| copy.save_checkpoint(group, checkpoint, done))?;
+            write_durably(|done| copy.save_checkpoint(group, checkpoint, done))?;
         }
         if let Some(purged) = state.purged {
-            wait(|done| copy.purge(group, purged, done))?;
+            write_durably(|done| copy.purge(group, purged, done))?;
         }
-        let Some((mut next, last)) = state.first.zip(state.last) else { return Ok(()) };
-        while next <= last.index {
-            let entries = self.read_despite_damage(group, next, last.index + 1, blank)?;
-            next += entries.len() as u64;
-            wait(|done| copy.append(group, entries, done))?;
+        let Some((mut next_index, last)) = state.first.zip(state.last) else { return Ok(()) };
+        while next_index <= last.index {
+            let entries = self.read_despite_damage(group, next_index, last.index + 1, blank)?;
+            next_index += entries.len() as u64;
+            write_durably(|done| copy.append(group, entries, done))?;
         }
         Ok(())
     }
@@ -87,7 +88,7 @@ impl Log {
 }
 
 /// Creates a directory, or empties one that an interrupted copy has left.
-fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+fn create_empty_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.create_dir(dir)?;
     disk.list(dir)?.iter().try_for_each(|name| disk.remove(&dir.join(name)))
 }
@@ -100,7 +101,7 @@ fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Runs a write and blocks until it is durable.
-fn wait(write: impl FnOnce(Done)) -> Result<(), LogError> {
+fn write_durably(write: impl FnOnce(Done)) -> Result<(), LogError> {
     let (sender, receiver) = mpsc::channel();
     write(Box::new(move |result| {
         // The receiver waits below.

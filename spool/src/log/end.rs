@@ -28,10 +28,12 @@ pub(crate) struct LogEnd {
 #[derive(Clone)]
 pub(crate) struct LogReach {
     shared: Arc<Shared>,
+    /// The first eight bytes of the log's identity.
     log: u64,
 }
 
 impl Log {
+    /// Returns a handle that tells how far this log has been written.
     pub(crate) fn reach(&self) -> LogReach {
         let log = self.inner.identity.first_chunk().map_or(0, |first| u64::from_le_bytes(*first));
         LogReach { shared: Arc::clone(&self.inner.shared), log }
@@ -39,10 +41,12 @@ impl Log {
 }
 
 impl LogReach {
+    /// The current end of the log.
     pub(crate) fn now(&self) -> LogEnd {
         LogEnd { log: self.log, at: self.shared.end.load(Ordering::Acquire) }
     }
 
+    /// The end that the log had when it was opened.
     pub(crate) fn opened(&self) -> LogEnd {
         LogEnd { log: self.log, at: self.shared.opened }
     }
@@ -64,13 +68,11 @@ impl LogReach {
 
     /// The stored ends of other nodes' logs.
     pub(crate) fn stored_peers(&self) -> BTreeMap<NodeId, LogEnd> {
-        let known = peers::read(&*self.shared.disk, &self.shared.dir);
-        known.into_iter().map(|(node, (log, at))| (node, LogEnd { log, at })).collect()
+        peers::read(&*self.shared.disk, &self.shared.dir)
     }
 
     /// Stores the ends of other nodes' logs for the next start. Blocks on the disk.
     pub(crate) fn store_peers(&self, ends: &BTreeMap<NodeId, LogEnd>) -> io::Result<()> {
-        let known = ends.iter().map(|(node, end)| (*node, (end.log, end.at))).collect();
-        peers::write(&*self.shared.disk, &self.shared.dir, &known)
+        peers::write(&*self.shared.disk, &self.shared.dir, ends)
     }
 }

@@ -17,6 +17,8 @@ pub(super) fn find(difference: u32, bits: Range<usize>) -> Option<usize> {
         if effect == difference && bit >= bits.start {
             return Some(bit);
         }
+        // One step of the CRC register gives the effect of the bit that is one further from the
+        // end.
         effect = (effect >> 1) ^ if effect & 1 == 0 { 0 } else { POLYNOMIAL };
     }
     None

@@ -30,6 +30,11 @@ const DIR: &str = "/log";
 /// Maximum number of segments in one input.
 const SEGMENTS_MAX: usize = 3;
 
+// These are the fields of the first input byte, which `log_record` describes.
+const SEGMENT_COUNT_MASK: u8 = 0b11;
+const FIRST_VALID_CHECKSUMS_BIT: u8 = 1 << 2;
+const INDEX_FILE_BIT: u8 = 1 << 5;
+
 /// Opens a log whose files are made from `data`, twice. If the first opening succeeds, the second
 /// must find the same state.
 ///
@@ -41,22 +46,23 @@ const SEGMENTS_MAX: usize = 3;
 /// If the second opening finds something else: then the log has a bug.
 pub fn log_record(data: &[u8]) {
     let Some((&plan, rest)) = data.split_first() else { return };
+    // Any result is acceptable, as long as the parser does not panic.
     let _ = parse(Stamp { generation: u64::from(plan), salt: 0 }, rest);
 
-    let segments = usize::from(plan & 3).min(SEGMENTS_MAX);
-    let disk = Memory::default();
+    let segments = usize::from(plan & SEGMENT_COUNT_MASK).min(SEGMENTS_MAX);
+    let disk = MemoryDisk::default();
     let part_len = (rest.len() / segments.max(1)).max(1);
     for (number, part) in rest.chunks(part_len).take(segments).enumerate() {
         let stamp = Stamp { generation: number as u64 + 1, salt: u32::from(plan) };
         let mut bytes = segment::header(stamp).to_vec();
         bytes.extend_from_slice(part);
         bytes.resize(bytes.len().next_multiple_of(ALIGN) + SEGMENT_HEADER, 0);
-        if plan & (4 << number) != 0 {
+        if plan & (FIRST_VALID_CHECKSUMS_BIT << number) != 0 {
             fix_checksums(stamp, &mut bytes);
         }
         disk.put(&segment::name(stamp.generation), bytes);
     }
-    if plan & 32 != 0 {
+    if plan & INDEX_FILE_BIT != 0 {
         let mut bytes = rest.to_vec();
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -94,24 +100,24 @@ fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
 
         // Commit markers, seals and heads refer to offsets or generations, which random input
         // hardly ever matches. One input bit decides whether these fields get valid values.
-        let is_right = rest[field::RESERVED] & 1 == 0;
-        if record.kind == Kind::Commit && is_right && rest.len() >= HEADER + 8 {
+        let gets_valid_fields = rest[field::RESERVED] & 1 == 0;
+        if record.kind == Kind::Commit && gets_valid_fields && rest.len() >= HEADER + 8 {
             record = marker(flush.number, flush.start, flush.count, flush.check);
             rest[HEADER..HEADER + 8].copy_from_slice(&record.payload);
             len = 8;
-        } else if record.kind == Kind::Seal && is_right {
+        } else if record.kind == Kind::Seal && gets_valid_fields {
             record.term = stamp.generation + 1;
             record.index = at as u64;
-        } else if record.kind == Kind::Head && is_right {
+        } else if record.kind == Kind::Head && gets_valid_fields {
             record.term = record.term % stamp.generation.max(1) + 1;
         }
 
         // Write the record back with a valid checksum, and track the flush for the next marker.
-        let Some(place) = rest.get_mut(..padded(len)) else { return };
-        record.payload = bytes::Bytes::copy_from_slice(&place[HEADER..HEADER + len]);
+        let Some(record_bytes) = rest.get_mut(..padded(len)) else { return };
+        record.payload = bytes::Bytes::copy_from_slice(&record_bytes[HEADER..HEADER + len]);
         let header = record.header(stamp);
-        place[..HEADER].copy_from_slice(&header);
-        place[HEADER + len..].fill(0);
+        record_bytes[..HEADER].copy_from_slice(&header);
+        record_bytes[HEADER + len..].fill(0);
         at += padded(len);
         if record.kind == Kind::Commit {
             flush = FlushSummary::new(flush.number + 1, at as u64);
@@ -125,11 +131,11 @@ type Content = Arc<Mutex<Vec<u8>>>;
 
 /// A disk in memory without faults.
 #[derive(Default)]
-struct Memory(Mutex<BTreeMap<PathBuf, Content>>);
+struct MemoryDisk(Mutex<BTreeMap<PathBuf, Content>>);
 
 struct MemoryFile(Content);
 
-impl Memory {
+impl MemoryDisk {
     fn put(&self, name: &str, bytes: Vec<u8>) {
         self.0.locked().insert(Path::new(DIR).join(name), Arc::new(Mutex::new(bytes)));
     }
@@ -169,7 +175,7 @@ impl DiskFile for MemoryFile {
     }
 }
 
-impl Disk for Memory {
+impl Disk for MemoryDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.0.locked().get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(MemoryFile(file)))

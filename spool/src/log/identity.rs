@@ -9,25 +9,25 @@ const NAME: &str = "identity";
 const MAGIC: &[u8; 8] = b"ppswlid\n";
 
 // The file contains the magic number, the identity, and a checksum over both.
-const CRC_AT: usize = 24;
-const LEN: usize = CRC_AT + 4;
+const CRC_OFFSET: usize = 24;
+const FILE_BYTES: usize = CRC_OFFSET + 4;
 
 /// Returns the log's identity. If the file is missing or unreadable, creates a new identity; data
 /// derived from the log is then created again.
 pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> [u8; 16] {
     let path = dir.join(NAME);
-    if let Some(known) = read(disk, &path) {
-        return known;
+    if let Some(stored) = read(disk, &path) {
+        return stored;
     }
 
-    let new: [u8; 16] = rand::random();
-    let mut bytes = [0; LEN];
+    let new_identity: [u8; 16] = rand::random();
+    let mut bytes = [0; FILE_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-    bytes[MAGIC.len()..CRC_AT].copy_from_slice(&new);
-    let crc = crc32c::crc32c(&bytes[..CRC_AT]);
-    bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+    bytes[MAGIC.len()..CRC_OFFSET].copy_from_slice(&new_identity);
+    let crc = crc32c::crc32c(&bytes[..CRC_OFFSET]);
+    bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
 
-    // The file may not exist.
+    // A damaged file would make `create` fail. Usually there is none, so an error is ignored.
     let _ = disk.remove(&path);
     let written = disk.create(&path).and_then(|file| {
         file.write_at(0, &[&bytes])?;
@@ -37,14 +37,14 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> [u8; 16] {
     if let Err(error) = written {
         tracing::warn!(file = %path.display(), "cannot write the ID of the log: {error}");
     }
-    new
+    new_identity
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Option<[u8; 16]> {
-    let mut bytes = [0; LEN];
+    let mut bytes = [0; FILE_BYTES];
     disk.open(path).ok()?.read_at(0, &mut bytes).ok()?;
-    let crc = crc32c::crc32c(&bytes[..CRC_AT]);
-    if !bytes.starts_with(MAGIC) || bytes[CRC_AT..] != crc.to_le_bytes() {
+    let crc = crc32c::crc32c(&bytes[..CRC_OFFSET]);
+    if !bytes.starts_with(MAGIC) || bytes[CRC_OFFSET..] != crc.to_le_bytes() {
         return None;
     }
     bytes[MAGIC.len()..].first_chunk().copied()

@@ -3,10 +3,11 @@
 //!
 //! The two differ by the records that wait for the writer. A caller's method, such as
 //! [`Index::append`], changes the [`View`] and returns the record to write. After the sync, the
-//! writer applies that record to the [`Durable`] state with [`Index::place`]. Recovery does the same
-//! with the records on disk, and then derives the view from the result.
+//! writer applies that record to the [`Durable`] state with [`Index::place`]. Recovery does the
+//! same with the records on disk, and then derives the view from the result.
 //!
-//! Only the durable state decides which segments are still needed: those with a *live* entry.
+//! Only the durable state decides which segments are still needed: those with a *live* entry,
+//! which is one that has not been truncated, purged or forgotten.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -49,7 +50,7 @@ pub(super) struct Segment {
     /// Size of the file.
     pub(super) bytes: u64,
     /// Number of its entries that are neither truncated, purged nor forgotten.
-    live: u64,
+    live_entries: u64,
 }
 
 /// The place from which an entry can be read.
@@ -102,25 +103,29 @@ pub(super) struct Index {
     /// The segments by generation.
     segments: BTreeMap<u64, Segment>,
     /// Numbers the appended entries of all groups, so that the cache can evict the oldest.
-    ticket: Ticket,
+    last_ticket: Ticket,
 }
 
 impl Index {
     // State that callers see.
 
-    /// Appends an entry. The caller has called [`Self::check_append`] before.
+    /// Appends an entry that has passed [`Self::check_append`]. Returns the record to write, and
+    /// the ticket to pass to [`Self::placed`] once it is durable.
     pub(super) fn append(&mut self, group: GroupId, entry: &Entry) -> (Record, Ticket) {
-        self.ticket += 1;
+        self.last_ticket += 1;
         let Position { term, index } = entry.position;
         let view = &mut self.groups.entry(group).or_default().view;
-        let begins = view.is_empty() && view.purged.is_none();
+        let is_first_of_group = view.is_empty() && view.purged.is_none();
         if view.is_empty() {
             view.first = index;
         }
         view.next = index + 1;
-        view.recent.push(self.ticket, entry.clone());
+        view.recent.push(self.last_ticket, entry.clone());
         let payload = entry.payload.clone();
-        (Record { kind: Kind::Entry, flag: begins, group, term, index, payload }, self.ticket)
+        (
+            Record { kind: Kind::Entry, flag: is_first_of_group, group, term, index, payload },
+            self.last_ticket,
+        )
     }
 
     /// Checks that entries may be appended: they must be consecutive and follow the last one. A
@@ -130,7 +135,7 @@ impl Index {
         group: GroupId,
         entries: &[Entry],
     ) -> Result<(), InvalidChange> {
-        let mut next = self.groups.get(&group).and_then(|g| g.view.next());
+        let mut next = self.groups.get(&group).and_then(|g| g.view.required_next_index());
         for entry in entries {
             let index = entry.position.index;
             if next.is_some_and(|next| next != index) || index == u64::MAX {
@@ -159,7 +164,8 @@ impl Index {
         }
     }
 
-    /// Returns a record for each group whose commit position has not been saved yet.
+    /// Returns a vote record for each group whose commit position has not been saved yet. Advancing
+    /// the iterator marks the positions as saved.
     pub(super) fn save_commits(&mut self) -> impl Iterator<Item = Record> {
         self.groups.iter_mut().filter_map(|(group, Group { view, .. })| {
             if !std::mem::take(&mut view.is_commit_unsaved) {
@@ -192,19 +198,20 @@ impl Index {
         last: Option<Position>,
     ) -> Result<Option<Record>, InvalidChange> {
         let Some(view) = self.groups.get_mut(&group).map(|g| &mut g.view) else { return Ok(None) };
-        let keep = last.map_or(0, |last| last.index.saturating_add(1));
-        if view.purged.is_some_and(|purged| keep <= purged.index) {
+        let first_dropped = last.map_or(0, |last| last.index.saturating_add(1));
+        if view.purged.is_some_and(|purged| first_dropped <= purged.index) {
             return Err(InvalidChange::TruncatesPurged(group));
         }
-        if keep >= view.next {
+        if first_dropped >= view.next {
             return Ok(None);
         }
 
-        view.recent.drop_from(keep);
+        view.recent.drop_from(first_dropped);
         // A checkpoint from the leader replaces the entries that it covers.
         view.committed = view.committed.min(last);
-        view.next = keep.max(view.first);
+        view.next = first_dropped.max(view.first);
         let Position { term, index } = last.unwrap_or_default();
+        // The flag of a truncation means that all entries are dropped.
         let flag = last.is_none();
         Ok(Some(Record { group, flag, ..Record::plain(Kind::Truncate, term, index) }))
     }
@@ -215,7 +222,7 @@ impl Index {
         if view.purged.is_some_and(|purged| purged.index >= upto.index) {
             return None;
         }
-        view.recent.drop_to(upto.index);
+        view.recent.drop_through(upto.index);
         view.purged = Some(upto);
         view.first = upto.index.saturating_add(1);
         view.next = view.next.max(view.first);
@@ -248,10 +255,11 @@ impl Index {
 
     /// The first known entry of each of the last `limit` terms, oldest first.
     pub(super) fn terms(&self, group: GroupId, limit: usize) -> Vec<Position> {
-        let Some(known) = self.groups.get(&group) else { return Vec::new() };
-        let oldest = known.view.purged.map_or(known.view.first, |purged| purged.index);
+        let Some(stored_group) = self.groups.get(&group) else { return Vec::new() };
+        let oldest =
+            stored_group.view.purged.map_or(stored_group.view.first, |purged| purged.index);
         let mut terms = Vec::new();
-        let mut end = known.last();
+        let mut end = stored_group.last();
         while let Some(Position { term, index }) = end
             && terms.len() < limit
         {
@@ -329,17 +337,17 @@ impl Index {
 
     /// Adds a segment that has begun.
     pub(super) fn begin(&mut self, stamp: Stamp, file: Arc<dyn DiskFile>, bytes: u64) {
-        self.segments.insert(stamp.generation, Segment { file, stamp, bytes, live: 0 });
+        self.segments.insert(stamp.generation, Segment { file, stamp, bytes, live_entries: 0 });
     }
 
-    /// Applies a record that is durable at this place.
+    /// Applies a record that is durable at `offset` in the segment `generation`.
     ///
     /// # Errors
     /// The record does not fit the durable records before it. This can only happen during recovery.
     pub(super) fn place(
         &mut self,
         record: &Record,
-        len: usize,
+        payload_len: usize,
         generation: u64,
         offset: u64,
     ) -> Result<(), InvalidChange> {
@@ -358,11 +366,11 @@ impl Index {
                     generation,
                     term: record.term,
                     offset: u32::try_from(offset).unwrap_or(u32::MAX),
-                    len: u32::try_from(len).unwrap_or(u32::MAX),
+                    len: u32::try_from(payload_len).unwrap_or(u32::MAX),
                 };
                 durable.push(record.index, record.flag, slot)?;
                 if let Some(segment) = self.segments.get_mut(&generation) {
-                    segment.live += 1;
+                    segment.live_entries += 1;
                 }
                 Dropped::new()
             }
@@ -382,6 +390,7 @@ impl Index {
         };
         self.subtract_live(&dropped);
         if record.kind == Kind::Forget {
+            // The group stays if a caller has written to it again since it was forgotten.
             self.groups.retain(|id, g| *id != record.group || g.view.exists());
         }
         Ok(())
@@ -390,24 +399,24 @@ impl Index {
     /// Marks the entry with this ticket as on disk: it may be evicted from memory.
     pub(super) fn placed(&mut self, group: GroupId, ticket: Ticket) {
         if let Some(group) = self.groups.get_mut(&group) {
-            group.view.recent.place(ticket);
+            group.view.recent.mark_durable(ticket);
         }
     }
 
     /// Evicts the oldest cached entries until at most `bytes_max` are left.
     pub(super) fn evict(&mut self, bytes_max: usize) {
-        let mut bytes: usize = self.groups.values().map(|g| g.view.recent.placed_bytes()).sum();
+        let mut bytes: usize = self.groups.values().map(|g| g.view.recent.evictable_bytes()).sum();
         while bytes > bytes_max {
             let oldest = self
                 .groups
                 .values_mut()
                 .map(|g| &mut g.view.recent)
-                .filter(|recent| recent.oldest().is_some())
-                .min_by_key(|recent| recent.oldest());
+                .filter(|recent| recent.oldest_evictable().is_some())
+                .min_by_key(|recent| recent.oldest_evictable());
             let Some(recent) = oldest else { return };
-            bytes -= recent.placed_bytes();
+            bytes -= recent.evictable_bytes();
             recent.evict();
-            bytes += recent.placed_bytes();
+            bytes += recent.evictable_bytes();
         }
     }
 
@@ -433,7 +442,7 @@ impl Index {
     pub(super) fn oldest_live(&self) -> Option<u64> {
         self.segments
             .iter()
-            .find(|(_, segment)| segment.live > 0)
+            .find(|(_, segment)| segment.live_entries > 0)
             .map(|(&generation, _)| generation)
     }
 
@@ -447,7 +456,7 @@ impl Index {
         self.segments.range(generation..).next().map(|(&generation, _)| generation)
     }
 
-    /// The segment that is being written.
+    /// The generation of the segment that is being written.
     pub(super) fn newest(&self) -> u64 {
         self.segments.last_key_value().map_or(0, |(&generation, _)| generation)
     }
@@ -496,6 +505,7 @@ impl Index {
                 high = middle;
             }
         }
+        // `low` is now the number of entries in the older segments.
         first.checked_add(low.checked_sub(1)?)
     }
 
@@ -533,13 +543,14 @@ impl Index {
     fn subtract_live(&mut self, dropped: &Dropped) {
         for (generation, entries) in dropped {
             if let Some(segment) = self.segments.get_mut(generation) {
-                segment.live = segment.live.saturating_sub(*entries);
+                segment.live_entries = segment.live_entries.saturating_sub(*entries);
             }
         }
     }
 }
 
-/// The commit position uses fields of the record that older versions ignore.
+/// Builds the record of a vote. It also carries the commit position, in fields that older versions
+/// ignore.
 fn vote_record(group: GroupId, vote: Bytes, committed: Option<Position>) -> Record {
     let Position { term, index } = committed.unwrap_or_default();
     Record { group, payload: vote, ..Record::plain(Kind::Vote, term, index) }
@@ -565,10 +576,11 @@ impl View {
     }
 
     /// The index that the next entry must have, or `None` if it may have any.
-    fn next(&self) -> Option<u64> {
+    fn required_next_index(&self) -> Option<u64> {
         if self.is_empty() && self.purged.is_none() { None } else { Some(self.next) }
     }
 
+    /// Whether anything is stored for the group.
     const fn exists(&self) -> bool {
         self.vote.is_some()
             || self.checkpoint.is_some()
@@ -589,11 +601,16 @@ impl Durable {
         self.committed = if committed == Position::default() { None } else { Some(committed) };
     }
 
-    fn push(&mut self, index: u64, begins: bool, slot: Slot) -> Result<(), InvalidChange> {
+    fn push(
+        &mut self,
+        index: u64,
+        is_first_of_group: bool,
+        slot: Slot,
+    ) -> Result<(), InvalidChange> {
         self.slots
             .push(index, slot)
             .map_err(|next| InvalidChange::RecordOutOfOrder { index, next })?;
-        if begins {
+        if is_first_of_group {
             self.begin = Some(index);
         }
         Ok(())

@@ -24,26 +24,26 @@ impl Lineage {
     /// unless its term is too high.
     #[must_use]
     pub fn admits(&self, entry: Position) -> bool {
-        match self.0.iter().rfind(|first| first.index <= entry.index) {
-            Some(first) => first.term == entry.term,
-            None => self.0.first().is_some_and(|first| entry.term <= first.term),
+        match self.0.iter().rfind(|term_start| term_start.index <= entry.index) {
+            Some(term_start) => term_start.term == entry.term,
+            None => self.0.first().is_some_and(|term_start| entry.term <= term_start.term),
         }
     }
 
     /// Returns this lineage, continued by a later one that overlaps or adjoins it.
     #[must_use]
     pub fn then(mut self, later: &Self) -> Self {
-        let Some(begin) = later.0.first() else { return self };
-        self.0.retain(|first| first.index < begin.index);
+        let Some(later_start) = later.0.first() else { return self };
+        self.0.retain(|term_start| term_start.index < later_start.index);
         self.0.extend(&later.0);
-        self.0.dedup_by_key(|first| first.term);
+        self.0.dedup_by_key(|term_start| term_start.term);
         self
     }
 
     /// Returns the last `limit` terms of those that begin at or before `index`.
     #[must_use]
     pub fn up_to(mut self, index: u64, limit: usize) -> Self {
-        self.0.retain(|first| first.index <= index);
+        self.0.retain(|term_start| term_start.index <= index);
         self.0.drain(..self.0.len().saturating_sub(limit));
         self
     }

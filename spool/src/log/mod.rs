@@ -128,7 +128,7 @@ impl Succession {
     fn payload_lengths(&self) -> impl Iterator<Item = usize> {
         let checkpoint = self.checkpoint.iter().map(|(_, checkpoint)| checkpoint.len());
         let entries = self.entries.iter().map(|entry| entry.payload.len());
-        // The last two are the records that forget and purge.
+        // The two zeros stand for the records that forget and purge, which have no payload.
         entries.chain(checkpoint).chain([self.vote.len(), 0, 0])
     }
 
@@ -191,8 +191,8 @@ pub enum LogError {
     /// A replica cannot start until another node supplies the damaged entry that the text names.
     #[error("this node {0}")]
     AwaitsEntry(String),
-    /// Another node has seen this log further on. So votes and entries are missing that this node
-    /// has acknowledged.
+    /// Another node has seen a later end of this log, so the log lacks votes and entries that this
+    /// node has acknowledged.
     #[error("{dir} is an old copy of this node's log: node {node} has seen later parts of it")]
     OldCopy { dir: String, node: u64 },
     /// The directory was written in a format that this program does not know.
@@ -279,8 +279,9 @@ impl Log {
     /// # Errors
     /// `Damaged`, `Version`, or `Disk`.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<Self, LogError> {
-        let (writer, spare) =
-            space::retry_while_full(|| prepare(Arc::clone(&disk), options.clone()))?;
+        let (writer, spare) = space::retry_while_full(|| {
+            recover_and_build_writer(Arc::clone(&disk), options.clone())
+        })?;
         let shared = Arc::clone(&writer.shared);
         let identity = identity::identity(&*disk, &options.dir);
         let inner = Inner { shared, identity, threads: Mutex::default(), driven: false };
@@ -296,7 +297,7 @@ impl Log {
     /// As for [`Self::open`]; also `NoSpace`, because nothing waits for space.
     #[cfg(any(test, feature = "simulation"))]
     pub fn open_driven(disk: Arc<dyn Disk>, options: Options) -> Result<(Self, Driver), LogError> {
-        let (writer, spare) = prepare(disk, options)?;
+        let (writer, spare) = recover_and_build_writer(disk, options)?;
         writer.shared.never_wait();
         let shared = Arc::clone(&writer.shared);
         let identity = identity::identity(&*shared.disk, &shared.dir);
@@ -332,8 +333,9 @@ impl Log {
     /// durable when `done` is called. Does not block, unless the queue has twice as much as
     /// [`Self::room`] allows.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
-        let longest = entries.iter().map(|entry| entry.payload.len()).max().unwrap_or_default();
-        self.submit(done, longest, |state| {
+        let longest_payload =
+            entries.iter().map(|entry| entry.payload.len()).max().unwrap_or_default();
+        self.submit(done, longest_payload, |state| {
             state.index.check_append(group, &entries)?;
             let records = entries.iter().map(|entry| {
                 let (record, ticket) = state.index.append(group, entry);
@@ -399,14 +401,15 @@ impl Log {
     /// Changes several groups in one step: after a power cut, the log has either all of it or
     /// nothing.
     pub fn apply_atomically(&self, changes: Vec<Succession>, done: Done) {
-        let mut longest = 0;
+        let mut longest_payload = 0;
         let mut bytes = 0;
         for payload_len in changes.iter().flat_map(Succession::payload_lengths) {
-            longest = longest.max(payload_len);
+            longest_payload = longest_payload.max(payload_len);
             bytes += padded(payload_len);
         }
 
-        self.enqueue(done, longest, true, |state| {
+        let is_atomic = true;
+        self.enqueue(done, longest_payload, is_atomic, |state| {
             if bytes > FLUSH_RECORDS_BYTES_MAX {
                 return Err(InvalidChange::TooLarge { bytes, max: FLUSH_RECORDS_BYTES_MAX });
             }
@@ -493,7 +496,8 @@ impl Log {
     #[must_use]
     pub fn takes_entries(&self) -> bool {
         let shared = &*self.inner.shared;
-        !shared.disk_space.last().short || !shared.lock().is_near_end(shared.segment_bytes)
+        let lacks_next_file = shared.disk_space.last().short;
+        !lacks_next_file || !shared.lock().is_near_end(shared.segment_bytes)
     }
 
     /// Whether a `Driver` runs the log. Then reads must stay on the caller's thread, too.
@@ -548,36 +552,39 @@ impl Log {
         }
     }
 
-    /// Updates the state that callers see and queues the matching records, in one step. `longest`
-    /// is the length of the longest payload among them.
+    /// Calls [`Self::enqueue`] for records that may be spread over several flushes.
     fn submit(
         &self,
         done: Done,
-        longest: usize,
+        longest_payload: usize,
         change: impl FnOnce(&mut State) -> Result<Records, InvalidChange>,
     ) {
-        self.enqueue(done, longest, false, change);
+        let is_atomic = false;
+        self.enqueue(done, longest_payload, is_atomic, change);
     }
 
-    /// As `submit`. With `joined`, all records are in the same flush.
+    /// Runs `change` on the state that callers see and queues the records that it returns, under
+    /// one lock. `longest_payload` is the length of the longest payload among them. If `is_atomic`,
+    /// all of them are written in the same flush. Blocks while the queue is full.
     fn enqueue(
         &self,
         done: Done,
-        longest: usize,
-        joined: bool,
+        longest_payload: usize,
+        is_atomic: bool,
         change: impl FnOnce(&mut State) -> Result<Records, InvalidChange>,
     ) {
-        if longest > LOG_RECORD_BYTES_MAX {
-            let what =
-                format!("a record of {longest} bytes, at most {LOG_RECORD_BYTES_MAX} may be");
+        if longest_payload > LOG_RECORD_BYTES_MAX {
+            let what = format!(
+                "a record of {longest_payload} bytes, at most {LOG_RECORD_BYTES_MAX} may be"
+            );
             return done(Err(LogError::Misuse(what)));
         }
 
         let shared = &*self.inner.shared;
         let mut state = shared.lock();
         // A `Done` callback may write too, and the writer thread must not wait for itself.
-        let on_writer = shared.thread.get() == Some(&std::thread::current().id());
-        while state.failed.is_none() && state.queue.is_full() && !on_writer {
+        let is_writer_thread = shared.thread.get() == Some(&std::thread::current().id());
+        while state.failed.is_none() && state.queue.is_full() && !is_writer_thread {
             state.has_blocked_caller = true;
             state = shared.space.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -593,7 +600,7 @@ impl Log {
                 return done(Err(LogError::Misuse(error.to_string())));
             }
         };
-        queue_records(&mut state, records, joined, done);
+        queue_records(&mut state, records, is_atomic, done);
         shared.wake(state);
     }
 }
@@ -626,7 +633,10 @@ impl Inner {
 }
 
 /// Recovers the log and prepares the writer and the maker of spare segments.
-fn prepare(disk: Arc<dyn Disk>, options: Options) -> Result<(Writer, space::SpareMaker), LogError> {
+fn recover_and_build_writer(
+    disk: Arc<dyn Disk>,
+    options: Options,
+) -> Result<(Writer, space::SpareMaker), LogError> {
     let segment_bytes = options.segment_bytes.min(LOG_SEGMENT_BYTES_MAX);
     let options = Options { segment_bytes, ..options };
     if let Some(damage) = mark::find(&*disk, &options.dir)? {
@@ -636,7 +646,7 @@ fn prepare(disk: Arc<dyn Disk>, options: Options) -> Result<(Writer, space::Spar
     let shared = Shared::new(disk, options.dir, index, free, active.offset, segment_bytes);
     {
         let mut state = shared.lock();
-        // Where there is damage, there may be more.
+        // Where there is damage, there may be more, so the scrub should check the whole log.
         state.scrub.want(!damaged.is_empty());
         state.damaged = damaged;
     }
@@ -665,6 +675,7 @@ impl Drop for Inner {
         self.shared.disk_space.wake();
         let threads = std::mem::take(&mut *self.threads());
         for thread in threads {
+            // A callback may drop the last handle on the writer thread, which cannot join itself.
             if thread.thread().id() != std::thread::current().id() {
                 // The panic was reported when it happened.
                 let _ = thread.join();

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Places of damaged entries, as generation and offset, with the lengths of their payloads.
+/// Maps the place of each damaged entry to the length of its payload. A place is the generation
+/// (the number) of a segment and the offset in it.
 pub(super) type Damaged = BTreeMap<(u64, u64), usize>;
 
 /// The right content of a damaged part of a segment.

@@ -7,18 +7,19 @@ use std::{collections::BTreeMap, io, path::Path};
 
 use ppsw_base::NodeId;
 
+use super::LogEnd;
 use crate::{env::Disk, limits::LOG_PEERS_BYTES_MAX};
 
 const NAME: &str = "peers";
 
 /// Name of the file until it is complete.
-const NEW: &str = "peers.new";
+const TEMPORARY_NAME: &str = "peers.new";
 
 /// First line of the file, with the version of its format.
 const TITLE: &str = "ppswlog-peers 1";
 
-/// Maps each node to the number of its log, and its end.
-type Peers = BTreeMap<NodeId, (u64, u64)>;
+/// Maps each node to the last known end of its log.
+type Peers = BTreeMap<NodeId, LogEnd>;
 
 /// Reads the file. Empty if it is missing or damaged.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Peers {
@@ -35,17 +36,18 @@ fn read_text(disk: &dyn Disk, dir: &Path) -> Option<String> {
 
 /// Replaces the file.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, peers: &Peers) -> io::Result<()> {
-    let new = dir.join(NEW);
+    let temporary = dir.join(TEMPORARY_NAME);
     // It may be left from an interrupted write.
-    let _ = disk.remove(&new);
-    let file = disk.create(&new)?;
+    let _ = disk.remove(&temporary);
+    let file = disk.create(&temporary)?;
     file.write_at(0, &[encode(peers).as_bytes()])?;
     file.sync_data()?;
-    disk.rename(&new, &dir.join(NAME))
+    disk.rename(&temporary, &dir.join(NAME))
 }
 
+/// Returns the text of the file: the title, a line for each node, and a checksum over all that.
 fn encode(peers: &Peers) -> String {
-    let lines = peers.iter().map(|(node, (log, at))| format!("{node} {log:016x} {at}\n"));
+    let lines = peers.iter().map(|(node, LogEnd { log, at })| format!("{node} {log:016x} {at}\n"));
     let text = format!("{TITLE}\n{}", lines.collect::<String>());
     let crc = crc32c::crc32c(text.as_bytes());
     format!("{text}{crc:08x}\n")
@@ -70,7 +72,7 @@ fn parse(text: &str) -> Option<Peers> {
         let node = words.next()?.parse().ok()?;
         let log = u64::from_str_radix(words.next()?, 16).ok()?;
         let end = words.next()?.parse().ok()?;
-        peers.insert(node, (log, end));
+        peers.insert(node, LogEnd { log, at: end });
     }
     Some(peers)
 }
@@ -85,7 +87,10 @@ mod tests {
         let (disk, dir) = (SimDisk::new(1, Lies::default()), Path::new("/log"));
         assert_eq!(read(&disk, dir), Peers::new());
         for at in [7, 8] {
-            let peers = Peers::from([(1, (0xabc, at)), (12, (u64::MAX, 5))]);
+            let peers = Peers::from([
+                (1, LogEnd { log: 0xabc, at }),
+                (12, LogEnd { log: u64::MAX, at: 5 }),
+            ]);
             write(&disk, dir, &peers).unwrap();
             assert_eq!(read(&disk, dir), peers);
         }

@@ -26,10 +26,11 @@ pub(super) const FLUSH_RECORDS_BYTES_MAX: usize = LOG_FLUSH_BYTES_MAX - 4 * HEAD
 /// One queued record, a repair, or only a request to report when everything before it is durable.
 pub(super) struct Item {
     pub(super) record: Option<Record>,
-    /// The entry's ticket, if the record is an entry.
+    /// The number that identifies the entry in the cache, if the record is an entry.
     pub(super) ticket: Option<Ticket>,
+    /// Bytes that repair a damaged part of a segment.
     pub(super) patch: Option<Patch>,
-    /// Callback of a call, on the last of its records.
+    /// The caller's callback. Of the items that one call queues, only the last has it.
     pub(super) done: Option<Done>,
     /// Whether it must be in the same flush as the item before it.
     pub(super) joined: bool,
@@ -60,12 +61,12 @@ pub(super) enum NextBatch {
 #[derive(Default)]
 pub(super) struct Queue {
     items: VecDeque<Item>,
-    bytes: usize,
+    memory_bytes: usize,
 }
 
 impl Queue {
     pub(super) fn push(&mut self, item: Item) {
-        self.bytes += item.memory_bytes();
+        self.memory_bytes += item.memory_bytes();
         self.items.push_back(item);
     }
 
@@ -75,47 +76,49 @@ impl Queue {
 
     /// Whether callers that await `Log::room` may append.
     pub(super) fn has_room(&self) -> bool {
-        self.bytes < LOG_QUEUE_BYTES_SOFT && self.items.len() < LOG_QUEUE_RECORDS_SOFT
+        self.memory_bytes < LOG_QUEUE_BYTES_SOFT && self.items.len() < LOG_QUEUE_RECORDS_SOFT
     }
 
     /// Whether an append must block.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= LOG_QUEUE_BYTES_HARD || self.items.len() >= LOG_QUEUE_RECORDS_HARD
+        self.memory_bytes >= LOG_QUEUE_BYTES_HARD || self.items.len() >= LOG_QUEUE_RECORDS_HARD
     }
 
     /// Takes all records that fit into one flush and into `space` bytes of the segment.
     /// `None` means that the segment has no room for any further flush.
     pub(super) fn take(&mut self, space: Option<usize>) -> NextBatch {
         // The smallest possible batch is the first item with all items that are joined to it.
-        let Some(first) = self.items.front().map(Item::disk_bytes) else { return NextBatch::Empty };
+        let Some(first_bytes) = self.items.front().map(Item::disk_bytes) else {
+            return NextBatch::Empty;
+        };
         let joined = self.items.iter().skip(1).take_while(|item| item.joined);
-        let first = first + joined.map(Item::disk_bytes).sum::<usize>();
+        let smallest_batch_bytes = first_bytes + joined.map(Item::disk_bytes).sum::<usize>();
         let limit = space.map_or(0, |space| space.min(FLUSH_RECORDS_BYTES_MAX));
-        if first > limit || space.is_none() {
-            return NextBatch::NoRoom(first);
+        if smallest_batch_bytes > limit || space.is_none() {
+            return NextBatch::NoRoom(smallest_batch_bytes);
         }
 
         // The batch may end only before an item that is not joined to its predecessor.
         let mut bytes = 0;
-        let mut count = 0;
+        let mut batch_len = 0;
         for (at, item) in self.items.iter().enumerate() {
             bytes += item.disk_bytes();
             if bytes > limit {
                 break;
             }
             if self.items.get(at + 1).is_none_or(|next| !next.joined) {
-                count = at + 1;
+                batch_len = at + 1;
             }
         }
 
-        let batch: Vec<Item> = self.items.drain(..count).collect();
-        self.bytes -= batch.iter().map(Item::memory_bytes).sum::<usize>();
+        let batch: Vec<Item> = self.items.drain(..batch_len).collect();
+        self.memory_bytes -= batch.iter().map(Item::memory_bytes).sum::<usize>();
         NextBatch::Batch(batch)
     }
 
     /// Takes everything, after a failure.
     pub(super) fn drain(&mut self) -> Vec<Item> {
-        self.bytes = 0;
+        self.memory_bytes = 0;
         self.items.drain(..).collect()
     }
 }

@@ -62,8 +62,8 @@ impl Log {
         }
     }
 
-    /// Reads an entry from its segment and verifies it. Tries a few times, from the medium: the
-    /// fault may be in memory, or in a path to the disk that recovers.
+    /// Reads an entry from its segment and verifies it. After a failure it drops the cached pages
+    /// and tries again, because the fault may be in memory, or the disk may be briefly unreachable.
     fn read_disk(
         &self,
         group: GroupId,
@@ -84,7 +84,7 @@ impl Log {
             // The segment may have been reused during the read. Then the entry is gone, not
             // damaged.
             match self.locate(group, index)? {
-                Place::Disk { slot: now, .. } if now == slot => {}
+                Place::Disk { slot: current_slot, .. } if current_slot == slot => {}
                 _ => return Err(LogError::Missing { group, index }),
             }
             if tries == LOG_READ_TRIES {
@@ -145,7 +145,7 @@ impl Shared {
     /// damage. If it does not accept the mark either, the whole disk may be unreachable, and intact
     /// when it comes back.
     pub(super) fn fail_as_damaged(&self, file: &str, offset: u64, fault: ReadFault) -> LogError {
-        let (what, label) = match &fault {
+        let (what, metric_label) = match &fault {
             ReadFault::Wrong(what) => (what.clone(), "wrong"),
             ReadFault::Short => ("the file ends too early".to_owned(), "wrong"),
             ReadFault::Unreadable(error) => (format!("it cannot be read: {error}"), "unreadable"),
@@ -153,27 +153,27 @@ impl Shared {
         let damage =
             LogError::Damaged { file: self.dir.join(file).display().to_string(), offset, what };
 
-        let marked = mark::set(&*self.disk, &self.dir, &damage);
-        if let Err(error) = &marked {
+        let mark_result = mark::set(&*self.disk, &self.dir, &damage);
+        if let Err(error) = &mark_result {
             tracing::error!(%error, "cannot write the marker file for a damaged log");
         }
 
         let error = match fault {
-            ReadFault::Unreadable(error) if marked.is_err() => LogError::Disk(format!(
+            ReadFault::Unreadable(error) if mark_result.is_err() => LogError::Disk(format!(
                 "{} cannot be read at byte {offset}: {error}",
                 self.dir.join(file).display()
             )),
             _ => damage,
         };
-        metrics::counter!("ppsw_log_damaged_total", "how" => label).increment(1);
+        metrics::counter!("ppsw_log_damaged_total", "how" => metric_label).increment(1);
         self.fail(&error)
     }
 
     /// Ends the log and notifies everyone who waits. Only the first error counts; returns it.
     pub(super) fn fail(&self, error: &LogError) -> LogError {
         let mut state = self.lock();
-        if let Some(first) = &state.failed {
-            return first.clone();
+        if let Some(first_error) = &state.failed {
+            return first_error.clone();
         }
         tracing::error!(%error, "the log has failed; the process must exit");
         state.failed = Some(error.clone());

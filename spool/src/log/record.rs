@@ -1,5 +1,8 @@
 //! Records on disk (docs/internals/log-format.md §2). All numbers are little-endian.
 //!
+//! A *flush* is a batch of records that is synced at once and ends with a commit *marker*. The
+//! *generation* of a segment is its number.
+//!
 //! A record is a fixed header, a payload, and zeros up to a multiple of [`ALIGN`]. Its [`Kind`]
 //! decides what the fields `term` and `index` mean. Files are reused without being erased, so a
 //! record is valid only with the [`Stamp`] of its segment.
@@ -68,7 +71,7 @@ pub(super) enum Kind {
     /// First record of a segment. `term`: oldest generation needed; `index`: end of the previous
     /// segment.
     Head = 8,
-    /// `index`: oldest generation needed from now on.
+    /// Declares older segments unneeded. `index`: oldest generation needed from now on.
     Release = 9,
     /// End of a segment. `term`: next generation; `index`: offset of this record.
     Seal = 10,
@@ -109,6 +112,7 @@ pub(super) struct Stamp {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) kind: Kind,
+    /// Whether [`FLAG`] is set. Its meaning depends on the kind.
     pub(super) flag: bool,
     pub(super) group: GroupId,
     pub(super) term: u64,
@@ -129,19 +133,19 @@ impl Record {
 
     /// The header, checksum included.
     pub(super) fn header(&self, stamp: Stamp) -> [u8; HEADER] {
-        let mut head = [0; HEADER];
+        let mut header = [0; HEADER];
         let len = u32::try_from(self.payload.len()).unwrap_or(u32::MAX);
-        head[field::LEN..field::GENERATION].copy_from_slice(&len.to_le_bytes());
-        head[field::GENERATION..field::KIND].copy_from_slice(&stamp.generation.to_le_bytes());
-        head[field::KIND] = self.kind as u8;
-        head[field::FLAGS] = if self.flag { FLAG } else { 0 };
-        head[field::GROUP..field::TERM].copy_from_slice(&self.group.to_le_bytes());
-        head[field::TERM..field::INDEX].copy_from_slice(&self.term.to_le_bytes());
-        head[field::INDEX..].copy_from_slice(&self.index.to_le_bytes());
+        header[field::LEN..field::GENERATION].copy_from_slice(&len.to_le_bytes());
+        header[field::GENERATION..field::KIND].copy_from_slice(&stamp.generation.to_le_bytes());
+        header[field::KIND] = self.kind as u8;
+        header[field::FLAGS] = if self.flag { FLAG } else { 0 };
+        header[field::GROUP..field::TERM].copy_from_slice(&self.group.to_le_bytes());
+        header[field::TERM..field::INDEX].copy_from_slice(&self.term.to_le_bytes());
+        header[field::INDEX..].copy_from_slice(&self.index.to_le_bytes());
 
-        let crc = checksum(stamp, &head[field::LEN..], &self.payload);
-        head[..field::LEN].copy_from_slice(&crc.to_le_bytes());
-        head
+        let crc = checksum(stamp, &header[field::LEN..], &self.payload);
+        header[..field::LEN].copy_from_slice(&crc.to_le_bytes());
+        header
     }
 }
 
@@ -154,7 +158,7 @@ pub(super) fn marker(number: u64, start: u64, count: u32, check: u32) -> Record 
     Record { payload: payload.into(), ..Record::plain(Kind::Commit, number, start) }
 }
 
-/// What a reader has seen of a flush, to compare with the flush's commit marker.
+/// A summary of the records read from one flush, to compare with its commit marker.
 pub(super) struct FlushSummary {
     /// Number of the flush within its segment.
     pub(super) number: u64,
@@ -187,7 +191,7 @@ impl FlushSummary {
     }
 }
 
-/// Adds a record to the checksum of its flush.
+/// Extends `check`, the checksum of a flush, by the checksum field of one record's header.
 pub(super) fn add_check(check: u32, header: &[u8]) -> u32 {
     crc32c::crc32c_append(check, header.get(..field::LEN).unwrap_or_default())
 }
@@ -240,11 +244,11 @@ impl ParseError {
 
 /// Reads the record at the beginning of `bytes`.
 pub(super) fn parse(stamp: Stamp, bytes: &[u8]) -> Result<RecordHeader, ParseError> {
-    let Some(head) = bytes.get(..HEADER) else {
+    let Some(header) = bytes.get(..HEADER) else {
         return Err(ParseError::bad("the segment ends inside a record header"));
     };
-    let len = u32_at(head, field::LEN) as usize;
-    if u64_at(head, field::GENERATION) != stamp.generation {
+    let len = u32_at(header, field::LEN) as usize;
+    if u64_at(header, field::GENERATION) != stamp.generation {
         return Err(ParseError::bad("no record of this segment's generation"));
     }
     if len > LOG_RECORD_BYTES_MAX {
@@ -254,7 +258,7 @@ pub(super) fn parse(stamp: Stamp, bytes: &[u8]) -> Result<RecordHeader, ParseErr
     let Some(payload) = bytes.get(HEADER..HEADER + len) else {
         return Err(ParseError::bad("the segment ends inside a record"));
     };
-    if u32_at(head, field::CRC) != checksum(stamp, &head[field::LEN..], payload) {
+    if u32_at(header, field::CRC) != checksum(stamp, &header[field::LEN..], payload) {
         return Err(ParseError::bad("the record's checksum does not match"));
     }
     // No checksum covers the padding. It is always zero, so that every flipped bit is detected.
@@ -262,33 +266,33 @@ pub(super) fn parse(stamp: Stamp, bytes: &[u8]) -> Result<RecordHeader, ParseErr
         return Err(ParseError::bad("the record's padding is not zero"));
     }
 
-    let Some(kind) = Kind::from_byte(head[field::KIND]) else {
-        return Err(ParseError::Unknown(head[field::KIND]));
+    let Some(kind) = Kind::from_byte(header[field::KIND]) else {
+        return Err(ParseError::Unknown(header[field::KIND]));
     };
-    Ok(fields(kind, head))
+    Ok(decode_header(kind, header))
 }
 
 /// The fields of a record's header.
-fn fields(kind: Kind, head: &[u8]) -> RecordHeader {
+fn decode_header(kind: Kind, header: &[u8]) -> RecordHeader {
     RecordHeader {
         kind,
-        flag: head[field::FLAGS] & FLAG != 0,
-        group: u32_at(head, field::GROUP),
-        term: u64_at(head, field::TERM),
-        index: u64_at(head, field::INDEX),
-        len: u32_at(head, field::LEN) as usize,
+        flag: header[field::FLAGS] & FLAG != 0,
+        group: u32_at(header, field::GROUP),
+        term: u64_at(header, field::TERM),
+        index: u64_at(header, field::INDEX),
+        len: u32_at(header, field::LEN) as usize,
     }
 }
 
 /// Reads the header of a damaged record, if it looks like that of an entry. Its checksum is wrong,
 /// so the caller must check that the fields fit the records around it.
 pub(super) fn damaged_entry(stamp: Stamp, bytes: &[u8]) -> Option<RecordHeader> {
-    let head = bytes.get(..HEADER)?;
-    let entry = fields(Kind::Entry, head);
-    let is_plausible = u64_at(head, field::GENERATION) == stamp.generation
-        && head[field::KIND] == Kind::Entry as u8
-        && head[field::FLAGS] <= FLAG
-        && head[field::RESERVED..field::GROUP] == [0, 0]
+    let header = bytes.get(..HEADER)?;
+    let entry = decode_header(Kind::Entry, header);
+    let is_plausible = u64_at(header, field::GENERATION) == stamp.generation
+        && header[field::KIND] == Kind::Entry as u8
+        && header[field::FLAGS] <= FLAG
+        && header[field::RESERVED..field::GROUP] == [0, 0]
         && entry.len <= LOG_RECORD_BYTES_MAX
         && bytes.len() >= padded(entry.len);
     if is_plausible { Some(entry) } else { None }
@@ -305,7 +309,7 @@ pub(super) fn correct_bit(
     bytes: &mut [u8],
     is_last_copy: bool,
 ) -> Option<RecordHeader> {
-    let bit = flipped_bit(stamp, bytes, is_last_copy)?;
+    let bit = find_flipped_bit(stamp, bytes, is_last_copy)?;
     flip_bit(bytes, bit);
     let parsed = parse(stamp, bytes).ok();
     if parsed.is_none() {
@@ -321,19 +325,19 @@ fn flip_bit(bytes: &mut [u8], bit: usize) {
 }
 
 /// The number of the wrong bit, counted from the beginning of the record.
-fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> {
-    let head = bytes.get(..HEADER)?;
+fn find_flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> {
+    let header = bytes.get(..HEADER)?;
     // More than one wrong bit in the generation rules out a correction, without any search.
-    if (u64_at(head, field::GENERATION) ^ stamp.generation).count_ones() > 1 {
+    if (u64_at(header, field::GENERATION) ^ stamp.generation).count_ones() > 1 {
         return None;
     }
 
-    let stored = u32_at(head, field::CRC);
-    let len = u32_at(head, field::LEN) as usize;
+    let stored_crc = u32_at(header, field::CRC);
+    let len = u32_at(header, field::LEN) as usize;
     if len <= LOG_RECORD_BYTES_MAX
         && let Some(payload) = bytes.get(HEADER..HEADER + len)
     {
-        let difference = stored ^ checksum(stamp, &head[field::LEN..], payload);
+        let difference = stored_crc ^ checksum(stamp, &header[field::LEN..], payload);
         if difference == 0 {
             // The checksum covers everything but the padding.
             let padding = bytes.get(HEADER + len..padded(len))?;
@@ -345,10 +349,11 @@ fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> 
             return Some(difference.trailing_zeros() as usize);
         }
 
-        let has_copies = head[field::KIND] == Kind::Entry as u8 && !is_last_copy;
-        let longest = if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
+        let has_copies = header[field::KIND] == Kind::Entry as u8 && !is_last_copy;
+        let searched_bytes_max =
+            if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
         // Bits are counted from the end, so skipping those of the payload leaves the header.
-        let skipped_bits = if len <= longest { 0 } else { len * 8 };
+        let skipped_bits = if len <= searched_bytes_max { 0 } else { len * 8 };
         let record_bits = (HEADER + len) * 8;
         let covered_bits = record_bits - field::LEN * 8;
         if let Some(from_end) = flipped::find(difference, skipped_bits..covered_bits) {
@@ -356,21 +361,21 @@ fn flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> 
             return Some(record_bits - 1 - from_end);
         }
     }
-    flipped_length_bit(stamp, bytes, stored)
+    find_flipped_length_bit(stamp, bytes, stored_crc)
 }
 
 /// Looks for a wrong bit in the length field. The length decides which bytes the checksum covers,
 /// so each bit has to be tried. `bytes` must contain at least a header.
-fn flipped_length_bit(stamp: Stamp, bytes: &[u8], stored_crc: u32) -> Option<usize> {
+fn find_flipped_length_bit(stamp: Stamp, bytes: &[u8], stored_crc: u32) -> Option<usize> {
     for bit in 0..u32::BITS as usize {
-        let mut head = [0; HEADER - field::LEN];
-        head.copy_from_slice(&bytes[field::LEN..HEADER]);
-        flip_bit(&mut head, bit);
+        let mut header = [0; HEADER - field::LEN];
+        header.copy_from_slice(&bytes[field::LEN..HEADER]);
+        flip_bit(&mut header, bit);
 
-        let len = u32_at(&head, 0) as usize;
+        let len = u32_at(&header, 0) as usize;
         if len <= LOG_RECORD_BYTES_MAX
             && let Some(payload) = bytes.get(HEADER..HEADER + len)
-            && checksum(stamp, &head, payload) == stored_crc
+            && checksum(stamp, &header, payload) == stored_crc
         {
             return Some(field::LEN * 8 + bit);
         }
@@ -381,16 +386,16 @@ fn flipped_length_bit(stamp: Stamp, bytes: &[u8], stored_crc: u32) -> Option<usi
 /// If the bytes look like a marker of this generation, returns the start of its flush. Checks no
 /// checksum.
 pub(super) fn looks_like_marker(generation: u64, bytes: &[u8]) -> Option<u64> {
-    let head = bytes.get(..HEADER)?;
-    let is_marker = u64_at(head, field::GENERATION) == generation
-        && head[field::KIND] == Kind::Commit as u8
-        && u32_at(head, field::LEN) as usize == MARKER_PAYLOAD;
-    if is_marker { Some(u64_at(head, field::INDEX)) } else { None }
+    let header = bytes.get(..HEADER)?;
+    let is_marker = u64_at(header, field::GENERATION) == generation
+        && header[field::KIND] == Kind::Commit as u8
+        && u32_at(header, field::LEN) as usize == MARKER_PAYLOAD;
+    if is_marker { Some(u64_at(header, field::INDEX)) } else { None }
 }
 
 /// The salted checksum over payload and header, except the header's first field.
-fn checksum(stamp: Stamp, head: &[u8], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(stamp.salt, head), payload)
+fn checksum(stamp: Stamp, header: &[u8], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c_append(stamp.salt, header), payload)
 }
 
 /// The number at `at`; 0 if the bytes end first.

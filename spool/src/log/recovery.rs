@@ -1,12 +1,16 @@
 //! Opens the log: reads and checks the files, and makes their content durable
 //! (docs/internals/log-format.md §5).
 //!
-//! 1. Find the *tail*, which is the last segment with a valid head. It names the oldest segment that
-//!    is still needed.
-//! 2. Check that no segment between the two is missing, and replay them all into the index. A closed
-//!    segment is not read if its index file (*sidecar*) is valid.
+//! 1. Find the *tail*, which is the last segment with a valid head. It names the oldest segment
+//!    that is still needed.
+//! 2. Check that no segment between the two is missing, and replay them all into the index. A
+//!    closed segment is not read if its index file (*sidecar*) is valid.
 //! 3. Write the last flush again and sync it, and erase what a torn flush has left behind it.
 //! 4. Finish the cleaning up that a crash may have interrupted.
+//!
+//! A segment's number is its *generation*. Its first flush is its *head*. It is *closed* once it
+//! has a successor, and then gets a final record, the *seal*. An [`Image`] is a segment's file as
+//! it was loaded, and a [`Scan`] lists the records that were found in it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,6 +34,9 @@ use crate::{env::Disk, limits::LOG_FLUSH_BYTES_MAX};
 
 /// The generation of a log's first segment.
 const FIRST_GENERATION: u64 = 1;
+
+/// Maps the generation of each closed segment to the offset at which it ends.
+type SegmentEnds = BTreeMap<u64, u64>;
 
 /// A log that was opened.
 pub(super) struct Recovered {
@@ -71,22 +78,24 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
             }
         };
     };
-    let last = tail.image.generation;
+    let tail_generation = tail.image.generation;
     let ends = check_sequence(disk, dir, &segments, &tail)?;
     let (index, damaged) = build_index(disk, dir, &ends, &tail)?;
 
+    // The scan has corrected flipped bits only in memory so far.
     tail.image.store_corrected(tail.scan.end)?;
-    let previous_end = ends.get(&last.wrapping_sub(1)).copied();
+    let previous_end = ends.get(&tail_generation.wrapping_sub(1)).copied();
     let active = make_tail_durable(disk, dir, &tail, previous_end)?;
 
+    // Segments that are no longer needed become free files.
     for &generation in segments.range(..tail.released) {
         let len = file_len(disk, &dir.join(name(generation))).map_err(|e| disk_error(dir, &e))?;
         free.extend(recycle_segment(disk, dir, generation, len)?);
     }
     // Do this after adding the segments whose rename to `.free` was lost in a power cut: they may
     // have been shortened, too.
-    remove_short(disk, &mut free, options.segment_bytes);
-    remove_sidecars(disk, dir, &names, tail.released..last);
+    remove_shortened_files(disk, &mut free, options.segment_bytes);
+    remove_stale_sidecars(disk, dir, &names, tail.released..tail_generation);
     let sidecar = sidecar::Builder::from_scan(&tail.scan);
     Ok(Recovered { index, active, sidecar, free, released: tail.released, damaged })
 }
@@ -96,14 +105,14 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
 fn build_index(
     disk: &dyn Disk,
     dir: &Path,
-    ends: &BTreeMap<u64, u64>,
+    ends: &SegmentEnds,
     tail: &Tail,
 ) -> Result<(Index, Damaged), LogError> {
     let mut index = Index::default();
     let mut damaged = Damaged::new();
     for (&generation, &end) in ends {
         let (image, scan) = match sidecar::closed(disk, dir, generation, end) {
-            Some(known) => known,
+            Some(from_sidecar) => from_sidecar,
             None => read_closed(disk, dir, generation, end)?,
         };
         // The seal may be missing only if the process ended right after it had written the next
@@ -119,7 +128,7 @@ fn build_index(
     replay(&mut index, &tail.image, &tail.scan)?;
     note_damaged(&mut damaged, &tail.image);
     index.finish_recovery()?;
-    check_damaged(&index, &damaged, dir)?;
+    check_terms_of_damaged(&index, &damaged, dir)?;
     Ok((index, damaged))
 }
 
@@ -135,7 +144,7 @@ fn note_damaged(damaged: &mut Damaged, image: &Image) {
 /// Checks the terms of damaged entries, which come from headers without a valid checksum. Elections
 /// depend on the term of the last entry, so it must be that of a neighbour. Replaying has checked
 /// groups and indexes.
-fn check_damaged(index: &Index, damaged: &Damaged, dir: &Path) -> Result<(), LogError> {
+fn check_terms_of_damaged(index: &Index, damaged: &Damaged, dir: &Path) -> Result<(), LogError> {
     for &(generation, offset) in damaged.keys() {
         let Some(StoredEntry { group, index: at, .. }) = index.entry_at(generation, offset) else {
             continue;
@@ -167,6 +176,7 @@ fn read_closed(
     let mut image = Image::load(disk, dir, generation)?;
     let scan = image.scan_closed(end)?;
     image.store_corrected(usize::MAX)?;
+    // Replaying needs only the scan, so the content of the file can be freed.
     image.bytes = Vec::new();
     // The headers of damaged entries are not certain.
     if scan.sealed && image.damaged.is_empty() {
@@ -177,7 +187,7 @@ fn read_closed(
 }
 
 /// Removes the index files of segments that no longer exist.
-fn remove_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], live: Range<u64>) {
+fn remove_stale_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], live: Range<u64>) {
     for generation in names.iter().filter_map(|name| sidecar::generation_of(name)) {
         if !live.contains(&generation) {
             sidecar::remove(disk, dir, generation);
@@ -223,8 +233,15 @@ fn free_files(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<FreeFiles
 
 /// Removes free files that an earlier process began to delete (`space::Deletion`). They have too
 /// little space allocated to help on a full disk.
-fn remove_short(disk: &dyn Disk, free: &mut FreeFiles, segment_bytes: u64) {
-    free.retain(|(path, bytes)| *bytes >= segment_bytes || disk.remove(path).is_err());
+fn remove_shortened_files(disk: &dyn Disk, free: &mut FreeFiles, segment_bytes: u64) {
+    free.retain(|(path, bytes)| {
+        if *bytes >= segment_bytes {
+            return true;
+        }
+        let removal = disk.remove(path);
+        // A file that cannot be removed stays available for reuse.
+        removal.is_err()
+    });
 }
 
 /// Finds the last segment that has begun. Removes a newer file without a valid head: the process
@@ -240,12 +257,12 @@ fn find_tail(
         Some(scan) => (image, scan),
         None => {
             segments.remove(&newest);
-            let before = find_before(disk, dir, segments, &image)?;
+            let predecessor = find_predecessor(disk, dir, segments, &image)?;
             disk.remove(&image.path)
                 .and_then(|()| disk.sync_dir(dir))
                 .map_err(|e| LogError::Disk(format!("removing {}: {e}", image.path.display())))?;
-            let Some(before) = before else { return Ok(None) };
-            before
+            let Some(predecessor) = predecessor else { return Ok(None) };
+            predecessor
         }
     };
     if scan.sealed {
@@ -275,7 +292,7 @@ fn oldest_needed(image: &Image, scan: &Scan) -> Result<u64, LogError> {
 }
 
 /// Finds the segment before a file without a valid head, unless that file is the log's first.
-fn find_before(
+fn find_predecessor(
     disk: &dyn Disk,
     dir: &Path,
     segments: &BTreeSet<u64>,
@@ -308,7 +325,7 @@ fn check_sequence(
     dir: &Path,
     segments: &BTreeSet<u64>,
     tail: &Tail,
-) -> Result<BTreeMap<u64, u64>, LogError> {
+) -> Result<SegmentEnds, LogError> {
     let mut ends = BTreeMap::new();
     for generation in tail.released..tail.image.generation {
         let next = generation + 1;
@@ -366,9 +383,9 @@ fn make_tail_durable(
         unconfirmed: scan.last_count > 0 && scan.flushes > 1,
     };
 
-    let behind = image.bytes.get(scan.end..).unwrap_or_default();
-    let dirty = behind.iter().take(LOG_FLUSH_BYTES_MAX).rposition(|&b| b != 0);
-    let zero_to = dirty.map_or(scan.end, |at| scan.end + at + 1);
+    let after_end = image.bytes.get(scan.end..).unwrap_or_default();
+    let last_nonzero = after_end.iter().take(LOG_FLUSH_BYTES_MAX).rposition(|&b| b != 0);
+    let zero_to = last_nonzero.map_or(scan.end, |at| scan.end + at + 1);
     // The head flush was written together with the segment's header.
     let from = if scan.flushes == 1 { 0 } else { scan.last_flush };
     active.rewrite(&image.bytes, from..scan.end, zero_to)?;
@@ -377,13 +394,18 @@ fn make_tail_durable(
     if scan.flushes == 1
         && let Some(end) = previous_end
     {
-        seal_before(disk, dir, image.generation - 1, end)?;
+        seal_predecessor(disk, dir, image.generation - 1, end)?;
     }
     Ok(active)
 }
 
 /// Seals the segment before the last one, in case the process ended before it did that.
-fn seal_before(disk: &dyn Disk, dir: &Path, generation: u64, end: u64) -> Result<(), LogError> {
+fn seal_predecessor(
+    disk: &dyn Disk,
+    dir: &Path,
+    generation: u64,
+    end: u64,
+) -> Result<(), LogError> {
     let mut image = Image::load(disk, dir, generation)?;
     let scan = image.scan_closed(end)?;
     let sealed = ActiveSegment {
