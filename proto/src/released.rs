@@ -16,9 +16,10 @@ const PROTOS: [&str; 10] = [
     include_str!("../proto/secrets.proto"),
 ];
 
-/// One line for each field, enum value and call. Names of fields are not part of the format.
-fn lines(proto: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+/// Returns one line for each field, enum value and call, such as `a.v1.M 3 repeated string`. Names
+/// of fields are not part of the format.
+fn wire_signatures(proto: &str) -> BTreeSet<String> {
+    let mut signatures = BTreeSet::new();
     let mut package = "";
     // The blocks that are open, such as `Command` and `oneof`.
     let mut blocks: Vec<&str> = Vec::new();
@@ -33,17 +34,18 @@ fn lines(proto: &str) -> BTreeSet<String> {
             ["message" | "enum" | "service" | "extend", name] => blocks.push(name),
             ["oneof", _] => blocks.push("oneof"),
             ["rpc", ref call @ ..] => {
-                found.insert(format!("{path} {}", call.join(" ")));
+                signatures.insert(format!("{path} {}", call.join(" ")));
                 if statement.ends_with('{') {
                     blocks.push("rpc");
                 }
             }
             ["option", ..] => {}
+            // This is a field (`TYPE name = 3`), or an enum value, which has no type.
             [ref kind @ .., _, "=", number] if !blocks.is_empty() => {
                 // `oneof` and `optional` do not change how a field is written.
                 let path = path.replace(".oneof", "");
                 let kind = kind.join(" ").replace("optional ", "");
-                found.insert(format!("{path} {number} {kind}").trim_end().to_owned());
+                signatures.insert(format!("{path} {number} {kind}").trim_end().to_owned());
             }
             _ => {}
         }
@@ -52,13 +54,14 @@ fn lines(proto: &str) -> BTreeSet<String> {
         }
     }
     assert!(blocks.is_empty(), "{blocks:?}");
-    found
+    signatures
 }
 
 #[test]
 fn formats_of_released_versions_stay() {
-    let now: BTreeSet<String> = PROTOS.iter().flat_map(|proto| lines(proto)).collect();
-    // Each file has what its version has added.
+    let current: BTreeSet<String> =
+        PROTOS.iter().flat_map(|proto| wire_signatures(proto)).collect();
+    // Each file lists the signatures that one release has added.
     let released = concat!(
         include_str!("released/14aef74.txt"),
         include_str!("released/c164cd4.txt"),
@@ -67,11 +70,11 @@ fn formats_of_released_versions_stay() {
         include_str!("released/4775ba52.txt")
     );
     assert!(released.lines().count() > 500);
-    let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line)).collect();
+    let missing: Vec<&str> = released.lines().filter(|line| !current.contains(*line)).collect();
     assert!(
-        gone.is_empty(),
+        missing.is_empty(),
         "released versions have these, but this one has not:\n{}",
-        gone.join("\n")
+        missing.join("\n")
     );
 }
 
@@ -80,5 +83,5 @@ fn fields_and_calls_are_found() {
     let proto = "package a.v1;\nmessage M { // a comment\n  oneof kind {\n    repeated string x = 3;\n  }\n}\n\
                  enum E {\n  ZERO = 0;\n}\nservice S {\n  rpc Get(M) returns (stream M);\n}\n";
     let expected = ["a.v1.E 0", "a.v1.M 3 repeated string", "a.v1.S Get(M) returns (stream M)"];
-    assert_eq!(lines(proto), expected.map(str::to_owned).into());
+    assert_eq!(wire_signatures(proto), expected.map(str::to_owned).into());
 }

@@ -1,14 +1,15 @@
-//! Remembers the mail servers that have accepted a node's mail only from the address of a peer, and decides whether that is
-//! the node's fault.
+//! Remembers the mail servers that have accepted a node's mail only from the address of a peer, and
+//! decides whether that is the node's fault.
 //!
-//! One failure here and one success there prove nothing, because the server may drop connections at random. So the node
-//! checks such a server again and again, and each time has the peer do the same.
+//! One failure here and one success there prove nothing, because the server may drop connections at
+//! random. So the node checks such a server again and again, and each time has the peer do the
+//! same.
 //!
 //! A *detour* is such a server, together with the *lender*: the peer whose address it accepts. A
 //! peer *rests* when it is not asked about a server for a while, because it had trouble there too.
 //!
 //! A detour begins when a server accepts a message from a peer's address ([`Detours::carried`]). It
-//! ends when the direct path works again, or when no message has needed it for [`CURRENT_FOR`].
+//! ends when the direct path works again, or when no message has needed it for [`DETOUR_LIFETIME`].
 
 use std::{
     cmp::Reverse,
@@ -26,29 +27,33 @@ use crate::{
     rules::{Rule, is_broken},
 };
 
-/// The checks in a row that the node must fail while the peer passes them. A server that drops connections at random gets
-/// through this less than once in a million times.
+/// The number of checks in a row that the node must fail while the peer passes them. A server that
+/// drops connections at random gets through this less than once in a million times.
 const CHECKS_FOR_FAULT: u32 = 10;
 
-/// The messages that must be refused here and accepted from a peer.
+/// The number of messages that must be refused here and accepted from a peer to confirm a fault.
 const REFUSALS_FOR_FAULT: u32 = 2;
 
-/// The pause between two checks of a server: while the fault is in doubt, and afterwards.
-const CHECK_SOON: Duration = Duration::from_secs(1);
-const CHECK_LATER: Duration = Duration::from_secs(10);
+/// The pause between two checks of a server until a fault is confirmed.
+const SUSPECTED_FAULT_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two checks of a server once a fault is confirmed.
+const CONFIRMED_FAULT_PAUSE: Duration = Duration::from_secs(10);
 
-/// The checks that begin at once. A blocked port affects thousands of servers, and a few are enough to show it.
+/// The maximum number of checks that begin at once. A blocked port affects thousands of servers,
+/// and a few are enough to show it.
 const CHECKS_AT_ONCE: usize = 4;
 
-/// How long a peer is not asked about a server again after it has met an obstacle or a rate limit there.
-const REST: Duration = Duration::from_secs(30);
+/// How long a peer is not asked about a server again after it has met an obstacle or a rate limit
+/// there.
+const REST_DURATION: Duration = Duration::from_secs(30);
 
 /// How long a detour is kept after the last message that needed it.
-const CURRENT_FOR: Duration = Duration::from_secs(600);
+const DETOUR_LIFETIME: Duration = Duration::from_secs(600);
 
+/// The maximum number of detours, and also of rests, that are remembered.
 const SERVERS_MAX: usize = 10_000;
 
-/// The detours that a node tells the others about.
+/// The maximum number of detours that a node tells the others about.
 const REPORTED_MAX: usize = 100;
 
 /// The source address of this node, if it has chosen one, and the address of a server.
@@ -62,6 +67,7 @@ pub struct Carried<T> {
     pub domain: String,
     /// The obstacle on the direct path.
     pub obstacle: Obstacle,
+    /// The lender whose address the server has accepted.
     pub through: NodeId,
     /// The other lenders that were not turned away.
     pub untried: Vec<NodeId>,
@@ -103,7 +109,7 @@ struct RestKey {
 #[derive(Clone, Debug)]
 struct Rest {
     until: Instant,
-    /// What the peer has met at the server.
+    /// The outcome of the peer's attempt that started the rest.
     cause: PathOutcome,
 }
 
@@ -122,7 +128,7 @@ impl<T> Default for Detours<T> {
 
 impl<T> Detour<T> {
     fn is_current(&self, now: Instant) -> bool {
-        now < self.last_used + CURRENT_FOR
+        now < self.last_used + DETOUR_LIFETIME
     }
 
     fn is_check_due(&self, now: Instant) -> bool {
@@ -161,21 +167,24 @@ impl<T: Clone> Detours<T> {
             self.forget_oldest();
         }
 
-        let known = self.detours.remove(&ends).filter(|detour| detour.avoids(last.obstacle, now));
-        if let Some(known) = &known
-            && known.last.through == last.through
+        let previous =
+            self.detours.remove(&ends).filter(|detour| detour.avoids(last.obstacle, now));
+        if let Some(previous) = &previous
+            && previous.last.through == last.through
         {
             // The last lender is asked first, so the others were not asked this time. Those that
             // were turned away earlier must not count as untried.
-            last.untried.retain(|node| known.last.untried.contains(node));
+            last.untried.retain(|node| previous.last.untried.contains(node));
         }
 
+        // A refusal is evidence by itself. For an unreachable server, only checks count.
         let refusals = u32::from(last.obstacle == Obstacle::Blocked);
-        let evidence = known.as_ref().map_or(0, |known| known.evidence).saturating_add(refusals);
-        let next_check = known.as_ref().map_or(now, |known| known.next_check);
+        let evidence =
+            previous.as_ref().map_or(0, |previous| previous.evidence).saturating_add(refusals);
+        let next_check = previous.as_ref().map_or(now, |previous| previous.next_check);
         let detour = Detour { last, last_used: now, evidence, has_peer_failed: false, next_check };
         self.detours.insert(ends, detour);
-        known.is_none()
+        previous.is_none()
     }
 
     fn forget_oldest(&mut self) {
@@ -190,7 +199,8 @@ impl<T: Clone> Detours<T> {
         self.end_if(ends, |last| last.obstacle == Obstacle::Unreachable)
     }
 
-    /// Notes that a server has accepted mail from this node's own address. Returns whether that ends a detour.
+    /// Notes that a server has accepted mail from this node's own address. Returns whether that
+    /// ends a detour.
     pub fn accepted(&mut self, ends: Ends, domain: &str) -> bool {
         if let Some(detour) = self.detours.get_mut(&ends) {
             detour.evidence = 0;
@@ -198,9 +208,13 @@ impl<T: Clone> Detours<T> {
         self.end_if(ends, |last| last.obstacle == Obstacle::Unreachable || last.domain == domain)
     }
 
+    /// Removes a detour if `is_over` holds for its last message. Returns whether it was removed.
     fn end_if(&mut self, ends: Ends, is_over: impl Fn(&Carried<T>) -> bool) -> bool {
-        self.detours.get(&ends).is_some_and(|detour| is_over(&detour.last))
-            && self.detours.remove(&ends).is_some()
+        let must_end = self.detours.get(&ends).is_some_and(|detour| is_over(&detour.last));
+        if must_end {
+            self.detours.remove(&ends);
+        }
+        must_end
     }
 
     /// Returns the detours that an operator has named, each with the time that it has left. Unless
@@ -211,21 +225,27 @@ impl<T: Clone> Detours<T> {
         only_lists: bool,
         now: Instant,
     ) -> Vec<(Ends, Carried<T>, Duration)> {
-        let mut found = Vec::new();
+        let mut matching = Vec::new();
+        // One pass both collects the named detours and, when clearing, removes them.
         self.detours.retain(|ends, detour| {
             let is_named = is_named(*ends, &detour.last);
             if is_named && detour.is_current(now) {
-                found.push((*ends, detour.last.clone(), detour.last_used + CURRENT_FOR - now));
+                matching.push((
+                    *ends,
+                    detour.last.clone(),
+                    detour.last_used + DETOUR_LIFETIME - now,
+                ));
             }
             only_lists || !is_named
         });
         if !only_lists {
             self.rests = lru_cache(SERVERS_MAX as u64);
         }
-        found
+        matching
     }
 
-    /// Lets a peer rest that has met an obstacle or a rate limit. Its own mail would suffer if ours went on.
+    /// Lets a peer rest that has met an obstacle or a rate limit. Its own mail would suffer if ours
+    /// went on.
     pub fn rest(
         &mut self,
         peer: NodeId,
@@ -234,10 +254,11 @@ impl<T: Clone> Detours<T> {
         outcome: PathOutcome,
         now: Instant,
     ) {
+        // A block may concern only one of the domains that the server hosts.
         let is_blocked =
             matches!(outcome, PathOutcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
         let domain = if is_blocked { Some(domain.to_owned()) } else { None };
-        let rest = Rest { until: now + REST, cause: outcome };
+        let rest = Rest { until: now + REST_DURATION, cause: outcome };
         self.rests.insert(RestKey { peer, server: to, domain }, rest);
     }
 
@@ -257,21 +278,22 @@ impl<T: Clone> Detours<T> {
         Some(rest.cause)
     }
 
-    /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
+    /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`]
+    /// or [`Self::missed`].
     pub fn begin_checks(&mut self, now: Instant) -> Vec<Check<T>> {
         self.detours.retain(|_, detour| detour.is_current(now));
         let is_at_fault = self.has_fault(Obstacle::Unreachable, now);
 
         // The servers with the most evidence come first, to confirm a fault or to notice its end.
         let mut due: Vec<_> =
-            self.detours.iter_mut().filter(|(_, it)| it.is_check_due(now)).collect();
+            self.detours.iter_mut().filter(|(_, detour)| detour.is_check_due(now)).collect();
         if is_at_fault {
             due.sort_by_key(|(_, detour)| (detour.evidence < CHECKS_FOR_FAULT, detour.next_check));
         } else {
             due.sort_by_key(|(_, detour)| (Reverse(detour.evidence), detour.next_check));
         }
 
-        let pause = if is_at_fault { CHECK_LATER } else { CHECK_SOON };
+        let pause = if is_at_fault { CONFIRMED_FAULT_PAUSE } else { SUSPECTED_FAULT_PAUSE };
         let mut checks = Vec::new();
         for (ends, detour) in due.into_iter().take(CHECKS_AT_ONCE) {
             detour.next_check = now + pause;
@@ -284,11 +306,12 @@ impl<T: Clone> Detours<T> {
         checks
     }
 
-    /// Notes that this node has failed a check, and whether the peer has passed it. Returns whether the peer is back after a
-    /// failure of its own, so that waiting mail should be tried again.
+    /// Notes that this node has failed a check, and whether the peer has passed it. Returns whether
+    /// the peer is back after a failure of its own, so that waiting mail should be tried again.
     pub fn missed(&mut self, ends: Ends, has_peer_passed: bool) -> bool {
         let detour = self.detours.get_mut(&ends);
-        let Some(detour) = detour.filter(|it| it.last.obstacle == Obstacle::Unreachable) else {
+        let Some(detour) = detour.filter(|detour| detour.last.obstacle == Obstacle::Unreachable)
+        else {
             return false;
         };
 
@@ -324,6 +347,7 @@ impl<T: Clone> Detours<T> {
     fn has_fault(&self, obstacle: Obstacle, now: Instant) -> bool {
         let detours = self.detours.values().filter(|detour| detour.avoids(obstacle, now));
         let mut evidence = detours.map(|detour| detour.evidence);
+        // Tests can switch on this deliberate bug in a debug build.
         if is_broken(Rule::Difference) {
             return evidence.next().is_some();
         }
@@ -347,13 +371,13 @@ impl<T: Clone> Detours<T> {
 
     /// Names the server with the most evidence for an obstacle, and the lenders in use.
     fn describe_fault(&self, obstacle: Obstacle, now: Instant) -> Option<NodeFault> {
-        let found = self.detours.iter().filter(|(_, detour)| detour.avoids(obstacle, now));
-        let ((_, to), clearest) = found.clone().max_by_key(|(_, detour)| detour.evidence)?;
-        let hosts = match found.clone().count() - 1 {
+        let matching = self.detours.iter().filter(|(_, detour)| detour.avoids(obstacle, now));
+        let ((_, to), clearest) = matching.clone().max_by_key(|(_, detour)| detour.evidence)?;
+        let hosts = match matching.clone().count() - 1 {
             0 => clearest.last.host.clone(),
             more => format!("{} and {more} more", clearest.last.host),
         };
-        let nodes: BTreeSet<NodeId> = found.map(|(_, detour)| detour.last.through).collect();
+        let nodes: BTreeSet<NodeId> = matching.map(|(_, detour)| detour.last.through).collect();
 
         let (kind, text) = match obstacle {
             Obstacle::Unreachable => {
@@ -369,7 +393,7 @@ impl<T: Clone> Detours<T> {
     #[must_use]
     pub fn report(&self, now: Instant) -> Vec<pb::Detour> {
         let mut current: Vec<_> =
-            self.detours.iter().filter(|(_, it)| it.is_current(now)).collect();
+            self.detours.iter().filter(|(_, detour)| detour.is_current(now)).collect();
         current.sort_by_key(|(_, detour)| Reverse(detour.last_used));
         let reported = current.into_iter().take(REPORTED_MAX).map(|((_, to), detour)| pb::Detour {
             address: to.to_string(),

@@ -1,8 +1,10 @@
-//! Decides whether a node *stands aside*, which means that it hands its partitions over to its peers.
+//! Decides whether a node *stands aside*, which means that it hands its partitions over to its
+//! peers.
 //!
-//! It does so only while its own mail is stuck, and a check of its disk or its links explains why. It gives way only to a
-//! peer that is ready and passes these checks. So no node stands aside if all have the same trouble, and the last ready node stays.
-//! Other failed checks are only reported, because they hinder only some of the mail.
+//! It does so only while its own mail is stuck, and a check of its disk or its links explains why.
+//! It gives way only to a peer that is ready and passes these checks. So no node stands aside if
+//! all have the same trouble, and the last ready node stays. Other failed checks are only reported,
+//! because they hinder only some of the mail.
 //!
 //! The caller reports each *round* of checks to [`Fitness::update`], with the results of the peers.
 //! A node that stands aside returns when its checks have passed for [`RECOVERY`] or longer, or as
@@ -24,12 +26,14 @@ const ROUNDS_MIN: u32 = 3;
 
 /// How long the checks must pass before a node returns. The time doubles with each relapse.
 const RECOVERY: Duration = Duration::from_secs(30);
+/// After this many relapses, the time stops doubling.
 const RELAPSES_MAX: u32 = 5;
 
 /// A fault within this time of a return is a relapse.
 const RELAPSE_TIME: Duration = Duration::from_secs(3_600);
 
-/// The subject of the check that a resolver does not invent addresses. This name cannot exist (RFC 6761 §6.5).
+/// The subject of the check that a resolver does not invent addresses. This name cannot exist (RFC
+/// 6761 §6.5).
 pub const MISSING_NAME: &str = "resolver-check.ppswitch.example";
 
 /// The subject of the check that a resolver finds the root of the DNS.
@@ -61,12 +65,13 @@ impl Streak {
 /// The observations of a node in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Round<'a> {
+    /// The results of this node's own checks.
     pub own: &'a [SelfCheck],
     pub peers: &'a Checkups,
-    /// Entries of a partition that the node leads are waiting, and none has been committed since the last round. Or the log
-    /// has no room for more.
+    /// Entries of a partition that the node leads are waiting, and none has been committed since
+    /// the last round. Or the log has no room for more.
     pub is_mail_stuck: bool,
-    /// Without this, faults are only reported.
+    /// Whether the node may stand aside. Otherwise its faults are only reported.
     pub may_act: bool,
 }
 
@@ -86,8 +91,8 @@ pub struct Aside {
 pub struct Fitness {
     pub aside: Option<Aside>,
     pub faults: Vec<NodeFault>,
-    /// For each check that has just failed: how long a peer has fared better.
-    differing: BTreeMap<(FaultKind, String), Streak>,
+    /// How long peers have confirmed each failed check, by the kind and subject of the check.
+    failure_streaks: BTreeMap<(FaultKind, String), Streak>,
     /// How long the node's mail has been stuck.
     stuck: Streak,
     /// How long the node has been unfit while a peer could take its place.
@@ -97,7 +102,7 @@ pub struct Fitness {
     /// How often in a row the node had to stand aside again soon after its return.
     relapses: u32,
     /// When the node last came back.
-    returned: Option<Instant>,
+    returned_at: Option<Instant>,
 }
 
 impl Fitness {
@@ -116,8 +121,12 @@ impl Fitness {
                 self.come_back(now);
             } else if failed.is_some() {
                 aside.returns_at = None;
-            } else if now >= *aside.returns_at.get_or_insert(now + aside.wait) {
-                self.come_back(now);
+            } else {
+                // The wait begins with the first round in which the checks pass.
+                let returns_at = *aside.returns_at.get_or_insert(now + aside.wait);
+                if now >= returns_at {
+                    self.come_back(now);
+                }
             }
         } else if let Some(check) = failed
             && is_stuck
@@ -131,11 +140,11 @@ impl Fitness {
     }
 
     fn stand_aside(&mut self, failed: &SelfCheck, now: Instant) {
-        let is_relapse = self.returned.is_some_and(|at| now < at + RELAPSE_TIME);
+        let is_relapse = self.returned_at.is_some_and(|at| now < at + RELAPSE_TIME);
         self.relapses = if is_relapse { RELAPSES_MAX.min(self.relapses + 1) } else { 0 };
         // 30 s at first, 1 min after one relapse, and so on up to 16 min.
         let wait = RECOVERY * (1 << self.relapses);
-        self.aside = Some(Aside { cause: problem(failed), wait, returns_at: None });
+        self.aside = Some(Aside { cause: describe_problem(failed), wait, returns_at: None });
     }
 
     /// Ends the wait at an operator's request. If mail is stuck again, the node stands aside again.
@@ -148,13 +157,13 @@ impl Fitness {
     fn come_back(&mut self, now: Instant) {
         self.aside = None;
         self.stuck = Streak::default();
-        self.returned = Some(now);
+        self.returned_at = Some(now);
     }
 
     /// Lists the failed checks that are this node's own fault: those of its disk, and those that
     /// its peers keep passing.
     fn find_faults(&mut self, own: &[SelfCheck], peers: &Checkups, now: Instant) {
-        let mut before = std::mem::take(&mut self.differing);
+        let mut previous_streaks = std::mem::take(&mut self.failure_streaks);
         self.faults.clear();
         for check in own.iter().filter(|check| !check.passed) {
             let passing = peers.iter().filter(|(_, peer)| passes(&peer.checks, check));
@@ -163,14 +172,14 @@ impl Fitness {
             let is_confirmed = passing.len() >= 2 || (!passing.is_empty() && is_conclusive(check));
 
             let key = (check.kind(), check.subject.clone());
-            let mut streak = before.remove(&key).unwrap_or_default();
+            let mut streak = previous_streaks.remove(&key).unwrap_or_default();
             let is_lasting = streak.add_round(is_confirmed, FAULT_DURATION_MIN, now);
-            self.differing.insert(key, streak);
+            self.failure_streaks.insert(key, streak);
 
-            let explains_absence =
-                is_confirmed && self.aside.as_ref().is_some_and(|it| it.cause == problem(check));
+            let explains_absence = is_confirmed
+                && self.aside.as_ref().is_some_and(|it| it.cause == describe_problem(check));
             if is_lasting || explains_absence || check.kind() == FaultKind::Disk {
-                self.faults.push(describe(check, &passing));
+                self.faults.push(fault_report(check, &passing));
             }
         }
         self.faults.dedup_by_key(|fault| fault.kind);
@@ -181,13 +190,15 @@ fn is_fit(checks: &[SelfCheck]) -> bool {
     !checks.iter().any(stops_all_mail)
 }
 
-/// Whether this is a failed check of something that every message needs, and that no peer can do for the node.
+/// Whether this is a failed check of something that every message needs, and that no peer can do
+/// for the node.
 #[must_use]
 pub fn stops_all_mail(check: &SelfCheck) -> bool {
     !check.passed && matches!(check.kind(), FaultKind::Disk | FaultKind::Links)
 }
 
-/// Whether a failure of this check shows a fault without a majority. Our own domain may rightly be missing from the DNS.
+/// Whether a failure of this check shows a fault without a majority. Our own domain may rightly be
+/// missing from the DNS.
 fn is_conclusive(check: &SelfCheck) -> bool {
     check.kind() != FaultKind::Resolver
         || matches!(check.subject.as_str(), ROOT_ZONE | MISSING_NAME)
@@ -212,7 +223,7 @@ fn passes(checks: &[SelfCheck], wanted: &SelfCheck) -> bool {
 }
 
 /// Describes a failed check in words that continue "This node".
-fn problem(check: &SelfCheck) -> String {
+fn describe_problem(check: &SelfCheck) -> String {
     let name = check.subject.as_str();
     match check.kind() {
         FaultKind::Disk => "has a disk that hangs".to_owned(),
@@ -227,11 +238,11 @@ fn problem(check: &SelfCheck) -> String {
 }
 
 /// Reports a failed check, and names the peers that pass it where that is informative.
-fn describe(check: &SelfCheck, passing: &BTreeSet<NodeId>) -> NodeFault {
+fn fault_report(check: &SelfCheck, passing: &BTreeSet<NodeId>) -> NodeFault {
     let text = match check.kind() {
-        FaultKind::Disk => problem(check),
-        _ if check.subject == MISSING_NAME => problem(check),
-        _ => format!("{}; {} can", problem(check), nodes(passing)),
+        FaultKind::Disk => describe_problem(check),
+        _ if check.subject == MISSING_NAME => describe_problem(check),
+        _ => format!("{}; {} can", describe_problem(check), nodes(passing)),
     };
     NodeFault { kind: check.kind, text }
 }
@@ -281,7 +292,8 @@ mod tests {
             }
         }
 
-        /// Each node's `failing` has one bit for each of [`KINDS`]. Returns who stands aside in the end.
+        /// Each node's `failing` has one bit for each of [`KINDS`]. Returns who stands aside in the
+        /// end.
         fn run(&mut self, failing: [u8; 3], seconds: u32) -> [bool; 3] {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);

@@ -1,7 +1,8 @@
-//! The decisions by which a node works around its own faults. docs/guides/self-healing.md states their rules.
+//! The decisions by which a node works around its own faults. docs/guides/self-healing.md states
+//! their rules.
 //!
-//! Nothing here does I/O or reads a clock, so `ppsw-chaos compare` can run these decisions on a simulated one, and compare
-//! the result with doing nothing.
+//! Nothing here does I/O or reads a clock, so `ppsw-chaos compare` can run these decisions on a
+//! simulated one, and compare the result with doing nothing.
 
 pub mod detours;
 pub mod fitness;

@@ -1,11 +1,13 @@
 //! Decides whose answer counts when a node's resolver has no records for a name.
 //!
-//! The node then asks up to two peers. A *denial* says that the name or its records do not exist. It
-//! is *fatal* if mail would be refused or returned because of it.
+//! The node then asks up to two peers. A *denial* says that the name or its records do not exist.
+//! It is *fatal* if mail would be refused or returned because of it.
 //!
 //! The [`Health`] of the node's resolver decides where the burden of proof lies. An answer that is
 //! *believed* is replaced only if both peers agree against it. One that is *doubted* gives way to a
 //! single peer. In neither case does the denial of a peer alone make mail fail.
+//!
+//! The calls of `is_broken` guard deliberate bugs, which tests can switch on in a debug build.
 
 use ppsw_base::NodeId;
 
@@ -30,7 +32,8 @@ pub enum DnsAnswer {
 pub enum Health {
     #[default]
     Sound,
-    /// It gives no answer for a name that must exist, or invents addresses. Its denials are still believed.
+    /// It gives no answer for a name that must exist, or invents addresses. Its denials are still
+    /// believed.
     Failing,
     /// It denies the root zone, which a peer finds.
     Lying,
@@ -44,7 +47,7 @@ pub struct Question {
     pub health: Health,
     /// Mail is refused or returned if the name does not exist.
     pub needs_name: bool,
-    /// The same happens if it has no records of this type.
+    /// Mail is refused or returned if the name has no records of this type.
     pub needs_records: bool,
 }
 
@@ -79,7 +82,8 @@ impl Question {
 
     /// Lets the node's own answer stand, unless both peers agree in contradicting it.
     fn judge_believed(&self, peers: &[(NodeId, DnsAnswer)]) -> ResolverChoice {
-        let objectors: Vec<_> = peers.iter().filter(|(_, it)| self.contradicts(*it)).collect();
+        let objectors: Vec<_> =
+            peers.iter().filter(|(_, answer)| self.contradicts(*answer)).collect();
         match objectors[..] {
             [(node, first), (_, second)] if first == second => ResolverChoice::Borrowed(*node),
             // Without a majority, mail must not fail for good.
@@ -98,9 +102,11 @@ impl Question {
             if denier.is_none() && !is_disputed {
                 return ResolverChoice::Borrowed(node);
             }
-        } else if let Some((node, _)) = peers.iter().find(|(_, it)| self.contradicts(*it)) {
+        } else if let Some((node, _)) = peers.iter().find(|(_, answer)| self.contradicts(*answer)) {
+            // Our resolver denies the name, but a peer has found that it exists.
             return ResolverChoice::Borrowed(*node);
         } else if let Some((node, denial)) = denier {
+            // A peer's denial confirms our own. By itself, it counts only if it is not fatal.
             if is_denial(self.own) {
                 return ResolverChoice::Own;
             }
@@ -109,6 +115,8 @@ impl Question {
             }
         }
 
+        // No peer's answer can be used, so the result must be a temporary error. A failure of our
+        // resolver already is one.
         if self.own == DnsAnswer::Failure { ResolverChoice::Own } else { ResolverChoice::Unknown }
     }
 
@@ -122,8 +130,8 @@ impl Question {
         }
     }
 
-    /// Whether a peer has found more than this node. The name alone can be enough: a domain without MX records takes
-    /// mail at its own address (RFC 5321 §5.1).
+    /// Whether a peer has found more than this node. The name alone can be enough: a domain without
+    /// MX records takes mail at its own address (RFC 5321 §5.1).
     #[must_use]
     pub const fn contradicts(&self, answer: DnsAnswer) -> bool {
         match answer {

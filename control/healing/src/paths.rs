@@ -1,4 +1,5 @@
-//! Decides by which paths a message tries its destination, and whose answer counts for each recipient.
+//! Decides by which paths a message tries its destination, and whose answer counts for each
+//! recipient.
 //!
 //! A node always makes the attempts that it would make without peers. The address of a peer is only
 //! an additional attempt, for the recipients that the node's own address cannot serve. So an answer
@@ -50,14 +51,16 @@ pub enum PathOutcome {
 pub enum Choice {
     /// The result of this path, unchanged.
     Of(Path),
-    /// The refusal of the direct path, but as a temporary one, because a peer may be accepted later.
+    /// The refusal of the direct path, but as a temporary one, because a peer may be accepted
+    /// later.
     Wait,
 }
 
+/// The progress of the search for one recipient.
 #[derive(Clone, Copy, Debug, Default)]
 struct Recipient {
     /// The outcome of the direct path, once that has been tried.
-    own: Option<PathOutcome>,
+    direct_outcome: Option<PathOutcome>,
     /// The peer whose answer has ended the search.
     settled_by: Option<NodeId>,
     /// A peer has failed only temporarily, or is away.
@@ -75,29 +78,30 @@ impl Search {
     /// Begins a search. `lenders` are the peers whose addresses may be used, in order. The direct
     /// path comes last if it is known to be unreachable, because it may take long to fail.
     #[must_use]
-    pub fn new(recipients: usize, lenders: &[NodeId], is_unreachable: bool) -> Self {
+    pub fn new(recipient_count: usize, lenders: &[NodeId], is_unreachable: bool) -> Self {
         let mut paths: VecDeque<Path> = lenders.iter().copied().map(Path::Through).collect();
         if is_unreachable {
             paths.push_back(Path::Direct);
         } else {
             paths.push_front(Path::Direct);
         }
-        Self { paths, recipients: vec![Recipient::default(); recipients] }
+        Self { paths, recipients: vec![Recipient::default(); recipient_count] }
     }
 
     /// Returns the next path, and the indexes of the recipients that need it.
     pub fn next_path(&mut self) -> Option<(Path, Vec<usize>)> {
         let indexes = 0..self.recipients.len();
-        let open: Vec<usize> = indexes.filter(|index| self.recipients[*index].is_open()).collect();
+        let pending: Vec<usize> =
+            indexes.filter(|index| self.recipients[*index].needs_another_path()).collect();
         let path = self.paths.pop_front()?;
-        if open.is_empty() { None } else { Some((path, open)) }
+        if pending.is_empty() { None } else { Some((path, pending)) }
     }
 
-    /// Takes the result of a path for the recipient at an index.
+    /// Records the outcome of a path for the recipient at `index`.
     pub fn hear(&mut self, index: usize, path: Path, outcome: PathOutcome) {
         let recipient = &mut self.recipients[index];
         let Path::Through(node) = path else {
-            recipient.own = Some(outcome);
+            recipient.direct_outcome = Some(outcome);
             return;
         };
         match outcome {
@@ -123,7 +127,7 @@ impl Search {
     /// Returns the obstacle that the direct path has met.
     #[must_use]
     pub fn obstacle(&self, index: usize) -> Option<Obstacle> {
-        match self.recipients[index].own? {
+        match self.recipients[index].direct_outcome? {
             PathOutcome::Declined { obstacle, .. } => obstacle,
             _ => None,
         }
@@ -136,7 +140,7 @@ impl Search {
         if let Some(node) = recipient.settled_by {
             return Choice::Of(Path::Through(node));
         }
-        match recipient.own {
+        match recipient.direct_outcome {
             Some(PathOutcome::Declined { is_permanent: true, obstacle: Some(_) })
                 if recipient.peer_may_succeed =>
             {
@@ -149,9 +153,12 @@ impl Search {
 
 impl Recipient {
     /// Whether a further path may still help this recipient.
-    const fn is_open(&self) -> bool {
+    const fn needs_another_path(&self) -> bool {
         self.settled_by.is_none()
-            && matches!(self.own, None | Some(PathOutcome::Declined { obstacle: Some(_), .. }))
+            && matches!(
+                self.direct_outcome,
+                None | Some(PathOutcome::Declined { obstacle: Some(_), .. })
+            )
     }
 }
 
@@ -165,7 +172,8 @@ mod tests {
     const REFUSED: PathOutcome = Declined { is_permanent: true, obstacle: None };
     const DEFERRED: PathOutcome = Declined { is_permanent: false, obstacle: None };
 
-    /// Returns the choice and the number of tries. The outcomes are those of the direct path, and of nodes 1 and 2.
+    /// Returns the choice and the number of tries. The outcomes are those of the direct path, and
+    /// of nodes 1 and 2.
     fn search(outcomes: [PathOutcome; 3], is_unreachable: bool) -> (Choice, usize) {
         let mut search = Search::new(1, &[1, 2], is_unreachable);
         let mut tries = 0;

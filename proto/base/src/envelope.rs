@@ -17,7 +17,7 @@ pub struct Origin {
     pub helo: String,
     /// Server address and port that the client connected to.
     pub server: String,
-    /// Personality: `mx`, `smart`, `submit`, `local`.
+    /// The service that accepted the message: `mx`, `smart`, `submit` or `local`.
     pub personality: String,
     /// `SMTP`, `ESMTP`, `ESMTPS`, `ESMTPA`, `ESMTPSA`, `UTF8SMTP…` (RFC 3848, RFC 6531).
     pub protocol: String,
@@ -72,8 +72,8 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Records that a report or a notice about this message is meant for the person who has sent it,
-    /// and not for a later owner of their address.
+    /// Records in `notice`, the envelope of a report about this message, that it is meant for the
+    /// person who has sent it, and not for a later owner of their address.
     pub fn address_to_sender(&self, notice: &mut Self) {
         for recipient in &mut notice.recipients {
             if recipient.address.eq_ignore_ascii_case(&self.sender) {
@@ -90,7 +90,8 @@ impl Envelope {
         all.map(|recipient| recipient.owner.logged()).collect::<Option<_>>().unwrap_or_default()
     }
 
-    /// Returns for each recipient the address that the sender has used, or none if all are unchanged.
+    /// Returns for each recipient the address that the sender has used, or none if all are
+    /// unchanged.
     #[must_use]
     pub fn given_addresses(&self) -> Vec<&str> {
         if self.recipients.iter().all(|recipient| recipient.given.is_empty()) {
@@ -155,7 +156,8 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// Begins the reason of a message that would have been refused if it had no other recipients.
+    /// The prefix of `reason` for a message that would have been refused if it had no other
+    /// recipients.
     pub const UNWANTED: &str = "not wanted: ";
 }
 

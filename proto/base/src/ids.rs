@@ -26,7 +26,7 @@ const QUOTED_CHARS_MAX: usize = 40;
 pub struct MessageId {
     /// Seconds since 1970.
     pub second: u64,
-    /// Below 62^6.
+    /// Distinguishes the messages of one second and node. It is below 62^6.
     pub counter: u64,
     /// The node that accepted it; below 62^2.
     pub node: u16,
@@ -50,8 +50,8 @@ impl MessageId {
     /// Checkpoints contain these numbers.
     #[must_use]
     pub fn pack(self) -> u128 {
-        let time = u128::from(self.second) << PART_BITS | u128::from(self.counter);
-        time << NODE_BITS | u128::from(self.node)
+        let second_and_counter = u128::from(self.second) << PART_BITS | u128::from(self.counter);
+        second_and_counter << NODE_BITS | u128::from(self.node)
     }
 
     /// Reverses [`Self::pack`]. Higher bits are ignored.
@@ -74,9 +74,9 @@ const fn low_bits(value: u128, bits: u32) -> u64 {
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = *b"000000-000000-00";
-        base62(self.second, &mut text[..6]);
-        base62(self.counter, &mut text[7..13]);
-        base62(u64::from(self.node), &mut text[14..]);
+        write_base62(self.second, &mut text[..6]);
+        write_base62(self.counter, &mut text[7..13]);
+        write_base62(u64::from(self.node), &mut text[14..]);
         // The text contains only digits, letters and hyphens.
         f.write_str(str::from_utf8(&text).unwrap_or_default())
     }
@@ -114,13 +114,13 @@ fn parse_id(text: &str) -> Option<MessageId> {
 
 /// Parses a number that must have exactly this many digits.
 fn parse_part(text: &str, digits: usize) -> Option<u64> {
-    if text.len() == digits { from_base62(text) } else { None }
+    if text.len() == digits { parse_base62(text) } else { None }
 }
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Fills `out` with the last digits of `value`.
-fn base62(mut value: u64, out: &mut [u8]) {
+fn write_base62(mut value: u64, out: &mut [u8]) {
     for slot in out.iter_mut().rev() {
         // Below 62, so the cast is exact.
         *slot = DIGITS[(value % 62) as usize];
@@ -128,7 +128,7 @@ fn base62(mut value: u64, out: &mut [u8]) {
     }
 }
 
-fn from_base62(text: &str) -> Option<u64> {
+fn parse_base62(text: &str) -> Option<u64> {
     text.bytes().try_fold(0_u64, |value, byte| {
         let digit = DIGITS.iter().position(|d| *d == byte)?;
         value.checked_mul(62)?.checked_add(digit as u64)

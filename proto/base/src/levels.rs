@@ -1,5 +1,7 @@
 //! The feature levels. Older nodes do not know the commands, fields and requests of a level, so
 //! these are used only once every member of the cluster supports it.
+//!
+//! Each constant after [`FEATURE_LEVEL`] is the level that introduced the features in its comment.
 
 /// The highest level that this program supports.
 pub const FEATURE_LEVEL: u32 = 9;
@@ -20,7 +22,7 @@ pub const QUEUE_FILTER_LEVEL: u32 = 1;
 /// Messages that the policy holds from their acceptance on.
 pub const HOLD_LEVEL: u32 = 2;
 
-/// The exchange of soft state between nodes.
+/// The exchange of soft state, which nodes share outside the replicated logs.
 pub const BROADCAST_LEVEL: u32 = 3;
 
 /// Messages whose sender requires TLS.
@@ -50,7 +52,8 @@ pub const GRANT_LEVEL: u32 = 6;
 pub const JOURNAL_LEVEL: u32 = 6;
 /// Pattern tables.
 pub const PATTERNS_LEVEL: u32 = 6;
-/// Soft bounce, dry runs with a directory that was not pushed, and the search for rejected mail.
+/// Soft bounce (which defers all rejections and bounces), dry runs with a directory that was not
+/// pushed, and the search for rejected mail.
 pub const REHEARSAL_LEVEL: u32 = 6;
 /// The sites of members, and witnesses.
 pub const SITE_LEVEL: u32 = 6;
@@ -61,7 +64,7 @@ pub const SUMMARY_LEVEL: u32 = 6;
 pub const ACME_LEVEL: u32 = 7;
 /// The expiry and the networks of application passwords and API tokens.
 pub const EXPIRY_LEVEL: u32 = 7;
-/// The grace period after a push.
+/// The grace period after a push of the configuration, in which failures may be deferred.
 pub const GRACE_LEVEL: u32 = 7;
 /// Nodes compare their checks, and resolve names and connect for each other.
 pub const HEALING_LEVEL: u32 = 7;

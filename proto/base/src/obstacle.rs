@@ -16,6 +16,7 @@ pub struct Obstacle {
     pub at: UnixMs,
 }
 
+/// The server, program or domain to which a message was to be passed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NextHop {
     pub kind: HopKind,
@@ -28,6 +29,7 @@ pub enum HopKind {
     Named,
     /// One of our domains whose server is found in the DNS.
     OwnDomain,
+    /// A domain that is not ours.
     ForeignDomain,
 }
 

@@ -20,8 +20,9 @@ impl AccountId {
     /// Reads `ADDRESS` or `ADDRESS/TIME`.
     fn read(text: &str) -> Option<Self> {
         // A domain has no slash, so a number after the last one is no part of the address.
-        let timed = text.rsplit_once('/').and_then(|(start, end)| Some((start, end.parse().ok()?)));
-        let (address, since_ms) = timed.unwrap_or((text, 0));
+        let address_and_time =
+            text.rsplit_once('/').and_then(|(address, time)| Some((address, time.parse().ok()?)));
+        let (address, since_ms) = address_and_time.unwrap_or((text, 0));
         if !address.contains('@') {
             return None;
         }

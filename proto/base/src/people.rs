@@ -1,4 +1,7 @@
-//! The terms in which the control plane asks the policy about people who come and go.
+//! Describes changes of the tables that may give an address to a person or take it away.
+//!
+//! The control plane passes the [`Moment`] of a change to the policy, which answers with an
+//! [`Entry`] for each record that must be updated.
 
 /// A change of the tables, and its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,11 +13,10 @@ pub struct Moment {
 /// The way in which tables change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
+    /// An operator pushes a new version of the files.
     Push,
     /// The version that was pushed at this time is about to become active again.
-    Rollback {
-        pushed_ms: u64,
-    },
+    Rollback { pushed_ms: u64 },
     /// A rollback has succeeded.
     RolledBack,
     /// Single tables change, which no rollback undoes.

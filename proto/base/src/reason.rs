@@ -2,7 +2,8 @@
 
 use crate::Status;
 
-/// Why an address was not delivered. Programs decide by this, and the text beside it is only for people.
+/// Why an address was not delivered. Programs decide by this, and the text beside it is only for
+/// people.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// There are no facts beyond the text.
@@ -14,7 +15,7 @@ pub enum Reason {
     Local { status: Status },
     /// No session with any of its hosts could be opened, so none of them has the message.
     Unreached { status: Status },
-    /// A standing rule keeps it waiting.
+    /// An operator's rule with this number suspends the delivery.
     Suspended { rule: u64 },
     /// The user who sent the message is locked.
     Locked,
@@ -60,6 +61,7 @@ impl Reason {
     }
 }
 
+/// Parses the three-digit SMTP reply code at the start of a text.
 fn reply_code(text: &str) -> Option<u16> {
     let word = text.split(' ').next().filter(|word| word.len() == 3)?;
     word.parse().ok().filter(|code| (200..600).contains(code))

@@ -1,4 +1,4 @@
-//! The strictness with which the control plane asks the policy to check a version.
+//! The strictness with which the control plane asks the policy to check a version of its files.
 
 use std::collections::BTreeSet;
 

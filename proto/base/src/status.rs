@@ -79,7 +79,7 @@ impl Status {
         (self.subject, self.detail)
     }
 
-    /// The same subject and detail in another class.
+    /// Returns a copy of this code with its class replaced.
     #[must_use]
     pub fn in_class(self, class: u8) -> Self {
         Self { class, ..self }
@@ -114,10 +114,10 @@ impl Status {
     /// Finds the first code in free text, such as the output of a program.
     #[must_use]
     pub fn find(text: &str) -> Option<Self> {
-        Self::all(text).next()
+        Self::find_all(text).next()
     }
 
-    fn all(text: &str) -> impl Iterator<Item = Self> {
+    fn find_all(text: &str) -> impl Iterator<Item = Self> {
         // Servers write `550 5.1.1 …`, `550 #5.1.0 …` and `550 … (#5.1.1)`.
         let words = text.split([' ', ':', '(', ')', ';', ',']);
         words.filter_map(|word| Self::parse(word.strip_prefix('#').unwrap_or(word)))
@@ -143,7 +143,7 @@ impl Status {
         let class = (code / 100 % 10) as u8;
         // Both codes must have the same class (RFC 2034 §4). Other numbers with dots are versions
         // and the like.
-        if let Some(status) = Self::all(text).find(|status| status.class == class) {
+        if let Some(status) = Self::find_all(text).find(|status| status.class == class) {
             return status;
         }
 

@@ -1,6 +1,6 @@
 //! Takes locks whether or not they are poisoned.
 //!
-//! A node contains the panic of a task and goes on. One panic must not spread to all users of a
+//! A node keeps running when one of its tasks panics. One panic must not spread to all users of a
 //! lock.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -69,8 +69,11 @@ pub fn format_size(number: u64) -> String {
 /// plural.
 pub fn counted(number: impl Display, noun: &str) -> String {
     let number = number.to_string();
+    if number == "1" {
+        return format!("1 {noun}");
+    }
+    // A final "y" becomes "ies" only after a consonant.
     match noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u'])) {
-        _ if number == "1" => format!("1 {noun}"),
         Some(stem) => format!("{number} {stem}ies"),
         None if noun.ends_with('s') => format!("{number} {noun}es"),
         None => format!("{number} {noun}s"),

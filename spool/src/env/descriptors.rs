@@ -27,20 +27,20 @@ use tokio::net::{TcpListener, TcpStream};
 /// all numbers up to the limit.
 const DESCRIPTORS_MAX: u64 = 65_536;
 
-/// The log gets 1/`LOG_SHARE` of all descriptors. It holds one for each segment (64 MiB by
+/// The log gets 1/`RESERVE_DIVISOR` of all descriptors. It holds one for each segment (64 MiB by
 /// default).
-const LOG_SHARE: u64 = 4;
+const RESERVE_DIVISOR: u64 = 4;
 
 /// How long the log waits for a descriptor if its reserve is used up, or the whole machine has
 /// none. After that its disk counts as failed, so that another node takes over.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The limit of this process, once [`reserve`] has set it.
 static DESCRIPTORS: OnceLock<Descriptors> = OnceLock::new();
 
 /// Locked for writing while the soft limit is raised.
-static RAISED: RwLock<()> = RwLock::new(());
+static LIMIT_LOCK: RwLock<()> = RwLock::new(());
 
 /// Number of files and connections that the process may have open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,14 +59,14 @@ pub struct Descriptors {
 /// # Errors
 /// The system's error. The limit is unchanged then.
 pub fn reserve() -> io::Result<Descriptors> {
-    if let Some(known) = DESCRIPTORS.get() {
-        return Ok(*known);
+    if let Some(descriptors) = DESCRIPTORS.get() {
+        return Ok(*descriptors);
     }
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let before = current.unwrap_or(u64::MAX);
     // An administrator who set a higher soft limit had a reason.
     let all = maximum.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX).max(before);
-    let descriptors = Descriptors { before, all, reserved: all / LOG_SHARE };
+    let descriptors = Descriptors { before, all, reserved: all / RESERVE_DIVISOR };
     set_limit(all - descriptors.reserved)?;
     Ok(*DESCRIPTORS.get_or_init(|| descriptors))
 }
@@ -83,8 +83,8 @@ pub(super) fn open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         if waited.is_zero() {
             tracing::error!(%error, "the log is waiting for a free file descriptor");
         }
-        sleep(PAUSE);
-        waited += PAUSE;
+        sleep(RETRY_PAUSE);
+        waited += RETRY_PAUSE;
     }
 }
 
@@ -106,7 +106,7 @@ pub fn open_for_nodes<T>(open: impl FnOnce() -> T) -> T {
 /// # Errors
 /// The system's error, or `EMFILE` during that moment.
 pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
-    poll_fn(|context| match RAISED.try_read() {
+    poll_fn(|context| match LIMIT_LOCK.try_read() {
         Err(TryLockError::WouldBlock) => Poll::Ready(Err(Errno::MFILE.into())),
         // The binding keeps the read guard, so the limit cannot rise during the call.
         _locked => listener.poll_accept(context),
@@ -119,21 +119,21 @@ pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr
 fn retry_with_reserve<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut opened = Err(error);
     let Some(descriptors) = DESCRIPTORS.get() else { return opened };
-    // `closed` is the number of reserved descriptors that stay above the limit in this attempt.
-    for closed in (0..descriptors.reserved).rev() {
+    // `withheld` is the number of reserved descriptors that stay above the limit in this attempt.
+    for withheld in (0..descriptors.reserved).rev() {
         if opened.as_ref().err().and_then(Errno::from_io_error) != Some(Errno::MFILE) {
             break;
         }
-        opened = with_limit(descriptors, descriptors.all - closed, open);
+        opened = with_limit(descriptors, descriptors.all - withheld, open);
     }
     opened
 }
 
 /// Calls `open` while the soft limit is `soft_limit`.
 fn with_limit<T>(descriptors: &Descriptors, soft_limit: u64, open: impl FnOnce() -> T) -> T {
-    let _guard = RAISED.write_locked();
-    // If the first call fails, `open` fails too. If the second fails, others may use the reserve.
-    // Neither is a reason to close what is open.
+    let _guard = LIMIT_LOCK.write_locked();
+    // Errors are ignored. If the limit cannot be raised, `open` reports the lack of descriptors. If
+    // it cannot be lowered, others may use the reserve, but the opened file is still good.
     let _ = set_limit(soft_limit);
     let opened = open();
     let _ = set_limit(descriptors.all - descriptors.reserved);

@@ -1,4 +1,5 @@
-//! Files as a capability: only the operations that the log needs.
+//! The file operations that the log needs, as traits that simulations can implement too, and their
+//! implementation for the machine's disk.
 
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns the files")]
 
@@ -89,17 +90,17 @@ const DIR_MODE: u32 = 0o700;
 
 impl DiskFile for File {
     fn write_at(&self, offset: u64, bufs: &[&[u8]]) -> io::Result<()> {
-        let mut at = offset;
+        let mut position = offset;
         for group in bufs.chunks(VECTOR_MAX) {
             let mut slices: Vec<IoSlice<'_>> =
                 group.iter().filter(|buf| !buf.is_empty()).map(|buf| IoSlice::new(buf)).collect();
-            let mut rest = &mut slices[..];
-            while !rest.is_empty() {
-                match rustix::io::pwritev(self, rest, at) {
+            let mut unwritten = &mut slices[..];
+            while !unwritten.is_empty() {
+                match rustix::io::pwritev(self, unwritten, position) {
                     Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                     Ok(written) => {
-                        at = at.saturating_add(written as u64);
-                        IoSlice::advance_slices(&mut rest, written);
+                        position = position.saturating_add(written as u64);
+                        IoSlice::advance_slices(&mut unwritten, written);
                     }
                     Err(Errno::INTR) => {}
                     Err(error) => return Err(error.into()),
@@ -142,11 +143,11 @@ impl DiskFile for File {
 /// Extends a file to `bytes` by writing zeros.
 fn extend_with_zeros(file: &File, bytes: u64) -> io::Result<()> {
     let zeros = vec![0_u8; 1024 * 1024];
-    let mut at = file.metadata()?.len();
-    while at < bytes {
-        let step = usize::try_from(bytes - at).unwrap_or(zeros.len()).min(zeros.len());
-        file.write_all_at(&zeros[..step], at)?;
-        at += step as u64;
+    let mut position = file.metadata()?.len();
+    while position < bytes {
+        let chunk_len = usize::try_from(bytes - position).unwrap_or(zeros.len()).min(zeros.len());
+        file.write_all_at(&zeros[..chunk_len], position)?;
+        position += chunk_len as u64;
     }
     Ok(())
 }
@@ -194,8 +195,8 @@ impl Disk for SystemDisk {
             dir.ancestors().take_while(|d| !d.exists()).map(Path::to_path_buf).collect();
         fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
         // A new directory survives a power cut only if its parent was synced.
-        for made in missing.iter().rev() {
-            match made.parent() {
+        for created in missing.iter().rev() {
+            match created.parent() {
                 Some(parent) if !parent.as_os_str().is_empty() => self.sync_dir(parent)?,
                 _ => self.sync_dir(Path::new("."))?,
             }

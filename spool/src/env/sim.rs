@@ -3,8 +3,8 @@
 //! Each file, and the directory, exists twice: as reads see it, and as it is on the medium. A sync
 //! makes the two equal. A power cut keeps a random part of what was not synced.
 //!
-//! Operations that change the disk are numbered, so that a test can inject a [`DiskFault`] at any of
-//! them. A *life* is one run of the simulated process, between two restarts.
+//! Operations that change the disk are numbered, so that a test can inject a [`DiskFault`] at any
+//! of them. A *life* is one run of the simulated process, between two restarts.
 
 mod file;
 
@@ -50,8 +50,10 @@ enum Need {
     Space,
 }
 
+/// A change of the directory.
 #[derive(Clone)]
 enum DirOp {
+    /// Gives a path to the file at this position in `World::files`.
     Create(PathBuf, usize),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
@@ -65,7 +67,7 @@ struct World {
     /// The directory as it would be after a power cut.
     durable_names: BTreeMap<PathBuf, usize>,
     /// Changes of the directory that were not synced, oldest first.
-    pending_names: Vec<DirOp>,
+    unsynced_dir_ops: Vec<DirOp>,
     /// Number of the current process. Handles of an earlier one have no effect.
     life: u64,
     stopped: bool,
@@ -94,6 +96,7 @@ pub struct SimDisk {
 
 struct SimFile {
     disk: SimDisk,
+    /// The position of the file in `World::files`.
     id: usize,
 }
 
@@ -120,7 +123,7 @@ impl SimDisk {
             files: Vec::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
-            pending_names: Vec::new(),
+            unsynced_dir_ops: Vec::new(),
             life: 0,
             stopped: false,
             full: false,
@@ -231,14 +234,14 @@ impl SimDisk {
         let mut world = self.world();
         let world = &mut *world;
         // A journal keeps directory operations in order.
-        let surviving = world.rng.random_range(0..=world.pending_names.len());
-        let operations: Vec<DirOp> = world.pending_names.drain(..).take(surviving).collect();
+        let surviving = world.rng.random_range(0..=world.unsynced_dir_ops.len());
+        let operations: Vec<DirOp> = world.unsynced_dir_ops.drain(..).take(surviving).collect();
         for operation in operations {
             operation.apply(&mut world.durable_names);
         }
         world.names.clone_from(&world.durable_names);
         for file in &mut world.files {
-            file.lose(&mut world.rng);
+            file.power_cut(&mut world.rng);
         }
     }
 
@@ -257,7 +260,7 @@ impl SimDisk {
         self.world.locked()
     }
 
-    /// Runs a changing operation, or injects the fault that is due.
+    /// Runs a changing operation that may need space, or injects the fault that is due.
     fn change<T>(
         &self,
         operation: impl FnOnce(&mut World, Extent) -> io::Result<T>,
@@ -265,7 +268,8 @@ impl SimDisk {
         self.change_needing(Need::Space, operation)
     }
 
-    /// Like [`Self::change`]. Half of the operations that fail still take partial effect.
+    /// Runs a changing operation, or injects the fault that is due. Half of the operations that
+    /// meet a fault still take partial effect, and the injected error replaces their result.
     fn change_needing<T>(
         &self,
         need: Need,
@@ -321,11 +325,12 @@ impl DirOp {
 
 impl World {
     /// Size of all files together.
-    fn used(&self) -> u64 {
+    fn used_bytes(&self) -> u64 {
         self.names.values().map(|&id| self.files[id].cached.len() as u64).sum()
     }
 
-    /// Fails if an injected full disk would carry out a part of an operation that has no parts.
+    /// Keeps an atomic operation, such as a rename, from taking effect when it meets an injected
+    /// [`DiskFault::Full`]. With other faults, it may take effect although it reports an error.
     fn require_whole(&self, extent: &Extent) -> io::Result<()> {
         if matches!(extent, Extent::Part) && matches!(self.fault, Some((_, DiskFault::Full(_)))) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -334,7 +339,7 @@ impl World {
     }
 
     fn change_dir(&mut self, operation: DirOp) {
-        self.pending_names.push(operation.clone());
+        self.unsynced_dir_ops.push(operation.clone());
         operation.apply(&mut self.names);
     }
 }
@@ -388,11 +393,11 @@ impl DiskFile for SimFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.disk.change(|world, _| {
-            let used = world.used();
+            let used_bytes = world.used_bytes();
             let cached = &mut world.files[self.id].cached;
             let len = cached.len().max(to_usize(bytes));
-            let more = (len - cached.len()) as u64;
-            if (world.full && more > 0) || used + more > world.capacity {
+            let growth = (len - cached.len()) as u64;
+            if (world.full && growth > 0) || used_bytes + growth > world.capacity {
                 world.times_full += 1;
                 return Err(io::ErrorKind::StorageFull.into());
             }
@@ -452,8 +457,8 @@ impl Disk for SimDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let world = self.world();
-        let here = world.names.keys().filter(|path| path.parent() == Some(dir));
-        let names = here.filter_map(|path| path.file_name());
+        let paths_in_dir = world.names.keys().filter(|path| path.parent() == Some(dir));
+        let names = paths_in_dir.filter_map(|path| path.file_name());
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
@@ -466,12 +471,12 @@ impl Disk for SimDisk {
             if world.lies.sync_dir {
                 return Ok(());
             }
-            let all = world.pending_names.len();
+            let all = world.unsynced_dir_ops.len();
             let surviving = match extent {
                 Extent::All => all,
                 Extent::Part => world.rng.random_range(0..=all),
             };
-            let operations: Vec<DirOp> = world.pending_names.drain(..surviving).collect();
+            let operations: Vec<DirOp> = world.unsynced_dir_ops.drain(..surviving).collect();
             for operation in operations {
                 operation.apply(&mut world.durable_names);
             }
@@ -481,6 +486,6 @@ impl Disk for SimDisk {
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
         let world = self.world();
-        Ok(if world.full { 0 } else { world.capacity.saturating_sub(world.used()) })
+        Ok(if world.full { 0 } else { world.capacity.saturating_sub(world.used_bytes()) })
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! After a start, it greets the other nodes, to find out whether this node's log is an old copy.
 //! Then it periodically repairs damaged entries, and stores the ends of the other nodes' logs.
+//!
+//! An *old copy* is a log that has gone back in time, as after the rollback of a virtual machine.
+//! It is recognised by its *end*, the position up to which it is synced: a peer has seen a later
+//! one.
 
 use futures::future::join_all;
 use ppsw_base::NodeId;
@@ -30,6 +34,7 @@ pub(super) async fn run(groups: WeakGroups) {
     while let Some(groups) = groups.upgrade() {
         repair(&groups).await;
         groups.store_ends().await;
+        // Do not keep the groups alive during the sleep.
         drop(groups);
         sleep(REPAIR_PERIOD).await;
     }
@@ -58,10 +63,12 @@ async fn repair(groups: &Groups) {
         match group.store().repair(index).await {
             Ok(Repair::Done) => {}
             Ok(Repair::Failed { holders, .. }) if stage == Stage::Awaited => {
+                // The replica is stuck at this entry. Prefer the nodes that have applied it to
+                // those whose version is too old to say so.
                 hand_over(&group, &[holders.complete, holders.old].concat()).await;
             }
             Ok(Repair::Failed { .. }) => replace_by_checkpoint(groups, &group, index).await,
-            // The log has ended.
+            // The log has failed or was closed.
             Err(_) => return,
         }
     }
@@ -82,8 +89,13 @@ async fn hand_over(group: &Group, candidates: &[NodeId]) {
 /// the checkpoint back, asks the leader to rewrite them.
 async fn replace_by_checkpoint(groups: &Groups, group: &Group, index: u64) {
     let id = group.id();
-    if group.store().sources().contains(id, index)
-        && dispense::replace(group, index).await == dispense::Coverage::NotCovered
+    let is_fully_applied = group.store().sources().contains(id, index);
+    if !is_fully_applied {
+        return;
+    }
+
+    let coverage = dispense::replace(group, index).await;
+    if coverage == dispense::Coverage::NotCovered
         && let Err(why) = groups.ask_trim(id, index).await
     {
         tracing::debug!(group = id, index, "cannot ask the leader to trim the log: {why}");

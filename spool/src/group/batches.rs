@@ -61,7 +61,7 @@ struct Inner {
 struct State {
     waiting: VecDeque<QueuedProposal>,
     /// Total size of the waiting proposals.
-    bytes: usize,
+    waiting_bytes: usize,
     /// Whether a waiting proposal has no max delay, or has reached it.
     urgent: bool,
     /// When the first waiting proposal reaches its max delay.
@@ -69,7 +69,7 @@ struct State {
     /// The number of the batch that others wait for. Without one, a proposal is sent at once.
     under_way: Option<u64>,
     /// Number of batches so far.
-    batches: u64,
+    batch_count: u64,
 }
 
 impl State {
@@ -133,7 +133,7 @@ impl Batches {
         }
 
         let (responder, receiver) = oneshot::channel();
-        state.bytes += proposal.bytes();
+        state.waiting_bytes += proposal.bytes();
         state.waiting.push_back(QueuedProposal { proposal, responder });
         if max_delay.is_zero() {
             state.urgent = true;
@@ -141,17 +141,17 @@ impl Batches {
             self.set_timer(&mut state, Instant::now() + max_delay);
         }
 
-        let mut next = Vec::new();
+        let mut ready_batches = Vec::new();
         if state.under_way.is_none() && state.urgent {
-            next.extend(self.take_batch(&mut state));
+            ready_batches.extend(self.take_batch(&mut state));
         }
         // Message bodies fill batches by themselves, so these need not wait for the one under way.
-        while state.bytes >= BATCH_BYTES_MAX {
-            next.extend(self.take_batch(&mut state));
+        while state.waiting_bytes >= BATCH_BYTES_MAX {
+            ready_batches.extend(self.take_batch(&mut state));
         }
         drop(state);
 
-        for batch in next {
+        for batch in ready_batches {
             self.send(batch);
         }
         Submission::Waits(receiver)
@@ -161,14 +161,14 @@ impl Batches {
     fn set_timer(&self, state: &mut State, due: Instant) {
         if state.due.is_none_or(|first| due < first) {
             state.due = Some(due);
-            self.inner.runtime.spawn(end_delay(self.clone(), due));
+            self.inner.runtime.spawn(send_when_due(self.clone(), due));
         }
     }
 
     /// Number of batches sent, including those of a single proposal.
     #[cfg(test)]
     pub(super) fn count(&self) -> u64 {
-        self.state().batches
+        self.state().batch_count
     }
 
     /// Proposes a single entry in the caller's own task.
@@ -178,6 +178,7 @@ impl Batches {
             biased;
             answered = &mut written => answered,
             () = sleep(BATCH_HOLD_MAX) => {
+                // The answer is slow, so let the next batch start.
                 drop(hold);
                 written.await
             }
@@ -195,13 +196,14 @@ impl Batches {
         while !state.waiting.is_empty() {
             let count = state.batch_len();
             let taken: Vec<QueuedProposal> = state.waiting.drain(..count).collect();
-            state.bytes -= taken.iter().map(|waiting| waiting.proposal.bytes()).sum::<usize>();
+            state.waiting_bytes -=
+                taken.iter().map(|waiting| waiting.proposal.bytes()).sum::<usize>();
             // The rest did not fit, and is sent next.
             state.urgent = !state.waiting.is_empty();
             state.due = None;
 
             let proposals: Vec<_> =
-                taken.into_iter().filter(|w| !w.responder.is_closed()).collect();
+                taken.into_iter().filter(|queued| !queued.responder.is_closed()).collect();
             if !proposals.is_empty() {
                 return Some(Batch { proposals, hold: self.begin_hold(state) });
             }
@@ -220,9 +222,9 @@ impl Batches {
 
     /// Marks a new batch as under way. Others wait until the returned guard is dropped.
     fn begin_hold(&self, state: &mut State) -> Hold {
-        state.batches += 1;
-        state.under_way = Some(state.batches);
-        Hold { batches: self.clone(), number: state.batches }
+        state.batch_count += 1;
+        state.under_way = Some(state.batch_count);
+        Hold { batches: self.clone(), number: state.batch_count }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -230,8 +232,8 @@ impl Batches {
     }
 }
 
-/// The time in which other proposals wait for a batch. It ends when the batch is answered, or after
-/// [`BATCH_HOLD_MAX`].
+/// A guard that makes other proposals wait for a batch. It is dropped when the batch is answered,
+/// or after [`BATCH_HOLD_MAX`].
 struct Hold {
     batches: Batches,
     number: u64,
@@ -240,6 +242,7 @@ struct Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         let mut state = self.batches.state();
+        // If a full batch was sent in the meantime, the queue waits for that one instead.
         if state.under_way == Some(self.number) {
             state.under_way = None;
             let next = if state.urgent { self.batches.take_batch(&mut state) } else { None };
@@ -252,7 +255,7 @@ impl Drop for Hold {
 }
 
 /// Sends the waiting proposals when the first reaches its max delay, unless they have been sent.
-async fn end_delay(batches: Batches, due: Instant) {
+async fn send_when_due(batches: Batches, due: Instant) {
     sleep_until(due).await;
     let mut state = batches.state();
     if state.due.is_none_or(|first| first > due) {
@@ -285,17 +288,19 @@ async fn propose_batch(raft: Raft, Batch { proposals, hold }: Batch) {
         Ok(results) => results.fuse(),
         Err(error) => {
             for responder in responders {
-                // Fails if the caller's deadline has passed. The same holds below.
+                // Sending fails only if the caller has stopped waiting.
                 let _ = responder.send(Err(stopped(&error)));
             }
             return;
         }
     };
 
+    // Pass on the answers in order. If they take too long, release the hold, so that the next batch
+    // can start meanwhile.
     let mut hold = Some(hold);
     let mut hold_timer = std::pin::pin!(sleep(BATCH_HOLD_MAX));
-    let last = responders.len() - 1;
-    for (at, responder) in responders.into_iter().enumerate() {
+    let last_index = responders.len() - 1;
+    for (index, responder) in responders.into_iter().enumerate() {
         let next = loop {
             tokio::select! {
                 biased;
@@ -305,7 +310,7 @@ async fn propose_batch(raft: Raft, Batch { proposals, hold }: Batch) {
         };
         // Send the next batch before the last caller gets its answer. If that caller proposes again
         // at once, this belongs to the batch after it.
-        if at == last {
+        if index == last_index {
             drop(hold.take());
         }
         let answer = match next {
@@ -314,6 +319,7 @@ async fn propose_batch(raft: Raft, Batch { proposals, hold }: Batch) {
             Some(Err(error)) => Err(stopped(&error)),
             None => Err(BatchError::Stopped("while it was proposed".to_owned())),
         };
+        // Sending fails only if the caller has stopped waiting.
         let _ = responder.send(answer);
     }
 }

@@ -33,15 +33,16 @@ pub(crate) struct Piece {
 /// all groups together.
 pub(crate) async fn admit(limit: &RateLimit, follower: &Mutex<Follower>, piece: Piece) {
     let now = limit.now();
-    let catches_up = follower.locked().catches_up(now, piece);
-    if catches_up {
+    let should_throttle = follower.locked().should_throttle(now, piece);
+    if should_throttle {
         limit.spend(piece.bytes).await;
     }
 }
 
 impl Follower {
-    /// Whether a piece has only old entries and may wait, because mail is being accepted meanwhile.
-    fn catches_up(&mut self, now: Instant, piece: Piece) -> bool {
+    /// Records the leader's commit index. Returns whether the piece has only old entries and may
+    /// wait, because mail is being accepted meanwhile.
+    fn should_throttle(&mut self, now: Instant, piece: Piece) -> bool {
         let Some(last) = piece.last else { return false };
         let Some(commit) = piece.commit else { return false };
 
@@ -51,8 +52,9 @@ impl Follower {
         };
         self.commit = Some((commit, advanced_at));
 
-        let busy = now.saturating_duration_since(advanced_at) < limits::CATCH_UP_QUIET;
-        busy && last.saturating_add(limits::CATCH_UP_LAG) < commit
+        let is_committing = now.saturating_duration_since(advanced_at) < limits::CATCH_UP_QUIET;
+        let is_lagging = last.saturating_add(limits::CATCH_UP_LAG) < commit;
+        is_committing && is_lagging
     }
 }
 
@@ -70,12 +72,12 @@ mod tests {
     fn old_entries_wait_only_while_entries_are_committed() {
         let now = SystemClock.instant();
         let mut follower = Follower::default();
-        assert!(follower.catches_up(now, piece(10, 100_000)));
-        assert!(!follower.catches_up(now, piece(99_900, 100_000)), "what everybody gets");
-        assert!(!follower.catches_up(now, piece(100_001, 100_000)), "not committed yet");
-        assert!(!follower.catches_up(now, Piece { last: None, ..piece(0, 100_000) }));
+        assert!(follower.should_throttle(now, piece(10, 100_000)));
+        assert!(!follower.should_throttle(now, piece(99_900, 100_000)), "what everybody gets");
+        assert!(!follower.should_throttle(now, piece(100_001, 100_000)), "not committed yet");
+        assert!(!follower.should_throttle(now, Piece { last: None, ..piece(0, 100_000) }));
         let quiet = now + limits::CATCH_UP_QUIET;
-        assert!(!follower.catches_up(quiet, piece(20, 100_000)), "nothing else to do");
-        assert!(follower.catches_up(quiet, piece(30, 100_001)), "mail again");
+        assert!(!follower.should_throttle(quiet, piece(20, 100_000)), "nothing else to do");
+        assert!(follower.should_throttle(quiet, piece(30, 100_001)), "mail again");
     }
 }

@@ -67,8 +67,9 @@ pub enum Stake {
     Any,
     /// The entry is the next to be applied. It may add a message, or change a queued one.
     Next {
-        /// The first of the queued messages.
+        /// The ids of the first few queued messages.
         first: Vec<MessageId>,
+        /// The number of all queued messages.
         queued: usize,
         /// The newest message so far.
         newest: Option<MessageId>,
@@ -84,7 +85,7 @@ impl Damage {
         if self.stage == Stage::Skipped {
             return Some(&[]);
         }
-        let expects_checkpoint = self.will_replace() || !complete.is_empty();
+        let expects_checkpoint = self.will_replace_by_checkpoint() || !complete.is_empty();
         let awaits_old_node = silent.is_empty() && !old.is_empty();
         if expects_checkpoint || awaits_old_node { None } else { Some(silent) }
     }
@@ -92,11 +93,13 @@ impl Damage {
     /// The messages that would be affected on some node if the entry were given up.
     #[must_use]
     pub const fn at_stake(&self) -> &Stake {
+        // This replica has the effect of the entry, but the queue of a node that lacks it is
+        // unknown.
         if self.is_contained { &Stake::Any } else { &self.stake }
     }
 
     /// Whether this replica can do without the entry once it has taken a checkpoint.
-    const fn will_replace(&self) -> bool {
+    const fn will_replace_by_checkpoint(&self) -> bool {
         self.is_contained && !self.blocks_follower
     }
 }
@@ -117,14 +120,22 @@ impl fmt::Display for Damage {
         let Some(Holders { silent, complete, old }) = &self.holders else {
             return f.write_str("is asking the other nodes for it");
         };
-        if self.will_replace() {
+        if self.will_replace_by_checkpoint() {
             f.write_str("will replace it by a checkpoint")
         } else if !complete.is_empty() {
-            write!(f, "waits for a checkpoint from {}", any_of(complete))
+            write!(f, "waits for a checkpoint from {}", format_alternatives(complete))
         } else if !silent.is_empty() {
-            write!(f, "waits for {}, which may have an intact one: start that node", any_of(silent))
+            write!(
+                f,
+                "waits for {}, which may have an intact one: start that node",
+                format_alternatives(silent)
+            )
         } else if !old.is_empty() {
-            write!(f, "waits for a checkpoint from {}, which runs an older version", any_of(old))
+            write!(
+                f,
+                "waits for a checkpoint from {}, which runs an older version",
+                format_alternatives(old)
+            )
         } else {
             write!(f, "no node has an intact one: {stake}")
         }
@@ -161,7 +172,7 @@ impl fmt::Display for Stake {
 }
 
 /// Formats nodes as `node 2` or `node 2 or 3`.
-fn any_of(nodes: &[NodeId]) -> String {
+fn format_alternatives(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     format!("node {}", numbers.join(" or "))
 }
@@ -175,21 +186,21 @@ fn format_ids(first: &[MessageId], total: usize) -> String {
     }
 }
 
-/// The damaged entries of all groups of a node. They are kept outside the replicas, because damage
-/// can keep a replica from starting.
+/// The damaged entries of all groups of a node, by group and log index. They are kept outside the
+/// replicas, because damage can keep a replica from starting.
 #[derive(Debug, Default)]
 pub(super) struct DamageRegistry(Mutex<BTreeMap<(GroupId, u64), Damage>>);
 
 impl DamageRegistry {
     /// Returns the damaged entries that the log still has, and forgets the others.
     pub(super) fn list(&self, log: &Log) -> Vec<Damage> {
-        let mut known = self.0.locked();
-        let mut earlier = std::mem::take(&mut *known);
+        let mut entries = self.0.locked();
+        let mut previous_entries = std::mem::take(&mut *entries);
         for key @ (group, index) in log.damaged_entries() {
-            let new = Damage { group, index, ..Damage::default() };
-            known.insert(key, earlier.remove(&key).unwrap_or(new));
+            let unexamined = Damage { group, index, ..Damage::default() };
+            entries.insert(key, previous_entries.remove(&key).unwrap_or(unexamined));
         }
-        known.values().cloned().collect()
+        entries.values().cloned().collect()
     }
 
     pub(super) fn stage(&self, group: GroupId, index: u64) -> Stage {
@@ -198,9 +209,10 @@ impl DamageRegistry {
 
     /// Returns the entry that a replica waits for.
     pub(super) fn awaited(&self, group: GroupId) -> Option<Damage> {
-        let known = self.0.locked();
-        let mut own = known.range((group, 0)..=(group, u64::MAX)).map(|(_, damage)| damage);
-        own.find(|damage| damage.stage == Stage::Awaited).cloned()
+        let entries = self.0.locked();
+        let mut group_entries =
+            entries.range((group, 0)..=(group, u64::MAX)).map(|(_, damage)| damage);
+        group_entries.find(|damage| damage.stage == Stage::Awaited).cloned()
     }
 
     /// Changes what is known about an entry. Returns the result if it differs from before.
@@ -210,9 +222,9 @@ impl DamageRegistry {
         index: u64,
         change: impl FnOnce(&mut Damage),
     ) -> Option<Damage> {
-        let mut known = self.0.locked();
-        let new = Damage { group, index, ..Damage::default() };
-        let damage = known.entry((group, index)).or_insert(new);
+        let mut entries = self.0.locked();
+        let unexamined = Damage { group, index, ..Damage::default() };
+        let damage = entries.entry((group, index)).or_insert(unexamined);
         let before = damage.clone();
         change(damage);
         if *damage == before { None } else { Some(damage.clone()) }

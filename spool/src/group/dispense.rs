@@ -23,10 +23,11 @@ pub(super) enum Coverage {
 pub(super) async fn dispense_with(replica: Option<Group>, index: u64) -> Dispensable {
     // The replication tasks of a deposed leader must not decide anything. Those of a leader that
     // has only just been elected will read the entry again.
-    let Some(replica) = replica.filter(|it| it.leader() == Some(it.node())) else {
+    let Some(replica) = replica.filter(|group| group.leader() == Some(group.node())) else {
         return Dispensable::NoFollowers;
     };
 
+    // An elected leader begins to lead only when it has caught up with its own log.
     let has_caught_up = replica.leads();
     match replace(&replica, index).await {
         Coverage::Covered => Dispensable::Replaced,
@@ -63,6 +64,7 @@ pub(super) async fn replace(replica: &Group, index: u64) -> Coverage {
 /// majority without the followers that wait for the entry, and without those that are down.
 fn can_rewrite(leader: &Group, index: u64) -> bool {
     let status = leader.status();
+    // The leader counts itself.
     let mut votes = 1;
     for follower in status.voters.iter().filter(|voter| **voter != leader.node()) {
         let has_entry = status.matched.get(follower).copied().flatten() >= Some(index);
@@ -72,5 +74,7 @@ fn can_rewrite(leader: &Group, index: u64) -> bool {
             votes += 1;
         }
     }
-    2 * votes > status.voters.len() && leader.store().sources().contains(leader.id(), index)
+    let has_majority = 2 * votes > status.voters.len();
+    // The state machine must also contain the whole effect of the entry.
+    has_majority && leader.store().sources().contains(leader.id(), index)
 }

@@ -4,6 +4,9 @@
 //! Raft rules this out, unless disks have gone back in time or a partition was rebuilt. openraft
 //! would then erase the entries, so each request is compared with the log before openraft sees it.
 //! A replica that finds such a conflict is marked as *diverged*, and refuses all further requests.
+//!
+//! An *old copy* is a node whose disk has gone back in time. A *rebuild* makes one replica the only
+//! voter after the others were lost.
 
 use ppsw_proto::raft as wire;
 use tonic::Status;
@@ -33,8 +36,8 @@ pub(super) async fn check(
     {
         // A deposed leader may lack entries. openraft refuses it for its old term. The vote is read
         // last, because it is at least as new as the commits.
-        let own = store.ballot().ok().flatten().unwrap_or_default();
-        if let Some(leader) = request.vote.filter(|leader| leader.term >= own.term) {
+        let own_vote = store.ballot().ok().flatten().unwrap_or_default();
+        if let Some(leader) = request.vote.filter(|leader| leader.term >= own_vote.term) {
             // If the leader is an old copy, it will stop when it hears from this node. This replica
             // is then the better one, and must not be given up.
             if ends.is_suspect(request.ends.as_ref()) {
@@ -46,10 +49,13 @@ pub(super) async fn check(
     require_agreement(group)
 }
 
-/// Checks a request that openraft has refused because of this replica's vote, `own`. Two leaders of
-/// one term prove that there are two histories. The side that has no working leader gives way.
-pub(super) fn check_rival(group: &Group, leader: wire::Ballot, own: wire::Ballot) {
-    let is_rival = own.committed && own.term == leader.term && own.node != leader.node;
+/// Checks a request that openraft has refused because of this replica's vote, `own_vote`. Two
+/// leaders of one term prove that there are two histories. The side that has no working leader
+/// gives way.
+pub(super) fn check_rival(group: &Group, leader: wire::Ballot, own_vote: wire::Ballot) {
+    // A vote is committed once its candidate has won the election.
+    let is_rival =
+        own_vote.committed && own_vote.term == leader.term && own_vote.node != leader.node;
     if is_rival && !group.is_led() {
         group.diverge(leader);
     }
@@ -71,8 +77,9 @@ fn lacks_committed(store: &Store, request: &wire::AppendRequest) -> bool {
     let entries = request.entries.iter().filter_map(|entry| entry.log_id);
     let mut positions = request.previous.into_iter().chain(entries).map(position_from_wire);
     // `terms` is the leader's lineage: the index at which each of its recent terms began.
-    let is_foreign = !request.terms.is_empty() && !from_wire(&request.terms).admits(committed);
-    is_foreign || positions.any(|position| contradicts(store, committed, position))
+    let is_outside_lineage =
+        !request.terms.is_empty() && !from_wire(&request.terms).admits(committed);
+    is_outside_lineage || positions.any(|position| contradicts(store, committed, position))
 }
 
 /// Whether an entry of the leader cannot belong to a log that contains `committed`.
@@ -89,10 +96,10 @@ fn contradicts(store: &Store, committed: Position, remote: Position) -> bool {
 /// Whether the group was rebuilt from a replica that lacked the last entry of this one. The lost
 /// voters may have committed that entry.
 fn was_rebuilt_without_last(store: &Store, request: &wire::AppendRequest) -> bool {
-    let Some(newest) = request.terms.last() else { return false };
+    let Some(newest_term_start) = request.terms.last() else { return false };
     store.log().state(store.group()).last.is_some_and(|last| {
         // Only a rebuild makes the term jump this far.
-        let was_rebuilt = newest.term.saturating_sub(last.term) > TERMS_SKIPPED / 2;
+        let was_rebuilt = newest_term_start.term.saturating_sub(last.term) > TERMS_SKIPPED / 2;
         was_rebuilt && !from_wire(&request.terms).admits(last)
     })
 }

@@ -40,6 +40,7 @@ pub(crate) enum CheckpointError {
     Format(#[from] types::FormatError),
 }
 
+/// Returns the metadata of a stored checkpoint, and the encoded state of its machine.
 fn decode_checkpoint(stored: Bytes) -> Result<(SnapshotMeta, Bytes), CheckpointError> {
     let stored = wire::StoredCheckpoint::decode(stored)?;
     Ok(checkpoint_from_wire(stored)?)
@@ -51,7 +52,8 @@ pub(crate) fn read_checkpoint(stored: Bytes) -> Result<Checkpoint, CheckpointErr
     Ok(Checkpoint { upto: meta.last_log_id.map(|id| id.index), state })
 }
 
-/// Gives a machine everything that the log contains of a group, committed or not.
+/// Restores a group's checkpoint into a state machine, and applies all its entries, committed or
+/// not.
 ///
 /// # Errors
 /// An error of the log; `Misuse` if the checkpoint cannot be read.
@@ -75,24 +77,24 @@ pub struct Dormant {
     pub voters: Vec<Vec<NodeId>>,
 }
 
-/// Describes a group.
+/// Reads a group's latest voters from its checkpoint and its entries.
 ///
 /// # Errors
-/// As for [`replay`].
+/// An error of the log; `Misuse` if the checkpoint cannot be read.
 pub fn describe(log: &Log, group: GroupId) -> Result<Dormant, LogError> {
     let state = log.state(group);
-    let mut voters = None;
+    let mut last_membership = None;
     if let Some(stored) = state.checkpoint {
         let (meta, _) = decode_checkpoint(stored).map_err(|e| LogError::Misuse(e.to_string()))?;
-        voters = Some(meta.last_membership.membership().clone());
+        last_membership = Some(meta.last_membership.membership().clone());
     }
     for_each_entry(log, group, |entry| {
         if let Ok(EntryPayload::Membership(membership)) = decode_payload(&entry.payload) {
-            voters = Some(membership);
+            last_membership = Some(membership);
         }
     })?;
 
-    let sets = voters.iter().flat_map(Membership::get_joint_config);
+    let sets = last_membership.iter().flat_map(Membership::get_joint_config);
     let voters = sets.map(|voters| voters.iter().copied().collect()).collect();
     Ok(Dormant { voters })
 }
@@ -100,19 +102,20 @@ pub fn describe(log: &Log, group: GroupId) -> Result<Dormant, LogError> {
 /// Returns the lineage with which [`go_on_alone`] continues a group.
 ///
 /// Its last term is higher than any that the lost voters can have reached, so that no two entries
-/// have the same position. `known` is the highest term that other replicas are known to have had.
+/// have the same position. `highest_peer_term` is the highest term that other replicas are known to
+/// have had.
 ///
 /// # Errors
 /// `Misuse` if the vote cannot be read.
-pub fn continued(log: &Log, group: GroupId, known: u64) -> Result<Lineage, LogError> {
-    let voted = Store::new(log.clone(), group).ballot();
-    let voted =
-        voted.map_err(|error| LogError::Misuse(format!("vote of group {group}: {error}")))?;
+pub fn continued(log: &Log, group: GroupId, highest_peer_term: u64) -> Result<Lineage, LogError> {
+    let ballot = Store::new(log.clone(), group).ballot();
+    let ballot =
+        ballot.map_err(|error| LogError::Misuse(format!("vote of group {group}: {error}")))?;
     let last = log.state(group).last;
 
-    let voted_term = voted.map_or(0, |vote| vote.term);
+    let voted_term = ballot.map_or(0, |vote| vote.term);
     let last_term = last.map_or(0, |last| last.term);
-    let term = voted_term.max(last_term).max(known);
+    let term = voted_term.max(last_term).max(highest_peer_term);
     let index = last.map_or(0, |last| last.index + 1);
     let next = Lineage::new(vec![Position { term: term + TERMS_SKIPPED, index }]);
     Ok(history::lineage(log, group).then(&next))

@@ -8,6 +8,9 @@
 //!
 //! A node announces its end to a peer only after it has heard from that peer. Otherwise a log that
 //! was rolled back could grow past the end that the peer knows, and the rollback would be missed.
+//!
+//! In a message, `own` is the sender's end, and `yours` echoes the receiver's. In an end, `log`
+//! identifies the log, and `at` is the position in it.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +25,8 @@ use crate::log::{Log, LogEnd, LogError, LogReach};
 /// The ends of the logs of all nodes, as this one knows them. All groups of a node share them.
 pub(super) struct LogEnds {
     node: NodeId,
-    own: LogReach,
+    /// Gives the end of this node's log, both now and when it was opened.
+    local_log: LogReach,
     state: Mutex<State>,
 }
 
@@ -41,10 +45,10 @@ struct State {
 
 impl LogEnds {
     pub(super) fn new(node: NodeId, log: &Log) -> Self {
-        let own = log.reach();
-        let stored = own.stored_peers();
+        let local_log = log.reach();
+        let stored = local_log.stored_peers();
         let state = State { peers: stored.clone(), stored, ..State::default() };
-        Self { node, own, state: Mutex::new(state) }
+        Self { node, local_log, state: Mutex::new(state) }
     }
 
     /// Returns the log ends to send with a request. This node's own is the one that it had when
@@ -56,9 +60,10 @@ impl LogEnds {
         Some(wire::LogEnds { node: self.node, own, yours })
     }
 
-    /// Returns the log positions to send with an answer. They include what the answer acknowledges.
+    /// Returns the log ends to send with a reply. First advances this node's announced end, so that
+    /// it includes the writes that the reply acknowledges.
     pub(super) fn for_reply(&self, to: NodeId) -> Option<wire::LogEnds> {
-        self.state().announced.entry(to).and_modify(|end| *end = self.own.now());
+        self.state().announced.entry(to).and_modify(|end| *end = self.local_log.now());
         self.for_request(to)
     }
 
@@ -76,19 +81,23 @@ impl LogEnds {
 
         // Check the end that the peer echoes. On first contact, the peer can have learned it only
         // before this process started, so it must not exceed the end at which the log was opened.
-        let latest = state.announced.get(&ends.node).copied().unwrap_or_else(|| self.own.opened());
-        if ends.yours.is_some_and(|seen| seen.log == latest.log && seen.at > latest.at) {
+        let last_announced =
+            state.announced.get(&ends.node).copied().unwrap_or_else(|| self.local_log.opened());
+        if ends
+            .yours
+            .is_some_and(|echoed| echoed.log == last_announced.log && echoed.at > last_announced.at)
+        {
             drop(state);
-            return Err(self.own.disown(ends.node));
+            return Err(self.local_log.disown(ends.node));
         }
 
         // The check has passed, so our current end may be announced. Remember the peer's end too.
-        state.announced.insert(ends.node, self.own.now());
-        if let Some(own) = ends.own.map(from_wire) {
-            let known = state.peers.entry(ends.node).or_default();
+        state.announced.insert(ends.node, self.local_log.now());
+        if let Some(peer_end) = ends.own.map(from_wire) {
+            let known_end = state.peers.entry(ends.node).or_default();
             // Answers may arrive in another order than they were sent.
-            if known.log != own.log || known.at < own.at {
-                *known = own;
+            if known_end.log != peer_end.log || known_end.at < peer_end.at {
+                *known_end = peer_end;
             }
         }
         Ok(())
@@ -98,8 +107,8 @@ impl LogEnds {
     /// it announces differs from the latest that this node has seen of its log.
     pub(super) fn is_suspect(&self, ends: Option<&wire::LogEnds>) -> bool {
         let Some(ends) = ends else { return false };
-        let known = self.state().peers.get(&ends.node).copied();
-        known.is_some_and(|known| ends.own.map(from_wire) != Some(known))
+        let known_end = self.state().peers.get(&ends.node).copied();
+        known_end.is_some_and(|known_end| ends.own.map(from_wire) != Some(known_end))
     }
 
     /// Ignores what arrives later on connections that are still open.
@@ -107,13 +116,13 @@ impl LogEnds {
         self.state().is_closed = true;
     }
 
-    /// Stores what has changed for the next start. Blocks on the disk.
+    /// Saves the peers' ends for the next start, if they have changed. Blocks on the disk.
     pub(super) fn store(&self) {
         let peers = self.state().peers.clone();
         if peers == self.state().stored {
             return;
         }
-        match self.own.store_peers(&peers) {
+        match self.local_log.store_peers(&peers) {
             Ok(()) => self.state().stored = peers,
             Err(error) => tracing::warn!(%error, "cannot store the log positions of other nodes"),
         }

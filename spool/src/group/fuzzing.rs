@@ -10,15 +10,15 @@ use prost::Message;
 use super::{service, types};
 
 /// Decodes `data` as each of the formats that consensus uses. Encodes what was understood, and
-/// decodes it again.
+/// decodes it again. Where a result is discarded, the only check is that the call does not panic.
 ///
 /// # Panics
 /// If the result differs, because a format loses something.
 pub fn raft_wire(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(payload) = types::decode_payload(&bytes) {
-        let again = types::decode_payload(&types::encode_payload(&payload));
-        assert_eq!(again.as_ref(), Ok(&payload));
+        let round_tripped = types::decode_payload(&types::encode_payload(&payload));
+        assert_eq!(round_tripped.as_ref(), Ok(&payload));
         let _ = types::proposal_of(&bytes);
     }
     if let Ok(request) = wire::AppendRequest::decode(bytes.clone()) {
@@ -27,8 +27,9 @@ pub fn raft_wire(data: &[u8]) {
     if let Ok(stored) = wire::StoredCheckpoint::decode(bytes.clone())
         && let Ok((meta, state)) = types::checkpoint_from_wire(stored)
     {
-        let again = types::checkpoint_from_wire(types::checkpoint_to_wire(&meta, state.clone()));
-        assert_eq!(again, Ok((meta, state)));
+        let round_tripped =
+            types::checkpoint_from_wire(types::checkpoint_to_wire(&meta, state.clone()));
+        assert_eq!(round_tripped, Ok((meta, state)));
     }
     if let Ok(ballot) = wire::Ballot::decode(bytes) {
         assert_eq!(types::vote_to_wire(&types::vote_from_wire(&ballot)), ballot);

@@ -12,8 +12,16 @@ pub(super) struct File {
     pub(super) cached: Vec<u8>,
     /// Content that survives a power cut.
     pub(super) durable: Vec<u8>,
-    /// Writes that were not synced, oldest first.
+    /// The offset and the bytes of each write that was not synced, oldest first.
     pub(super) pending: Vec<(usize, Vec<u8>)>,
+}
+
+/// The part of the pending writes that reaches the medium in a power cut or a failed sync.
+enum Survival {
+    Everything,
+    Nothing,
+    PrefixOfEachWrite,
+    RandomSectors,
 }
 
 impl File {
@@ -22,16 +30,17 @@ impl File {
         Self { cached: content.clone(), durable: content, pending: Vec::new() }
     }
 
-    pub(super) fn write(&mut self, at: usize, bytes: &[u8]) {
-        put(&mut self.cached, at, bytes);
-        self.pending.push((at, bytes.to_vec()));
+    pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
+        write_extending(&mut self.cached, offset, bytes);
+        self.pending.push((offset, bytes.to_vec()));
     }
 
     /// Truncates the file. The medium may keep the old length until the next sync.
     pub(super) fn shorten(&mut self, len: usize, rng: &mut StdRng) {
         self.cached.truncate(len);
-        self.pending.retain_mut(|(at, bytes)| {
-            bytes.truncate(len.saturating_sub(*at));
+        // Cut the pending writes at the new end, and drop those that become empty.
+        self.pending.retain_mut(|(offset, bytes)| {
+            bytes.truncate(len.saturating_sub(*offset));
             !bytes.is_empty()
         });
         if rng.random() {
@@ -43,31 +52,36 @@ impl File {
     /// so it stays in the cache only.
     pub(super) fn sync(&mut self) {
         self.durable.resize(self.cached.len(), 0);
-        for (at, bytes) in std::mem::take(&mut self.pending) {
-            put(&mut self.durable, at, &bytes);
+        for (offset, bytes) in std::mem::take(&mut self.pending) {
+            write_extending(&mut self.durable, offset, &bytes);
         }
     }
 
     /// Lets an arbitrary part of the pending writes reach the medium.
     pub(super) fn persist_some(&mut self, rng: &mut StdRng) {
-        // What survives is either everything, nothing, a prefix of each write, or random sectors.
-        let mode = rng.random_range(0..4);
-        for (at, bytes) in std::mem::take(&mut self.pending) {
-            let prefix = rng.random_range(0..=bytes.len());
+        let survival = match rng.random_range(0..4) {
+            0 => Survival::Everything,
+            1 => Survival::Nothing,
+            2 => Survival::PrefixOfEachWrite,
+            _ => Survival::RandomSectors,
+        };
+        for (offset, bytes) in std::mem::take(&mut self.pending) {
+            let prefix_len = rng.random_range(0..=bytes.len());
             let mut from = 0;
             while from < bytes.len() {
                 // Sectors are aligned to the file, not to the write.
-                let to = (((at + from) / SECTOR + 1) * SECTOR - at).min(bytes.len());
-                let keep = match mode {
-                    0 => true,
-                    1 => false,
-                    2 => to <= prefix,
-                    _ => rng.random(),
+                let next_sector = ((offset + from) / SECTOR + 1) * SECTOR;
+                let to = (next_sector - offset).min(bytes.len());
+                let keep = match survival {
+                    Survival::Everything => true,
+                    Survival::Nothing => false,
+                    Survival::PrefixOfEachWrite => to <= prefix_len,
+                    Survival::RandomSectors => rng.random(),
                 };
                 let torn = rng.random_ratio(1, 16);
-                let to_here = if torn { rng.random_range(from..=to) } else { to };
+                let persisted_end = if torn { rng.random_range(from..=to) } else { to };
                 if keep {
-                    put(&mut self.durable, at + from, &bytes[from..to_here]);
+                    write_extending(&mut self.durable, offset + from, &bytes[from..persisted_end]);
                 }
                 from = to;
             }
@@ -75,7 +89,7 @@ impl File {
     }
 
     /// Simulates a power cut, which loses the cache.
-    pub(super) fn lose(&mut self, rng: &mut StdRng) {
+    pub(super) fn power_cut(&mut self, rng: &mut StdRng) {
         self.persist_some(rng);
         if rng.random() {
             // The size that an allocation set may be durable before the data.
@@ -86,9 +100,9 @@ impl File {
     }
 }
 
-fn put(to: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    if to.len() < at + bytes.len() {
-        to.resize(at + bytes.len(), 0);
+fn write_extending(to: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    if to.len() < offset + bytes.len() {
+        to.resize(offset + bytes.len(), 0);
     }
-    to[at..at + bytes.len()].copy_from_slice(bytes);
+    to[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
