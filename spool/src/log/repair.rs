@@ -31,6 +31,7 @@ impl Log {
     pub fn damaged_entries(&self) -> Vec<(GroupId, u64)> {
         let mut state = self.inner.shared.lock();
         let State { damaged, index, .. } = &mut *state;
+        // Damage in a segment that has been released no longer needs a repair.
         damaged.retain(|(generation, _), _| index.segment(*generation).is_some());
         let places = damaged.keys();
         let entries = places.filter_map(|&(generation, offset)| index.entry_at(generation, offset));
@@ -108,16 +109,17 @@ impl Log {
         let mut record = Record { kind: Kind::Entry, flag: is_first, group, term, index, payload };
         let mut header = record.header(stamp);
 
-        let mut old = [0; HEADER];
-        if file.read_at(slot.offset.into(), &mut old).is_ok()
-            && has_same_fields(&old, &record, stamp)
+        // If the header on the disk still describes this entry, verify the copy against it.
+        let mut stored_header = [0; HEADER];
+        if file.read_at(slot.offset.into(), &mut stored_header).is_ok()
+            && has_same_fields(&stored_header, &record, stamp)
         {
             // The old checksum shows whether these are the bytes that were written.
-            record.flag = old[field::FLAGS] != 0;
+            record.flag = stored_header[field::FLAGS] != 0;
             header = record.header(stamp);
             // One differing bit is taken for damage in the stored checksum. So is a larger
             // difference if the payloads are equal. Otherwise `entry` is not the original.
-            let crc_difference = u32_at(&old, field::CRC) ^ u32_at(&header, field::CRC);
+            let crc_difference = u32_at(&stored_header, field::CRC) ^ u32_at(&header, field::CRC);
             if crc_difference.count_ones() > 1
                 && self.damaged_payload(group, index).as_ref() != Some(&record.payload)
             {
@@ -157,6 +159,7 @@ fn mismatch_error(group: GroupId, index: u64) -> LogError {
     LogError::Misuse(format!("another entry {index} of group {group}"))
 }
 
+/// Reads the header, payload and padding of a record without verifying them.
 fn read_record(slot: Slot, file: &dyn DiskFile) -> Option<Vec<u8>> {
     let mut bytes = vec![0; padded(slot.len as usize)];
     file.read_at(slot.offset.into(), &mut bytes).ok()?;

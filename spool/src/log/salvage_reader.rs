@@ -38,11 +38,12 @@ const BLOCK_BYTES: usize = 4096;
 /// The readable part of a log.
 pub(crate) struct SalvageReader {
     dir: PathBuf,
+    /// The segments by generation, which is the sequence number in the name of their file.
     segments: BTreeMap<u64, Segment>,
     groups: BTreeMap<GroupId, Group>,
     damage: Vec<Damage>,
     /// The oldest generation that was needed, or 0 until a record names it.
-    released: u64,
+    oldest_needed_generation: u64,
 }
 
 struct Segment {
@@ -50,6 +51,7 @@ struct Segment {
     stamp: Stamp,
     /// End of its last record.
     end: usize,
+    /// Whether it ends with a seal, the record that says that the next segment has begun.
     sealed: bool,
 }
 
@@ -96,12 +98,12 @@ impl SalvageReader {
             segments: BTreeMap::new(),
             groups: BTreeMap::new(),
             damage: Vec::new(),
-            released: 0,
+            oldest_needed_generation: 0,
         };
         for generation in &generations {
             reader.read_segment(disk, *generation)?;
         }
-        reader.find_missing(&generations);
+        reader.report_missing_segments(&generations);
         Ok(reader)
     }
 
@@ -151,11 +153,12 @@ impl SalvageReader {
 
     /// The payload of a damaged entry. It contains errors.
     pub(crate) fn damaged_payload(&self, damage: &Damage) -> Option<Bytes> {
+        // There is a payload only if the damaged record was identified as an entry.
         damage.entry?;
         let segment = self.segments.get(&damage.generation)?;
-        let mut head = [0; HEADER];
-        segment.file.read_at(damage.offset, &mut head).ok()?;
-        let mut payload = vec![0; bounded_len(&head)];
+        let mut header = [0; HEADER];
+        segment.file.read_at(damage.offset, &mut header).ok()?;
+        let mut payload = vec![0; bounded_len(&header)];
         segment.file.read_at(damage.offset + HEADER as u64, &mut payload).ok()?;
         Some(payload.into())
     }
@@ -166,13 +169,13 @@ impl SalvageReader {
         let (len, file) = match opened {
             Ok(opened) => opened,
             Err(error) => {
-                self.report(generation, 0..0, format!("it cannot be opened: {error}"));
+                self.report_damage(generation, 0..0, format!("it cannot be opened: {error}"));
                 return Ok(());
             }
         };
         let (bytes, unreadable) = read_file(&*file, usize::try_from(len).unwrap_or(usize::MAX));
         if let Some((offset, error)) = unreadable {
-            self.report(generation, offset..offset, format!("it cannot be read: {error}"));
+            self.report_damage(generation, offset..offset, format!("it cannot be read: {error}"));
         }
 
         let mut image = Image::new(generation, path, Arc::clone(&file), len, bytes);
@@ -180,7 +183,7 @@ impl SalvageReader {
             // A file without any record was prepared, and never begun.
             if looks_used(generation, &image.bytes) {
                 let what = "the segment's header and records are damaged";
-                self.report(generation, 0..image.bytes.len(), what.to_owned());
+                self.report_damage(generation, 0..image.bytes.len(), what.to_owned());
             }
             return Ok(());
         };
@@ -202,14 +205,15 @@ impl SalvageReader {
                     at += padded(found.len);
                 }
                 Err(ParseError::Bad(what)) => {
-                    let next = next_record(stamp, &image.bytes, at + ALIGN);
+                    let next = next_record_offset(stamp, &image.bytes, at + ALIGN);
                     if next.is_none() && u64_at(rest, field::GENERATION) != stamp.generation {
-                        // Zeros, or records of the file's last use.
+                        // This is the regular end. Only zeros follow, or records from before the
+                        // file was reused.
                         break;
                     }
-                    let length = padded(bounded_len(rest));
-                    let end = next.unwrap_or_else(|| (at + length).min(image.bytes.len()));
-                    self.report(stamp.generation, at..end, what);
+                    let claimed_len = padded(bounded_len(rest));
+                    let end = next.unwrap_or_else(|| (at + claimed_len).min(image.bytes.len()));
+                    self.report_damage(stamp.generation, at..end, what);
                     self.identify_entry(rest, end - at);
                     at = end;
                     if next.is_none() {
@@ -235,12 +239,14 @@ impl SalvageReader {
         match record.kind {
             Kind::Commit | Kind::Vote | Kind::Seal => return,
             Kind::Release => {
-                self.released = record.index;
+                self.oldest_needed_generation = record.index;
                 return;
             }
             Kind::Head => {
-                self.released = record.term;
-                return self.check_end(image.generation.wrapping_sub(1), record.index);
+                // The first record of a segment uses `term` for the oldest needed generation, and
+                // `index` for the end of the previous segment.
+                self.oldest_needed_generation = record.term;
+                return self.report_lost_tail(image.generation.wrapping_sub(1), record.index);
             }
             _ => {}
         }
@@ -261,6 +267,7 @@ impl SalvageReader {
                 let payload = image.bytes.get(begin..begin + record.len).unwrap_or_default();
                 group.checkpoint = Some(Bytes::copy_from_slice(payload));
             }
+            // The flag means that all entries are void.
             Kind::Truncate if record.flag => group.entries.drop_from(0),
             Kind::Truncate => group.entries.drop_from(next_index),
             Kind::Purge => {
@@ -272,32 +279,34 @@ impl SalvageReader {
         }
     }
 
-    /// Compares the end of a segment with what its successor says.
-    fn check_end(&mut self, generation: u64, end: u64) {
+    /// Reports damage if the scan of a segment stopped before `end`, which is where the next
+    /// segment says that it ends.
+    fn report_lost_tail(&mut self, generation: u64, end: u64) {
         let end = usize::try_from(end).unwrap_or(usize::MAX);
         if let Some(segment) = self.segments.get(&generation)
             && !segment.sealed
             && segment.end < end
         {
             let lost = segment.end..end;
-            self.report(generation, lost, "the records at its end are damaged".to_owned());
+            self.report_damage(generation, lost, "the records at its end are damaged".to_owned());
         }
     }
 
     /// Reports the segments that should exist, but are not among `generations`.
-    fn find_missing(&mut self, generations: &BTreeSet<u64>) {
+    fn report_missing_segments(&mut self, generations: &BTreeSet<u64>) {
         let Some((&first, &last)) = generations.first().zip(generations.last()) else { return };
-        let needed = if self.released == 0 { first } else { self.released };
+        let needed =
+            if self.oldest_needed_generation == 0 { first } else { self.oldest_needed_generation };
         // A sealed segment has a successor.
         let sealed = self.segments.get(&last).is_some_and(|segment| segment.sealed);
         for generation in needed..=last + u64::from(sealed) {
             if !generations.contains(&generation) {
-                self.report(generation, 0..0, "the segment is missing".to_owned());
+                self.report_damage(generation, 0..0, "the segment is missing".to_owned());
             }
         }
     }
 
-    fn report(&mut self, generation: u64, part: std::ops::Range<usize>, what: String) {
+    fn report_damage(&mut self, generation: u64, part: std::ops::Range<usize>, what: String) {
         self.damage.push(Damage {
             generation,
             file: self.dir.join(name(generation)),
@@ -308,17 +317,17 @@ impl SalvageReader {
         });
     }
 
-    /// Records which entry the last reported damage affects, if `head` is plausible as the header
-    /// of an entry. `bytes` is the distance to the next record.
-    fn identify_entry(&mut self, head: &[u8], bytes: usize) {
-        let is_entry = head.get(field::KIND) == Some(&(Kind::Entry as u8));
+    /// Records which entry the last reported damage affects, if `header` is plausible as the header
+    /// of an entry. `damaged_len` is the distance to the next record.
+    fn identify_entry(&mut self, header: &[u8], damaged_len: usize) {
+        let is_entry = header.get(field::KIND) == Some(&(Kind::Entry as u8));
         if is_entry
-            && padded(bounded_len(head)) == bytes
+            && padded(bounded_len(header)) == damaged_len
             && let Some(damage) = self.damage.last_mut()
         {
             let position =
-                Position { term: u64_at(head, field::TERM), index: u64_at(head, field::INDEX) };
-            damage.entry = Some((u32_at(head, field::GROUP), position));
+                Position { term: u64_at(header, field::TERM), index: u64_at(header, field::INDEX) };
+            damage.entry = Some((u32_at(header, field::GROUP), position));
         }
     }
 }
@@ -329,12 +338,18 @@ impl Runs {
         if self.last().is_some_and(|last| last.index >= index) {
             self.drop_from(index);
         }
-        if self.0.last_mut().is_none_or(|run| run.push(index, slot).is_err()) {
-            let mut run = Slots::default();
-            // The first entry of a run may have any index.
-            let _ = run.push(index, slot);
-            self.0.push(run);
+        if let Some(last_run) = self.0.last_mut() {
+            let appended = last_run.push(index, slot);
+            if appended.is_ok() {
+                return;
+            }
         }
+
+        // The entry is the first one or follows a gap, so it begins a new run. This push cannot
+        // fail, because an empty run accepts any index.
+        let mut run = Slots::default();
+        let _ = run.push(index, slot);
+        self.0.push(run);
     }
 
     fn get(&self, index: u64) -> Option<Slot> {
@@ -342,6 +357,7 @@ impl Runs {
         self.0.get(at)?.get(index)
     }
 
+    /// Returns the lowest index from `index` on at which there is an entry.
     fn next(&self, index: u64) -> Option<u64> {
         let run = self.0.iter().find(|run| run.first() + run.len() > index)?;
         Some(run.first().max(index))
@@ -369,8 +385,8 @@ impl Runs {
 }
 
 /// The payload length in a header that may be damaged, limited to that of the longest record.
-fn bounded_len(head: &[u8]) -> usize {
-    LOG_RECORD_BYTES_MAX.min(u32_at(head, field::LEN) as usize)
+fn bounded_len(header: &[u8]) -> usize {
+    LOG_RECORD_BYTES_MAX.min(u32_at(header, field::LEN) as usize)
 }
 
 /// Reads a whole file, with zeros in place of unreadable blocks. Also returns the offset and the
@@ -395,7 +411,7 @@ fn read_file(file: &dyn DiskFile, len: usize) -> (Vec<u8>, Option<(usize, io::Er
 }
 
 /// The next valid record from `from` on.
-fn next_record(stamp: Stamp, bytes: &[u8], from: usize) -> Option<usize> {
+fn next_record_offset(stamp: Stamp, bytes: &[u8], from: usize) -> Option<usize> {
     (from..bytes.len()).step_by(ALIGN).find(|&at| {
         let rest = &bytes[at..];
         u64_at(rest, field::GENERATION) == stamp.generation
@@ -409,7 +425,8 @@ fn looks_used(generation: u64, bytes: &[u8]) -> bool {
     offsets.any(|at| u64_at(&bytes[at..], field::GENERATION) == generation)
 }
 
-/// Returns the stamp of a segment from its header or, if that is damaged, from its records.
+/// Returns the generation of a segment and its salt, the random seed of its checksums. The salt
+/// comes from the header or, if that is damaged, from the records.
 fn recover_stamp(image: &mut Image) -> Result<Option<Stamp>, LogError> {
     if let Some(stamp) = image.stamp()? {
         return Ok(Some(stamp));

@@ -6,8 +6,11 @@
 //! groups get from other nodes.
 //!
 //! When a check fails, the segment is first read again, up to [`LOG_READ_TRIES`] times in all. Then
-//! the fault is repaired or noted, and the check of the segment starts over. If neither is possible,
-//! the log ends as damaged.
+//! the fault is repaired or noted, and the check of the segment starts over. If neither is
+//! possible, the log ends as damaged.
+//!
+//! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
+//! *head* is the first record of a segment, and the *seal* is the last one of a full segment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,14 +52,14 @@ pub struct ScrubStatus {
 /// State that the scrub and its callers share, behind the log's mutex.
 #[derive(Default)]
 pub(super) struct ScrubState {
-    wanted: bool,
+    is_requested: bool,
     status: ScrubStatus,
 }
 
 impl ScrubState {
-    /// Requests a scrub as soon as the thread runs.
+    /// Requests a scrub if `wanted` is true. Passing false does not cancel an earlier request.
     pub(super) fn want(&mut self, wanted: bool) {
-        self.wanted |= wanted;
+        self.is_requested |= wanted;
     }
 }
 
@@ -126,7 +129,7 @@ enum End {
 impl Scrub {
     fn run(self) {
         let mut date = self.first_date();
-        while self.wait_for(date) {
+        while self.wait_until_due(date) {
             if self.pass().is_err() {
                 return;
             }
@@ -148,18 +151,18 @@ impl Scrub {
     /// that the nodes of a cluster scrub at different times.
     pub(super) fn first_date(&self) -> ScrubDate {
         let now = self.clock.now();
-        let found = ScrubDate::read(&*self.shared.disk, &self.shared.dir);
-        let Some(found) = found.filter(|found| found.at <= now) else {
+        let stored_date = ScrubDate::read(&*self.shared.disk, &self.shared.dir);
+        let Some(stored_date) = stored_date.filter(|stored_date| stored_date.at <= now) else {
             let ago = self.period.mul_f64(rand::random());
             let at = UnixMs(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(now.0)));
             let date = ScrubDate { basis: Basis::Begun, at };
             self.store_date(date);
             return date;
         };
-        if found.basis == Basis::Completed {
-            self.report_completed(found.at);
+        if stored_date.basis == Basis::Completed {
+            self.report_completed(stored_date.at);
         }
-        found
+        stored_date
     }
 
     /// Stores the date. Failures are only logged: the next scrub comes too early or too late.
@@ -178,7 +181,7 @@ impl Scrub {
     }
 
     /// Waits until a scrub is due or requested. Returns false if the log has ended.
-    fn wait_for(&self, date: ScrubDate) -> bool {
+    fn wait_until_due(&self, date: ScrubDate) -> bool {
         let max_wait = self.due(date).since(self.clock.now());
         let begun = self.clock.instant();
         loop {
@@ -189,8 +192,8 @@ impl Scrub {
             if !state.is_open() {
                 return false;
             }
-            if left.is_zero() || state.scrub.wanted {
-                state.scrub.wanted = false;
+            if left.is_zero() || state.scrub.is_requested {
+                state.scrub.is_requested = false;
                 return true;
             }
             let woken = self.shared.scrubs.wait_timeout(state, left);
@@ -201,7 +204,7 @@ impl Scrub {
     /// Reads the whole log.
     ///
     /// # Errors
-    /// `Ended`. A fault has been handled and has ended the log.
+    /// `Ended` if the log was closed or has failed, which includes damage beyond repair.
     pub(super) fn pass(&self) -> Result<(), Stop> {
         self.shared.lock().scrub.status.running = true;
         let mut next = 0;
@@ -225,7 +228,9 @@ impl Scrub {
         while let Some(target) = self.target(generation)? {
             let Err(stop) = self.check(&target) else { return Ok(()) };
             // The fault may be in the head of the next segment, which the check reads too.
-            let Stop::Fault { generation: faulty, offset, fault } = stop else { return Err(stop) };
+            let Stop::Fault { generation: faulty_generation, offset, fault } = stop else {
+                return Err(stop);
+            };
             // The file may have been released and reused while it was read.
             if self.target(generation)?.is_none() {
                 return Ok(());
@@ -237,9 +242,14 @@ impl Scrub {
                 continue;
             }
             // If the same place is damaged again, the disk does not keep what is written.
-            let is_recurring = !repaired.insert((faulty, offset));
-            if is_recurring || !self.repair(faulty, offset, &fault)? {
-                self.shared.fail_as_damaged(&segment::name(faulty), offset, fault);
+            let is_recurring = !repaired.insert((faulty_generation, offset));
+            let can_continue = if is_recurring {
+                false
+            } else {
+                self.repair_or_note(faulty_generation, offset, &fault)?
+            };
+            if !can_continue {
+                self.shared.fail_as_damaged(&segment::name(faulty_generation), offset, fault);
                 return Err(Stop::Ended);
             }
             tries = 1;
@@ -249,7 +259,12 @@ impl Scrub {
 
     /// Repairs a record if this node can do that alone, or notes a damaged entry so that it is
     /// fetched from another node. Returns false if neither is possible.
-    fn repair(&self, generation: u64, offset: u64, fault: &ReadFault) -> Result<bool, Stop> {
+    fn repair_or_note(
+        &self,
+        generation: u64,
+        offset: u64,
+        fault: &ReadFault,
+    ) -> Result<bool, Stop> {
         if !matches!(fault, ReadFault::Wrong(_)) {
             return Ok(false);
         }
@@ -261,9 +276,11 @@ impl Scrub {
         let stamp = segment.stamp;
         drop(state);
 
+        // The segment's header can be rebuilt from memory.
         if offset == 0 {
             let bytes = segment::header(stamp).to_vec();
-            return self.patch(Patch { generation, offset, bytes });
+            self.apply_patch(Patch { generation, offset, bytes })?;
+            return Ok(true);
         }
 
         let left = file.len().unwrap_or_default().saturating_sub(offset);
@@ -272,11 +289,14 @@ impl Scrub {
         if file.read_at(offset, &mut bytes).is_err() {
             return Ok(false);
         }
-        if let Some(record) = correct_bit(stamp, &mut bytes, false) {
+        let is_last_copy = false;
+        if let Some(record) = correct_bit(stamp, &mut bytes, is_last_copy) {
             bytes.truncate(padded(record.len));
-            return self.patch(Patch { generation, offset, bytes });
+            self.apply_patch(Patch { generation, offset, bytes })?;
+            return Ok(true);
         }
 
+        // Only entries can be fetched from other nodes. The length lets later checks skip this one.
         let len = if let Some(entry) = entry {
             entry.payload_len
         } else if let Some(header) = damaged_entry(stamp, &bytes) {
@@ -288,8 +308,8 @@ impl Scrub {
         Ok(true)
     }
 
-    /// Waits until the writer has made a repair.
-    fn patch(&self, patch: Patch) -> Result<bool, Stop> {
+    /// Queues a patch for the writer thread, and waits until it has been written.
+    fn apply_patch(&self, patch: Patch) -> Result<(), Stop> {
         let (sender, receiver) = mpsc::channel();
         self.shared.repair(
             patch,
@@ -299,7 +319,7 @@ impl Scrub {
             }),
         );
         match receiver.recv() {
-            Ok(Ok(())) => Ok(true),
+            Ok(Ok(())) => Ok(()),
             _ => Err(Stop::Ended),
         }
     }
@@ -336,7 +356,8 @@ impl Scrub {
                 // The next segment is checked later. Here only its head is needed, to find the end
                 // of this one.
                 let head = SegmentCheck::new(self, &**next, *stamp).head()?;
-                check.check_flushes(head.index, damaged)?;
+                let segment_end = head.index;
+                check.check_flushes(segment_end, damaged)?;
                 check.check_seal()
             }
         }
@@ -351,7 +372,7 @@ impl Scrub {
     }
 
     /// Reads from the medium instead of the page cache, and does not fill the cache.
-    fn read(&self, file: &dyn DiskFile, at: u64, buf: &mut [u8]) -> Result<(), ReadFault> {
+    fn read_uncached(&self, file: &dyn DiskFile, at: u64, buf: &mut [u8]) -> Result<(), ReadFault> {
         let len = buf.len() as u64;
         file.uncache(at, len);
         file.read_at(at, buf)?;
@@ -379,13 +400,13 @@ struct SegmentCheck<'a> {
     /// The part of the file that was read last.
     window: Vec<u8>,
     /// Offset of `window` in the file.
-    window_at: u64,
+    window_offset: u64,
 }
 
 impl<'a> SegmentCheck<'a> {
     fn new(scrub: &'a Scrub, file: &'a dyn DiskFile, stamp: Stamp) -> Self {
         let at = SEGMENT_HEADER as u64;
-        Self { scrub, file, stamp, at, limit: at, window: Vec::new(), window_at: 0 }
+        Self { scrub, file, stamp, at, limit: at, window: Vec::new(), window_offset: 0 }
     }
 
     fn check_header(&mut self) -> Result<(), Stop> {
@@ -393,7 +414,7 @@ impl<'a> SegmentCheck<'a> {
         self.at = 0;
         self.read(&mut bytes)?;
         if bytes != segment::header(self.stamp) {
-            return Err(self.wrong("the segment's header is not the one that was written"));
+            return Err(self.invalid_data("the segment's header is not the one that was written"));
         }
         self.at = SEGMENT_HEADER as u64;
         Ok(())
@@ -403,7 +424,7 @@ impl<'a> SegmentCheck<'a> {
     fn head(&mut self) -> Result<RecordHeader, Stop> {
         self.limit = self.at + padded(0) as u64;
         let (parsed, _) = self.read_record()?;
-        if parsed.kind == Kind::Head { Ok(parsed) } else { Err(self.wrong("it is no head")) }
+        if parsed.kind == Kind::Head { Ok(parsed) } else { Err(self.invalid_data("it is no head")) }
     }
 
     /// Checks all flushes up to `end`, except for the entries that are known to be damaged.
@@ -431,7 +452,9 @@ impl<'a> SegmentCheck<'a> {
                 flush.check = u32_at(bytes, MARKER_CHECK);
             }
             if !flush.matches(&parsed, bytes) {
-                return Err(self.wrong("the commit marker does not fit the records before it"));
+                return Err(
+                    self.invalid_data("the commit marker does not fit the records before it")
+                );
             }
             self.at += padded(parsed.len) as u64;
             flush = FlushSummary::new(flush.number + 1, self.at);
@@ -440,7 +463,7 @@ impl<'a> SegmentCheck<'a> {
         if flush.count == 0 {
             Ok(())
         } else {
-            Err(self.wrong("the last flush has no commit marker"))
+            Err(self.invalid_data("the last flush has no commit marker"))
         }
     }
 
@@ -450,7 +473,7 @@ impl<'a> SegmentCheck<'a> {
         if parsed.kind == Kind::Seal && parsed.index == self.at {
             return Ok(());
         }
-        Err(self.wrong("the segment's seal is damaged"))
+        Err(self.invalid_data("the segment's seal is damaged"))
     }
 
     /// The record at the current offset, with its bytes.
@@ -461,13 +484,13 @@ impl<'a> SegmentCheck<'a> {
         let bytes = self.buffered(available);
         match parse(self.stamp, bytes) {
             Ok(parsed) => Ok((parsed, bytes)),
-            Err(fault) => Err(self.wrong(&fault.to_string())),
+            Err(fault) => Err(self.invalid_data(&fault.to_string())),
         }
     }
 
     /// Reads at the current offset.
     fn read(&self, buf: &mut [u8]) -> Result<(), Stop> {
-        self.scrub.read(self.file, self.at, buf).map_err(|fault| self.fault(fault))?;
+        self.scrub.read_uncached(self.file, self.at, buf).map_err(|fault| self.fault(fault))?;
         self.scrub.throttle(buf.len())
     }
 
@@ -475,25 +498,25 @@ impl<'a> SegmentCheck<'a> {
     fn peek(&mut self, wanted: usize) -> Result<&[u8], Stop> {
         let left = self.limit.saturating_sub(self.at);
         let wanted = wanted.min(usize::try_from(left).unwrap_or(usize::MAX));
-        let window_end = self.window_at + self.window.len() as u64;
-        if self.at < self.window_at || self.at + wanted as u64 > window_end {
+        let window_end = self.window_offset + self.window.len() as u64;
+        if self.at < self.window_offset || self.at + wanted as u64 > window_end {
             let len = (wanted.max(SCRUB_READ_BYTES) as u64).min(left);
             let mut window = std::mem::take(&mut self.window);
             window.resize(usize::try_from(len).unwrap_or(wanted), 0);
             self.read(&mut window)?;
             self.window = window;
-            self.window_at = self.at;
+            self.window_offset = self.at;
         }
         Ok(self.buffered(wanted))
     }
 
     /// Returns `len` bytes at the current offset, which must be in the window.
     fn buffered(&self, len: usize) -> &[u8] {
-        let from = usize::try_from(self.at - self.window_at).unwrap_or(usize::MAX);
+        let from = usize::try_from(self.at - self.window_offset).unwrap_or(usize::MAX);
         self.window.get(from..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
 
-    fn wrong(&self, what: &str) -> Stop {
+    fn invalid_data(&self, what: &str) -> Stop {
         self.fault(ReadFault::Wrong(what.to_owned()))
     }
 

@@ -2,11 +2,16 @@
 //! (docs/internals/log-format.md §1, §5).
 //!
 //! Recovery loads a file as an [`Image`], and collects its records in a [`Scan`], one whole flush
-//! at a time. What an invalid record means depends on whether its flush is known to be synced:
+//! at a time. The meaning of an invalid record depends on whether its flush is known to be synced:
 //!
 //! - It is if the segment has a successor, or if a later flush follows. The record is then damaged.
 //!   A single flipped bit is corrected, an entry is noted for repair, and the rest is an error.
-//! - Otherwise, unless only one bit is wrong, a crash has torn the flush, and the log ends before it.
+//! - Otherwise, unless only one bit is wrong, a crash has torn the flush, and the log ends
+//!   before it.
+//!
+//! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
+//! *head* is the first record of a segment, and the *seal* is the last one of a full segment. A
+//! *generation* is the sequence number of a segment.
 
 use std::{
     collections::BTreeMap,
@@ -77,14 +82,14 @@ pub(super) const fn place(generation: u64, offset: u64) -> u64 {
 
 /// The header of a segment.
 pub(super) fn header(stamp: Stamp) -> [u8; SEGMENT_HEADER] {
-    let mut head = [0; SEGMENT_HEADER];
-    head[..VERSION_AT].copy_from_slice(MAGIC);
-    head[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
-    head[SALT_AT..GENERATION_AT].copy_from_slice(&stamp.salt.to_le_bytes());
-    head[GENERATION_AT..PADDING_AT].copy_from_slice(&stamp.generation.to_le_bytes());
-    let crc = crc32c::crc32c(&head[..HEADER_CRC]);
-    head[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
-    head
+    let mut header = [0; SEGMENT_HEADER];
+    header[..VERSION_AT].copy_from_slice(MAGIC);
+    header[VERSION_AT..SALT_AT].copy_from_slice(&VERSION.to_le_bytes());
+    header[SALT_AT..GENERATION_AT].copy_from_slice(&stamp.salt.to_le_bytes());
+    header[GENERATION_AT..PADDING_AT].copy_from_slice(&stamp.generation.to_le_bytes());
+    let crc = crc32c::crc32c(&header[..HEADER_CRC]);
+    header[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
+    header
 }
 
 /// A segment file in memory.
@@ -141,7 +146,7 @@ impl Image {
     /// # Errors
     /// `Disk`.
     pub(super) fn load(disk: &dyn Disk, dir: &Path, generation: u64) -> Result<Self, LogError> {
-        Self::load_first(disk, dir, generation, usize::MAX)
+        Self::load_prefix(disk, dir, generation, usize::MAX)
     }
 
     /// Reads only the part of a segment that [`Self::previous_end`] needs.
@@ -153,10 +158,10 @@ impl Image {
         dir: &Path,
         generation: u64,
     ) -> Result<Self, LogError> {
-        Self::load_first(disk, dir, generation, HEAD_END)
+        Self::load_prefix(disk, dir, generation, HEAD_END)
     }
 
-    fn load_first(
+    fn load_prefix(
         disk: &dyn Disk,
         dir: &Path,
         generation: u64,
@@ -199,7 +204,7 @@ impl Image {
                 if self.correct_or_note(stamp, at, &fault) {
                     continue;
                 }
-                return Err(self.fault(at, fault));
+                return Err(self.parse_error(at, fault));
             }
             if scan.end as u64 > end {
                 return Err(self.damage(start, "a flush reaches behind the segment's end"));
@@ -223,30 +228,32 @@ impl Image {
         let Some(stamp) = self.stamp()? else {
             // Without the salt, checksums cannot be verified. So anything that looks like the
             // marker of a later flush counts as damage.
-            return match self.later_marker(None, SEGMENT_HEADER) {
+            return match self.find_later_marker(None, SEGMENT_HEADER) {
                 Some(_) => Err(self.damage(0, "the segment's header is damaged")),
                 None => Ok(None),
             };
         };
 
         let mut scan = Scan::new(stamp);
+        // Even an intact segment ends this loop with a fault, at the bytes after its last flush.
         let (at, fault) = loop {
             let Err(InvalidRecord { at, fault }) = self.scan_flush(&mut scan) else { continue };
-            let can_continue = if self.later_marker(Some(stamp), scan.end).is_some() {
+            let can_continue = if self.find_later_marker(Some(stamp), scan.end).is_some() {
                 self.correct_or_note(stamp, at, &fault)
             } else {
                 // The flush may be torn. But a torn write never looks like a single wrong bit, so
                 // a record that can be corrected was written completely.
-                self.correct(stamp, at, true)
+                let is_last_copy = true;
+                self.correct(stamp, at, is_last_copy)
             };
             if !can_continue {
                 break (at, fault);
             }
         };
         if matches!(fault, ParseError::Unknown(_))
-            || self.later_marker(Some(stamp), scan.end).is_some()
+            || self.find_later_marker(Some(stamp), scan.end).is_some()
         {
-            return Err(self.fault(at, fault));
+            return Err(self.parse_error(at, fault));
         }
         scan.sealed = self.find_seal(&scan);
         Ok(if scan.flushes > 0 { Some(scan) } else { None })
@@ -299,18 +306,19 @@ impl Image {
     /// Salt and generation from the file's header. `None` if the header is not valid for this
     /// generation.
     pub(super) fn stamp(&mut self) -> Result<Option<Stamp>, LogError> {
-        let Some(head) = self.bytes.first_chunk_mut::<SEGMENT_HEADER>() else { return Ok(None) };
-        if !is_valid(head) {
-            let Some(right) = corrected_header(head) else { return Ok(None) };
-            *head = right;
+        let Some(header) = self.bytes.first_chunk_mut::<SEGMENT_HEADER>() else { return Ok(None) };
+        if !is_valid_header(header) {
+            let Some(corrected) = corrected_header(header) else { return Ok(None) };
+            *header = corrected;
             self.corrected.push(0..SEGMENT_HEADER);
         }
-        let version = u32_at(head, VERSION_AT);
+        let version = u32_at(header, VERSION_AT);
         if version != VERSION {
             let file = self.path.display().to_string();
             return Err(LogError::Version { file, found: version, supported: VERSION });
         }
-        let stamp = Stamp { salt: u32_at(head, SALT_AT), generation: u64_at(head, GENERATION_AT) };
+        let stamp =
+            Stamp { salt: u32_at(header, SALT_AT), generation: u64_at(header, GENERATION_AT) };
         Ok(if stamp.generation == self.generation { Some(stamp) } else { None })
     }
 
@@ -372,11 +380,11 @@ impl Image {
     /// Searches for the marker of a flush that began behind `start`. It proves that the flush at
     /// `start` was synced, because the writer begins a flush only after the previous sync. Without
     /// a stamp, checksums are not verified.
-    fn later_marker(&self, stamp: Option<Stamp>, start: usize) -> Option<usize> {
+    fn find_later_marker(&self, stamp: Option<Stamp>, start: usize) -> Option<usize> {
         (start..self.bytes.len()).step_by(ALIGN).find(|&at| {
             let bytes = &self.bytes[at..];
             looks_like_marker(self.generation, bytes)
-                // A confirmation is only a marker, so it begins at its marker.
+                // An empty flush consists of its marker alone, so `began` may equal `at`.
                 .is_some_and(|began| began > start as u64 && began <= at as u64)
                 && stamp.is_none_or(|stamp| parse(stamp, bytes).is_ok())
         })
@@ -388,7 +396,8 @@ impl Image {
         if matches!(fault, ParseError::Unknown(_)) {
             return false;
         }
-        if self.correct(stamp, at, false) {
+        let is_last_copy = false;
+        if self.correct(stamp, at, is_last_copy) {
             return true;
         }
         let bytes = self.bytes.get(at..).unwrap_or_default();
@@ -397,21 +406,27 @@ impl Image {
         self.damaged.insert(at, entry.len).is_none()
     }
 
-    /// Corrects a record if only one bit is wrong; see [`correct_bit`].
+    /// Corrects a record in memory if only one bit is wrong, and returns whether it did. The
+    /// payload of a long entry is searched only with `is_last_copy`; see [`correct_bit`].
     fn correct(&mut self, stamp: Stamp, at: usize, is_last_copy: bool) -> bool {
         let corrected =
             self.bytes.get_mut(at..).and_then(|bytes| correct_bit(stamp, bytes, is_last_copy));
-        self.corrected.extend(corrected.map(|record| at..at + padded(record.len)));
-        corrected.is_some()
+        let Some(record) = corrected else { return false };
+        self.corrected.push(at..at + padded(record.len));
+        true
     }
 
     /// The record at `at`, corrected if necessary.
     fn corrected_record(&mut self, stamp: Stamp, at: usize) -> Option<RecordHeader> {
         let found = parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
-        if found.is_none() && self.correct(stamp, at, false) {
+        if found.is_some() {
+            return found;
+        }
+        let is_last_copy = false;
+        if self.correct(stamp, at, is_last_copy) {
             return parse(stamp, self.bytes.get(at..).unwrap_or_default()).ok();
         }
-        found
+        None
     }
 
     /// Whether a seal follows the last flush.
@@ -420,22 +435,22 @@ impl Image {
             .is_some_and(|header| header.kind == Kind::Seal && header.index == scan.end as u64)
     }
 
-    fn fault(&self, at: usize, fault: ParseError) -> LogError {
+    fn parse_error(&self, at: usize, fault: ParseError) -> LogError {
         fault.error(&self.path.display().to_string(), at as u64)
     }
 }
 
 /// Whether the checksum of a segment's header is right.
-fn is_valid(head: &[u8; SEGMENT_HEADER]) -> bool {
-    head.starts_with(MAGIC) && u32_at(head, HEADER_CRC) == crc32c::crc32c(&head[..HEADER_CRC])
+fn is_valid_header(header: &[u8; SEGMENT_HEADER]) -> bool {
+    header.starts_with(MAGIC) && u32_at(header, HEADER_CRC) == crc32c::crc32c(&header[..HEADER_CRC])
 }
 
 /// The header of a segment as it was, if only one bit is wrong.
-fn corrected_header(head: &[u8; SEGMENT_HEADER]) -> Option<[u8; SEGMENT_HEADER]> {
+fn corrected_header(header: &[u8; SEGMENT_HEADER]) -> Option<[u8; SEGMENT_HEADER]> {
     for bit in 0..SEGMENT_HEADER * 8 {
-        let mut candidate = *head;
+        let mut candidate = *header;
         candidate[bit / 8] ^= 1 << (bit % 8);
-        if is_valid(&candidate) {
+        if is_valid_header(&candidate) {
             return Some(candidate);
         }
     }

@@ -64,20 +64,21 @@ pub(super) struct Builder {
     stamp: Stamp,
     records: Vec<u8>,
     /// There are too many records for an index file.
-    overflow: bool,
+    has_overflowed: bool,
 }
 
 impl Builder {
-    /// Starts with the head of a new segment and the `records` behind it.
+    /// Starts the index of a new segment with its first record, the head, and the `records` after
+    /// it. `previous_end` is the offset at which the previous segment ends.
     pub(super) fn begin(
         stamp: Stamp,
-        released: u64,
+        oldest_needed_generation: u64,
         previous_end: u64,
         records: &[Record],
     ) -> Self {
-        let mut builder = Self { stamp, records: Vec::new(), overflow: false };
+        let mut builder = Self { stamp, records: Vec::new(), has_overflowed: false };
         let mut at = SEGMENT_HEADER;
-        let head = Record::plain(Kind::Head, released, previous_end);
+        let head = Record::plain(Kind::Head, oldest_needed_generation, previous_end);
         for record in std::iter::once(&head).chain(records) {
             builder.push(record, at as u64);
             at += record.bytes();
@@ -87,9 +88,9 @@ impl Builder {
 
     /// Starts with the records of a segment that was read.
     pub(super) fn from_scan(scan: &Scan) -> Self {
-        let mut builder = Self { stamp: scan.stamp, records: Vec::new(), overflow: false };
+        let mut builder = Self { stamp: scan.stamp, records: Vec::new(), has_overflowed: false };
         for found in &scan.records {
-            builder.add(&found.parsed, &found.payload, found.offset as u64);
+            builder.encode_record(&found.parsed, &found.payload, found.offset as u64);
         }
         builder
     }
@@ -98,15 +99,16 @@ impl Builder {
     pub(super) fn push(&mut self, record: &Record, offset: u64) {
         let Record { kind, flag, group, term, index, ref payload } = *record;
         let parsed = RecordHeader { kind, flag, group, term, index, len: payload.len() };
-        self.add(&parsed, payload, offset);
+        self.encode_record(&parsed, payload, offset);
     }
 
-    fn add(&mut self, record: &RecordHeader, payload: &[u8], offset: u64) {
+    /// Appends a record to the index, or discards the whole index if it would become too large.
+    fn encode_record(&mut self, record: &RecordHeader, payload: &[u8], offset: u64) {
         let payload = if record.kind == Kind::Entry { &[] } else { payload };
-        if self.overflow
+        if self.has_overflowed
             || self.records.len() + RECORD_FIELDS_LEN + payload.len() > LOG_SIDECAR_BYTES_MAX
         {
-            self.overflow = true;
+            self.has_overflowed = true;
             self.records = Vec::new();
             return;
         }
@@ -130,7 +132,7 @@ impl Builder {
     /// Writes the index file of a sealed segment that ends at `end`. A failure is only logged,
     /// because it only makes the next start slower.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path, end: u64) {
-        if self.overflow {
+        if self.has_overflowed {
             return;
         }
         let path = dir.join(name(self.stamp.generation));
@@ -177,6 +179,7 @@ pub(super) fn closed(
 ) -> Option<(Image, Scan)> {
     let mut image = Image::load_head(disk, dir, generation).ok()?;
     let stamp = image.stamp().ok()??;
+    // A closed segment has a seal at `end`, which is a record that contains its own offset.
     let mut seal = [0; HEADER];
     image.file.read_at(end, &mut seal).ok()?;
     let seal = parse(stamp, &seal).ok()?;
@@ -215,6 +218,8 @@ fn read(disk: &dyn Disk, path: &Path, stamp: Stamp, end: u64) -> Option<Vec<Scan
     if is_valid { parse_records(records, end) } else { None }
 }
 
+/// Decodes the records of an index file. Returns `None` if one is invalid, or reaches beyond the
+/// offset `end` of the segment.
 fn parse_records(mut bytes: &[u8], end: u64) -> Option<Vec<ScannedRecord>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {

@@ -83,7 +83,7 @@ impl Slots {
         Some(Slot { generation, term, offset, len })
     }
 
-    /// The entry whose record begins at this place, and the length of its payload.
+    /// Returns the index and the payload length of the entry whose record begins at this place.
     pub(super) fn find(&self, generation: u64, offset: u32) -> Option<(u64, u32)> {
         let end = self.first.saturating_add(self.len());
         for (at, run) in self.runs.iter().enumerate() {
@@ -111,9 +111,9 @@ impl Slots {
     pub(super) fn drop_from(&mut self, index: u64) -> Dropped {
         let end = self.first.saturating_add(self.len());
         let from = index.max(self.first);
-        let dropped = self.count(from, end);
-        let keep = usize::try_from(from - self.first).unwrap_or(usize::MAX);
-        self.places.truncate(keep);
+        let dropped = self.count_by_generation(from, end);
+        let kept_places = usize::try_from(from - self.first).unwrap_or(usize::MAX);
+        self.places.truncate(kept_places);
         self.runs.truncate(self.runs.partition_point(|run| run.first < from));
         self.shrink();
         dropped
@@ -123,20 +123,20 @@ impl Slots {
     pub(super) fn drop_before(&mut self, begin: u64) -> Dropped {
         let end = self.first.saturating_add(self.len());
         let upto = begin.min(end);
-        let dropped = self.count(self.first, upto);
-        let gone = usize::try_from(upto.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.places.drain(..gone.min(self.places.len()));
+        let dropped = self.count_by_generation(self.first, upto);
+        let dropped_places = usize::try_from(upto.saturating_sub(self.first)).unwrap_or(usize::MAX);
+        self.places.drain(..dropped_places.min(self.places.len()));
 
         // Keep the last run that starts at or before `begin`, because it describes that entry.
-        let passed = self.runs.partition_point(|run| run.first <= begin).saturating_sub(1);
-        self.runs.drain(..passed);
+        let obsolete_runs = self.runs.partition_point(|run| run.first <= begin).saturating_sub(1);
+        self.runs.drain(..obsolete_runs);
         self.first = self.first.max(begin);
         self.shrink();
         dropped
     }
 
     /// Number of entries in `from..upto` by generation.
-    fn count(&self, from: u64, upto: u64) -> Dropped {
+    fn count_by_generation(&self, from: u64, upto: u64) -> Dropped {
         let mut counts = Dropped::new();
         for (at, run) in self.runs.iter().enumerate() {
             let run_end = self.runs.get(at + 1).map_or(u64::MAX, |next| next.first);

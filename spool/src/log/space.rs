@@ -74,7 +74,7 @@ pub(super) struct SpaceWatch {
     wake: Condvar,
 }
 
-/// Never locked during a system call.
+/// The state behind the mutex of [`SpaceWatch`], which is never held during a system call.
 #[derive(Default)]
 struct WatchState {
     space: Space,
@@ -85,14 +85,17 @@ struct WatchState {
 }
 
 impl SpaceWatch {
+    /// Sets the limits below which the disk counts as low.
     pub(super) fn limit(&self, limits: SpaceLimits) {
         self.lock().space.limits = limits;
     }
 
+    /// Sets the size up to which the log keeps its free files instead of deleting them.
     pub(super) fn keep(&self, bytes: u64) {
         self.lock().max_bytes = Some(bytes);
     }
 
+    /// Returns the latest measurement.
     pub(super) fn last(&self) -> Space {
         self.lock().space
     }
@@ -114,9 +117,9 @@ impl SpaceWatch {
         self.wake.notify_all();
     }
 
-    /// Waits for [`Self::wake`], for at most `time`.
-    fn wait(&self, time: Duration) {
-        let waited = self.wake.wait_timeout_while(self.lock(), time, |state| !state.woken);
+    /// Waits for [`Self::wake`], for at most `pause`.
+    fn wait(&self, pause: Duration) {
+        let waited = self.wake.wait_timeout_while(self.lock(), pause, |state| !state.woken);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.woken = false;
     }
@@ -131,15 +134,15 @@ impl SpaceWatch {
 /// # Errors
 /// Any error but `NoSpace`.
 pub(super) fn retry_while_full<T>(work: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
-    let mut time = LOG_FULL_RETRY_MIN;
+    let mut pause = LOG_FULL_RETRY_MIN;
     loop {
         match work() {
             Err(LogError::NoSpace(what)) => {
-                if time == LOG_FULL_RETRY_MIN {
+                if pause == LOG_FULL_RETRY_MIN {
                     tracing::error!("{what}; the log is opened when there is space");
                 }
-                std::thread::sleep(time);
-                time = (time * 2).min(LOG_FULL_RETRY_MAX);
+                std::thread::sleep(pause);
+                pause = (pause * 2).min(LOG_FULL_RETRY_MAX);
             }
             done => return done,
         }
@@ -158,9 +161,9 @@ enum SpareResult {
 pub(super) struct SpareMaker {
     shared: Arc<Shared>,
     /// Number for the name of the next spare.
-    number: u64,
+    next_number: u64,
     /// A spare of an earlier process.
-    leftover: Option<PathBuf>,
+    leftover_spare: Option<PathBuf>,
     /// Whether an error was logged. The next one is logged only after a success.
     has_warned: bool,
     deletion: Option<Deletion>,
@@ -204,14 +207,15 @@ impl SpareMaker {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let names = shared.disk.list(&shared.dir).unwrap_or_default();
         let mut numbers: Vec<u64> = names.iter().filter_map(|name| spare_number(name)).collect();
-        let number = numbers.iter().max().map_or(0, |last| last + 1);
-        let leftover = numbers.pop().map(|number| shared.dir.join(spare_name(number)));
+        let next_number = numbers.iter().max().map_or(0, |last| last + 1);
+        let leftover_spare = numbers.pop().map(|number| shared.dir.join(spare_name(number)));
         for number in numbers {
             // One is enough. If this fails, the file only uses space until the next start.
             let _ = shared.disk.remove(&shared.dir.join(spare_name(number)));
         }
-        let maker = Self { shared, number, leftover, has_warned: false, deletion: None };
-        maker.measure(false);
+        let maker = Self { shared, next_number, leftover_spare, has_warned: false, deletion: None };
+        let lacks_next_file = false;
+        maker.measure(lacks_next_file);
         maker
     }
 
@@ -219,17 +223,17 @@ impl SpareMaker {
     pub(super) fn run(mut self) {
         while !self.shared.lock().closed {
             self.maintain();
-            let time = if self.deletion.is_some() { LOG_REMOVE_PAUSE } else { SPACE_POLL };
-            self.shared.disk_space.wait(time);
+            let pause = if self.deletion.is_some() { LOG_REMOVE_PAUSE } else { SPACE_POLL };
+            self.shared.disk_space.wait(pause);
         }
     }
 
     /// Makes a spare if one is needed, continues to delete surplus free files, and measures.
     pub(super) fn maintain(&mut self) {
-        let short = self.ensure_spare();
+        let lacks_next_file = self.ensure_spare();
         let deletion = self.deletion.take().or_else(|| self.take_surplus_file());
         self.deletion = deletion.and_then(|deletion| deletion.shorten(&*self.shared.disk));
-        self.measure(short);
+        self.measure(lacks_next_file);
     }
 
     /// Takes a free file to delete, if there are too many.
@@ -261,10 +265,11 @@ impl SpareMaker {
         }
     }
 
-    /// Makes a spare if one is needed. Returns the new value of [`Space::short`].
+    /// Makes a spare if one is needed. Returns true if the next segment lacks a file because the
+    /// disk is full, which is the new value of [`Space::short`].
     fn ensure_spare(&mut self) -> bool {
-        let wanted = self.shared.lock().free.is_empty() || self.leftover.is_some();
-        if !wanted || self.shared.disk_space.has_spare() {
+        let needs_spare = self.shared.lock().free.is_empty() || self.leftover_spare.is_some();
+        if !needs_spare || self.shared.disk_space.has_spare() {
             return false;
         }
         match self.make_spare() {
@@ -281,23 +286,24 @@ impl SpareMaker {
     /// Allocates and syncs a spare. Reuses that of an earlier process, if there is one.
     fn make_spare(&mut self) -> SpareResult {
         let Shared { disk, dir, segment_bytes, .. } = &*self.shared;
-        let leftover = self.leftover.take();
+        let leftover_spare = self.leftover_spare.take();
         // Check first: a failing allocation would take all free space for a moment, from other
         // programs too.
         let free = disk.free_bytes(dir).unwrap_or(u64::MAX);
-        if leftover.is_none() && free < *segment_bytes {
+        if leftover_spare.is_none() && free < *segment_bytes {
             return SpareResult::Full;
         }
 
-        let path = leftover.clone().unwrap_or_else(|| dir.join(spare_name(self.number)));
-        self.number += 1;
-        let allocated = match leftover {
+        let path = leftover_spare.clone().unwrap_or_else(|| dir.join(spare_name(self.next_number)));
+        self.next_number += 1;
+        let allocated = match leftover_spare {
             Some(_) => reallocate(&**disk, &path, *segment_bytes),
             None => create(&**disk, &path, *segment_bytes),
         };
         match allocated.and_then(|file| file.sync_data()) {
             Ok(()) => SpareResult::Ready(path),
             Err(error) => {
+                // The file may not even have been created, so a failure to remove it is ignored.
                 let _ = disk.remove(&path);
                 if is_full(&error) {
                     return SpareResult::Full;
@@ -312,7 +318,7 @@ impl SpareMaker {
     }
 
     /// Asks the file system for free space. Keeps the old value if a call fails.
-    fn measure(&self, short: bool) {
+    fn measure(&self, lacks_next_file: bool) {
         let Shared { disk, dir, .. } = &*self.shared;
         let bytes = disk.free_bytes(dir);
         let inodes = disk.free_inodes(dir);
@@ -325,10 +331,10 @@ impl SpareMaker {
             if let Ok(inodes) = inodes {
                 state.space.free_inodes = inodes;
             }
-            if short && !state.space.short {
+            if lacks_next_file && !state.space.short {
                 tracing::error!(dir = %dir.display(), "no space for another segment of the log");
             }
-            state.space.short = short;
+            state.space.short = lacks_next_file;
             state.space
         };
         metrics::gauge!("ppsw_disk_free_bytes").set(space.free_bytes as f64);

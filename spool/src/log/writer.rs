@@ -97,7 +97,7 @@ pub(super) struct State {
     /// Bytes left in the current segment.
     pub(super) left_bytes: u64,
     /// Whether the writer is waiting for work.
-    idle: bool,
+    is_writer_idle: bool,
     /// Whether a caller is blocked because the queue is full.
     pub(super) has_blocked_caller: bool,
 }
@@ -114,7 +114,7 @@ impl State {
         self.free.is_empty() && self.left_bytes < segment_bytes / LOG_LAST_RESERVE
     }
 
-    /// Queues the commit positions that have changed.
+    /// Queues a record for each Raft group whose last committed entry has changed.
     fn queue_commits(&mut self) {
         for record in self.index.save_commits() {
             let record = Some(record);
@@ -149,7 +149,7 @@ impl Shared {
             scrub: ScrubState::default(),
             damaged: Damaged::new(),
             left_bytes: segment_bytes,
-            idle: false,
+            is_writer_idle: false,
             has_blocked_caller: false,
         };
         Self {
@@ -179,11 +179,11 @@ impl Shared {
     }
 
     /// Tells the writer that there is work. Notifying is a system call even if no thread waits, so
-    /// this checks `idle` first.
+    /// this checks `is_writer_idle` first.
     pub(super) fn wake(&self, mut state: MutexGuard<'_, State>) {
-        let idle = std::mem::take(&mut state.idle);
+        let is_writer_idle = std::mem::take(&mut state.is_writer_idle);
         drop(state);
-        if idle {
+        if is_writer_idle {
             self.work.notify_one();
         }
         self.driven.notify_one();
@@ -201,7 +201,8 @@ impl Shared {
         self.end.store(place(state.index.newest(), offset), Ordering::Release);
     }
 
-    /// Takes a free file or the spare for the next segment.
+    /// Takes a file for the next segment: that of a released segment, or else the spare, which is
+    /// allocated in advance.
     fn take_file(&self) -> Option<PathBuf> {
         let free = self.lock().free.pop_front();
         free.map(|(path, _)| path).or_else(|| self.disk_space.take_spare())
@@ -253,6 +254,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Runs until the last handle is dropped and all records are written, or until the disk fails.
     pub(super) fn run(mut self) {
+        // This cannot fail, because a log has only one writer.
         let _ = self.shared.thread.set(thread::current().id());
         if let Err(error) = self.work() {
             self.fail(&error);
@@ -262,25 +264,27 @@ impl Writer {
     fn work(&mut self) -> Result<(), LogError> {
         self.report();
         loop {
-            let needed = self.needed();
-            let work = self.wait_for_work(needed > self.released);
-            if !self.perform(work, needed)? {
+            let oldest_needed = self.needed();
+            let work = self.wait_for_work(oldest_needed > self.released);
+            if !self.perform(work, oldest_needed)? {
                 return Ok(());
             }
         }
     }
 
-    /// Performs one step; returns false if it was the last. `needed` is the oldest generation that
-    /// must be kept.
-    pub(super) fn perform(&mut self, work: Work, needed: u64) -> Result<bool, LogError> {
+    /// Performs one step, and returns false if it was the last. The segments from the generation
+    /// `oldest_needed` on must be kept.
+    pub(super) fn perform(&mut self, work: Work, oldest_needed: u64) -> Result<bool, LogError> {
         match work {
             Work::Flush(batch) => {
                 self.batch = batch;
-                self.flush(needed)?;
+                self.flush(oldest_needed)?;
             }
-            Work::Rotate(first) => self.rotate(first)?,
+            Work::Rotate(first_record_bytes) => self.rotate(first_record_bytes)?,
+            // If not even a release record fits, the first record of a new segment does the
+            // release.
             Work::Release if self.active.space().is_none() => self.rotate(0)?,
-            Work::Release => self.flush(needed)?,
+            Work::Release => self.flush(oldest_needed)?,
             Work::Confirm => {
                 let mut state = self.shared.lock();
                 state.queue_commits();
@@ -303,20 +307,20 @@ impl Writer {
         self.shared.lock().index.oldest_live().unwrap_or(generation)
     }
 
-    /// Waits for work. Pass `release` if there are segments to release, which counts as work.
-    fn wait_for_work(&self, release: bool) -> Work {
-        let confirm = self.wants_confirmation();
+    /// Waits for work. `is_release_due` means that segments can be released, which counts as work.
+    fn wait_for_work(&self, is_release_due: bool) -> Work {
+        let wants_confirmation = self.wants_confirmation();
         loop {
             // Ready tasks on this processor run first, so that their entries join this flush. If
             // there are none, yielding costs nothing. But programs on this machine that never sleep
             // delay each flush by their time slices.
             thread::yield_now();
             let mut state = self.shared.lock();
-            if let Some(work) = self.take(&mut state, release) {
+            if let Some(work) = self.take(&mut state, is_release_due) {
                 return work;
             }
-            state.idle = true;
-            if !confirm {
+            state.is_writer_idle = true;
+            if !wants_confirmation {
                 drop(self.shared.work.wait(state));
                 continue;
             }
@@ -329,7 +333,7 @@ impl Writer {
     }
 
     /// Takes the next piece of work, if any, and wakes callers if the queue has room again.
-    pub(super) fn take(&self, state: &mut State, release: bool) -> Option<Work> {
+    pub(super) fn take(&self, state: &mut State, is_release_due: bool) -> Option<Work> {
         if state.failed.is_some() {
             return Some(Work::Ended);
         }
@@ -339,8 +343,8 @@ impl Writer {
         }
         let work = match state.queue.take(self.active.space()) {
             NextBatch::Batch(batch) => Work::Flush(batch),
-            NextBatch::NoRoom(first) => Work::Rotate(first),
-            NextBatch::Empty if release => Work::Release,
+            NextBatch::NoRoom(first_record_bytes) => Work::Rotate(first_record_bytes),
+            NextBatch::Empty if is_release_due => Work::Release,
             NextBatch::Empty if state.closed => Work::Stop,
             NextBatch::Empty => return None,
         };
@@ -358,9 +362,10 @@ impl Writer {
         self.active.unconfirmed && self.active.confirmable()
     }
 
-    /// Writes the batch and reports to its callers. Also releases the segments before `needed`.
-    fn flush(&mut self, needed: u64) -> Result<(), LogError> {
-        let release = if needed > self.released { Some(needed) } else { None };
+    /// Writes the batch and reports to its callers. Also releases the segments before the
+    /// generation `oldest_needed`.
+    fn flush(&mut self, oldest_needed: u64) -> Result<(), LogError> {
+        let release = if oldest_needed > self.released { Some(oldest_needed) } else { None };
         self.write_records(release)?;
         for patch in self.batch.iter().filter_map(|item| item.patch.as_ref()) {
             self.shared.write_patch(patch)?;
@@ -371,8 +376,8 @@ impl Writer {
                 done(Ok(()));
             }
         }
-        if let Some(needed) = release {
-            self.retire(needed)?;
+        if let Some(oldest_needed) = release {
+            self.recycle_segments_before(oldest_needed)?;
         }
         Ok(())
     }
@@ -386,8 +391,8 @@ impl Writer {
         for record in self.batch.iter().filter_map(|item| item.record.as_ref()) {
             offsets.push(self.frame.push(stamp, record));
         }
-        let release = release.map(|needed| {
-            let record = Record::plain(Kind::Release, 0, needed);
+        let release = release.map(|oldest_needed| {
+            let record = Record::plain(Kind::Release, 0, oldest_needed);
             let offset = self.frame.push(stamp, &record);
             (record, offset)
         });
@@ -472,28 +477,30 @@ impl Writer {
             state.index.begin(next.stamp, Arc::clone(&next.file), next.size);
             self.shared.set_synced(&mut state, next.offset);
         }
-        let begun = sidecar::Builder::begin(next.stamp, released, self.active.offset, &records);
-        let full = std::mem::replace(&mut self.sidecar, begun);
+        let next_sidecar =
+            sidecar::Builder::begin(next.stamp, released, self.active.offset, &records);
+        let sealed_sidecar = std::mem::replace(&mut self.sidecar, next_sidecar);
+        // The sealed segment needs no index file if it is released right away.
         if released < generation {
-            full.write(&**disk, dir, self.active.offset);
+            sealed_sidecar.write(&**disk, dir, self.active.offset);
         }
         self.active = next;
-        self.retire(released)
+        self.recycle_segments_before(released)
     }
 
     /// Releases segments that are not needed, if there is no file for the next segment. The next
     /// segment's head would release them too, but it needs a file first.
     pub(super) fn release_early(&mut self) -> Result<(), LogError> {
-        let needed = self.needed();
-        if self.shared.has_file() || needed <= self.released || !self.active.releasable() {
+        let oldest_needed = self.needed();
+        if self.shared.has_file() || oldest_needed <= self.released || !self.active.releasable() {
             return Ok(());
         }
-        self.flush(needed)
+        self.flush(oldest_needed)
     }
 
     /// Frees the files of the segments before `released`. Call this only after the disk says that
     /// they are not needed.
-    fn retire(&mut self, released: u64) -> Result<(), LogError> {
+    fn recycle_segments_before(&mut self, released: u64) -> Result<(), LogError> {
         self.released = released;
         let retired = self.shared.lock().index.take_before(released);
         for (generation, segment) in retired {
@@ -528,6 +535,8 @@ impl Writer {
 /// Renames a segment's file to keep it for reuse; returns its new path and size. The rename need
 /// not be durable: if a power cut undoes it, the next start finds the segment below the oldest
 /// needed one and repeats it.
+///
+/// If the disk is too full for the rename, tries to remove the file instead, and returns `None`.
 pub(super) fn recycle_segment(
     disk: &dyn Disk,
     dir: &std::path::Path,

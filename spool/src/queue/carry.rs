@@ -72,7 +72,7 @@ struct Snapshot {
 /// Runs until the replica is dropped.
 pub(super) async fn run(replica: Weak<Replica>) {
     let Some(strong) = replica.upgrade() else { return };
-    let mut wanted = strong.raft.trim_wanted();
+    let mut trim_requests = strong.raft.trim_wanted();
     let rate = RateLimit::new(Arc::clone(&strong.clock), CARRY_BYTES_PER_SECOND);
     drop(strong);
 
@@ -80,14 +80,15 @@ pub(super) async fn run(replica: Weak<Replica>) {
     loop {
         let Some(replica) = replica.upgrade() else { return };
         samples.sample(&replica);
-        let upto = *wanted.borrow_and_update();
+        let upto = *trim_requests.borrow_and_update();
         if let Some(upto) = upto
             && let Err(error) = compact(&replica, upto, &samples, &rate).await
         {
             info!(partition = replica.machine.partition(), upto, "log compaction stopped: {error}");
         }
         drop(replica);
-        if let Ok(Err(_)) = tokio::time::timeout(CARRY_RETRY, wanted.changed()).await {
+        // Wait for a new request or for the retry. The inner error means that the sender is gone.
+        if let Ok(Err(_)) = tokio::time::timeout(CARRY_RETRY, trim_requests.changed()).await {
             return;
         }
     }
@@ -106,20 +107,25 @@ async fn compact(
 
     let (upto, pinned) = {
         let state = replica.machine.lock();
+        // Extend the range if necessary: the log must not begin between a refused entry and the
+        // earlier entry that caused the refusal.
         let upto = state.index.reach(upto);
         (upto, state.index.pins_upto(upto))
     };
     let now = replica.clock.instant();
     if pinned {
         carry_upto(replica, upto, rate).await?;
-        abort_uploads(replica, samples.before(now, UPLOAD_PINS_MAX).min(Some(upto))).await?;
+        // This is `None` if no sample is old enough, because `None` is less than any `Some`.
+        let overdue_upto = samples.index_older_than(now, UPLOAD_PINS_MAX).min(Some(upto));
+        abort_uploads(replica, overdue_upto).await?;
     }
 
-    // The window of recent entries also pins the log, and in an idle partition it does not move on
-    // by itself.
-    let remembered = replica.machine.lock().index.remembered();
-    let settled = samples.before(now, SETTLE_AGE);
-    if let Some(oldest) = remembered
+    // Recent entries also pin the log, because they may decide whether later ones are refused. In
+    // an idle partition no new entries displace them, so a `Settle` entry has to declare that
+    // nothing depends on them any more.
+    let oldest_dependency = replica.machine.lock().index.remembered();
+    let settled = samples.index_older_than(now, SETTLE_AGE);
+    if let Some(oldest) = oldest_dependency
         && let Some(settled) = settled
         && oldest <= upto.min(settled)
     {
@@ -136,13 +142,15 @@ fn may_carry(replica: &Replica) -> bool {
 
 /// Rewrites the messages that have records up to `upto`, those with the oldest records first.
 async fn carry_upto(replica: &Arc<Replica>, upto: u64, rate: &RateLimit) -> Result<(), CarryError> {
+    // Collect pairs of a message's oldest log index and its ID. The scan works in steps, so that
+    // the lock is held only briefly.
     let mut pinning = Vec::new();
-    let mut after = None;
+    let mut cursor = None;
     loop {
-        let (found, next) = replica.machine.lock().index.pinning(upto, after, CARRY_SCAN_MESSAGES);
+        let (found, next) = replica.machine.lock().index.pinning(upto, cursor, CARRY_SCAN_MESSAGES);
         pinning.extend(found);
-        after = next;
-        if after.is_none() || pinning.len() >= CARRY_ROUND {
+        cursor = next;
+        if cursor.is_none() || pinning.len() >= CARRY_ROUND {
             break;
         }
         tokio::task::yield_now().await;
@@ -194,7 +202,8 @@ async fn abort_uploads(replica: &Replica, upto: Option<u64>) -> Result<(), Propo
     let uploads = replica.machine.lock().index.uploads_upto(upto);
     for id in uploads {
         info!(%id, "aborted a slow upload that blocks log trimming");
-        replica.raft.propose(entry::abort(id, true), CARRY_COMMIT_MAX).await?;
+        let upload_only = true;
+        replica.raft.propose(entry::abort(id, upload_only), CARRY_COMMIT_MAX).await?;
     }
     Ok(())
 }
@@ -214,16 +223,17 @@ impl Replica {
         let mut reader = BodyReader::new(Arc::clone(&self), &message);
         let prepend = reader.prepend().await?;
 
+        // Copy the body. Chunks are proposed one by one, and an inline body goes into the `Carry`.
         let mut count = 0;
         let mut bytes = 0;
-        let mut whole = Bytes::new();
+        let mut inline_body = Bytes::new();
         while let Some(piece) = reader.next().await? {
             bytes += piece.len() as u64;
             if let Some(rate) = rate {
                 rate.spend(piece.len()).await;
             }
             if matches!(message.body, Body::Inline { .. }) {
-                whole = piece;
+                inline_body = piece;
             } else {
                 let reply = self.propose(entry::chunk(id, count, piece), deadline).await?;
                 if let Reply::Refused(_) = reply {
@@ -234,7 +244,7 @@ impl Replica {
         }
 
         let body = match message.body {
-            Body::Inline { .. } => BodyBytes::Inline(whole),
+            Body::Inline { .. } => BodyBytes::Inline(inline_body),
             Body::Chunks { .. } => BodyBytes::Chunks { count, bytes },
         };
         if bytes.saturating_add(prepend.len() as u64) != message.size {
@@ -243,7 +253,7 @@ impl Replica {
             return Err(LogError::Misuse(why).into());
         }
 
-        let payload = match self.record_to_carry(id, &prepend, &body, deadline).await? {
+        let payload = match self.prepare_carry_entry(id, &prepend, &body, deadline).await? {
             CarryEntry::Ready(payload) => payload,
             CarryEntry::Refused(why) => return Ok(Reply::Refused(why)),
         };
@@ -259,7 +269,7 @@ impl Replica {
     /// Encodes the `Carry` entry, or says why there is none now. If the entry would be too long
     /// (thousands of recipients), leaves out the error texts. If that is not enough, the recipients
     /// go to the log in chunks first.
-    async fn record_to_carry(
+    async fn prepare_carry_entry(
         &self,
         id: MessageId,
         prepend: &Bytes,
@@ -269,15 +279,15 @@ impl Replica {
         let Some(Snapshot { mut message, tried, made_at }) = self.snapshot(id, prepend) else {
             return Ok(CarryEntry::gone(id));
         };
-        let whole = entry::carry(&message, tried, made_at, body.clone());
-        if whole.len() <= ENTRY_BYTES_MAX {
-            return Ok(CarryEntry::Ready(whole));
+        let encoded = entry::carry(&message, tried, made_at, body.clone());
+        if encoded.len() <= ENTRY_BYTES_MAX {
+            return Ok(CarryEntry::Ready(encoded));
         }
 
         forget_errors(&mut message);
-        let whole = entry::carry(&message, tried, made_at, body.clone());
-        if whole.len() <= PROPOSAL_BYTES_MAX {
-            return Ok(CarryEntry::Ready(whole));
+        let encoded = entry::carry(&message, tried, made_at, body.clone());
+        if encoded.len() <= PROPOSAL_BYTES_MAX {
+            return Ok(CarryEntry::Ready(encoded));
         }
 
         if !self.may_write(DERIVE_VERSION) {
@@ -285,11 +295,11 @@ impl Replica {
             let why = format!("the record of {id} is too long for older nodes");
             return Ok(CarryEntry::Refused(why));
         }
-        self.record_in_chunks(&message, prepend, body, deadline).await
+        self.prepare_chunked_carry_entry(&message, prepend, body, deadline).await
     }
 
     /// Commits the recipients and expansions as chunks, and encodes a `Carry` that refers to them.
-    async fn record_in_chunks(
+    async fn prepare_chunked_carry_entry(
         &self,
         message: &QueuedMessage,
         prepend: &Bytes,
@@ -297,10 +307,10 @@ impl Replica {
         deadline: Duration,
     ) -> Result<CarryEntry, ProposeError> {
         let id = message.id;
-        let rest = entry::carried_rest(message);
+        let encoded_recipients = entry::carried_rest(message);
         let mut count = 0;
-        for piece in rest.chunks(CHUNK_BYTES_MAX) {
-            let chunk = entry::record_chunk(id, count, rest.slice_ref(piece));
+        for piece in encoded_recipients.chunks(CHUNK_BYTES_MAX) {
+            let chunk = entry::record_chunk(id, count, encoded_recipients.slice_ref(piece));
             if let Reply::Refused(why) = self.propose(chunk, deadline).await? {
                 return Ok(CarryEntry::Refused(why));
             }
@@ -312,12 +322,18 @@ impl Replica {
             return Ok(CarryEntry::gone(id));
         };
         forget_errors(&mut message);
-        if entry::carried_rest(&message) != rest {
+        if entry::carried_rest(&message) != encoded_recipients {
             let why = format!("{id} has changed while its record was written");
             return Ok(CarryEntry::Refused(why));
         }
-        let rest = RecordChunks { count, checksum: crc32c::crc32c(&rest) };
-        Ok(CarryEntry::Ready(entry::carry_with_rest(&message, tried, made_at, body.clone(), rest)))
+        let chunks = RecordChunks { count, checksum: crc32c::crc32c(&encoded_recipients) };
+        Ok(CarryEntry::Ready(entry::carry_with_rest(
+            &message,
+            tried,
+            made_at,
+            body.clone(),
+            chunks,
+        )))
     }
 
     /// Returns the current state of a message, with `prepend` as its added header fields.
@@ -350,7 +366,8 @@ impl<'a> UploadGuard<'a> {
 impl Drop for UploadGuard<'_> {
     fn drop(&mut self) {
         // If no `Carry` follows, the upkeep aborts the chunks. The message itself must stay.
-        self.replica.leave(self.id, false);
+        let aborts_message = false;
+        self.replica.leave(self.id, aborts_message);
     }
 }
 
@@ -378,7 +395,7 @@ impl AppliedSamples {
     }
 
     /// The last index that was applied at least `age` ago.
-    fn before(&self, now: Instant, age: Duration) -> Option<u64> {
+    fn index_older_than(&self, now: Instant, age: Duration) -> Option<u64> {
         let (_, applied) =
             self.0.iter().rfind(|(at, _)| now.saturating_duration_since(*at) >= age)?;
         Some(*applied)

@@ -3,6 +3,9 @@
 //! The content goes to the log while it is written, but the message enters the queue only with the
 //! outcome that finishes the address for which it was made. A crash before that leaves nothing but
 //! an abandoned upload, so the next attempt can start again without creating a second copy.
+//!
+//! An *outcome* is the log entry with the results of a delivery attempt. Short content is stored
+//! inline in that entry. Longer content is *uploaded* first, in separate entries called *chunks*.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,6 +34,7 @@ pub struct Draft {
     inline: BytesMut,
     /// Writes the content as chunks once it has outgrown `inline`.
     writer: Option<MessageWriter>,
+    /// The length of the content so far.
     bytes: u64,
 }
 
@@ -64,6 +68,8 @@ impl Draft {
             return Ok(());
         }
 
+        // The content has outgrown the outcome, so move it to chunks, which only the leader can
+        // write.
         let term = self.replica.machine.leading().ok_or(AcceptError::Moved)?;
         let writer = MessageWriter::new(Arc::clone(&self.replica), self.id, term);
         let writer = self.writer.insert(writer);
@@ -88,6 +94,7 @@ impl Draft {
             None => Ok(Created::new(id, envelope, inline.freeze())),
             Some(mut writer) if may_use_chunks => {
                 let count = writer.commit_chunks(deadline).await?;
+                // While the writer is alive, its chunks are not aborted as abandoned.
                 let upload = Upload { _writer: Some(Arc::new(writer)) };
                 let body = CreatedBody::Chunks { count, bytes };
                 Ok(Created { upload, ..Created::with_body(id, envelope, body) })
@@ -100,6 +107,7 @@ impl Draft {
     }
 
     fn inline_bytes_max(&self) -> usize {
+        // This fault is a deliberate bug for tests, which keeps content of any length inline.
         if faults::active(Fault::IgnoreRefusal) {
             usize::MAX
         } else if self.may_use_chunks {

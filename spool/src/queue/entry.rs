@@ -6,6 +6,10 @@
 //!
 //! Each entry is written with the lowest format version that can express it, so that nodes of older
 //! releases can read as much as possible during a rolling upgrade.
+//!
+//! The *record* of a message is its whole state except for the body. Log compaction writes it again
+//! in a `Carry`. If that would be too long, the recipients and expansions, called the *rest*,
+//! precede it in *record chunks*.
 
 mod convert;
 mod error;
@@ -256,7 +260,7 @@ fn read_import(import: pb::Import) -> Result<Change, FormatError> {
 }
 
 /// Whether a stored id is valid and equal to `id`.
-fn is_id(stored: Option<pb::MessageId>, id: MessageId) -> bool {
+fn matches_id(stored: Option<pb::MessageId>, id: MessageId) -> bool {
     read_id(stored).is_ok_and(|stored| stored == id)
 }
 
@@ -269,7 +273,9 @@ pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes
             inline_body
         }
         Part::Chunk(number) => match pb::SpoolEntry::decode(payload)?.kind {
-            Some(Kind::Chunk(e)) if e.number == number && !e.of_record && is_id(e.message, id) => {
+            Some(Kind::Chunk(e))
+                if e.number == number && !e.of_record && matches_id(e.message, id) =>
+            {
                 Some(e.data)
             }
             _ => None,
@@ -286,18 +292,18 @@ pub(super) fn contents_of(
 ) -> Result<(Bytes, Option<Bytes>), FormatError> {
     let entry = pb::SpoolEntry::decode(payload)?;
     let (envelope, body) = match entry.kind {
-        Some(Kind::Accept(e)) if is_id(e.message, id) => match e.body {
+        Some(Kind::Accept(e)) if matches_id(e.message, id) => match e.body {
             Some(pb::accept::Body::Inline(data)) => (e.envelope, Some(data)),
             _ => (e.envelope, None),
         },
-        Some(Kind::Carry(e)) if is_id(e.message, id) => {
+        Some(Kind::Carry(e)) if matches_id(e.message, id) => {
             let envelope = e.record.and_then(|record| record.envelope);
             match e.body {
                 Some(pb::carry::Body::Inline(data)) => (envelope, Some(data)),
                 _ => (envelope, None),
             }
         }
-        Some(Kind::Import(e)) if is_id(e.message, id) => {
+        Some(Kind::Import(e)) if matches_id(e.message, id) => {
             let envelope = e.record.and_then(|record| record.envelope);
             match e.body {
                 Some(pb::import::Body::Inline(data)) => (envelope, Some(data)),
@@ -305,7 +311,7 @@ pub(super) fn contents_of(
             }
         }
         Some(Kind::Outcome(e)) => {
-            match e.creates.into_iter().find(|created| is_id(created.message, id)) {
+            match e.creates.into_iter().find(|created| matches_id(created.message, id)) {
                 Some(created) if created.chunks == 0 => (created.envelope, Some(created.body)),
                 Some(created) => (created.envelope, None),
                 None => (None, None),
@@ -334,7 +340,7 @@ pub(super) fn chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
 }
 
-/// A piece of what [`carried_rest`] returns.
+/// Encodes a chunk with a part of the recipients and expansions from [`carried_rest`].
 pub(super) fn record_chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     let message = Some(write_id(id));
     encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: true }))
@@ -380,7 +386,7 @@ pub(super) fn hold(id: MessageId) -> Bytes {
     encode(Kind::Hold(pb::Hold { message, quarantine: None }))
 }
 
-/// Holds a message for this reason.
+/// Encodes a `Hold` that records why the message is quarantined.
 pub(super) fn judge(id: MessageId, quarantine: &Quarantine) -> Bytes {
     let message = Some(write_id(id));
     let quarantine = Some(write_quarantine(quarantine.clone()));
@@ -457,7 +463,8 @@ fn write_carry(
     }
 }
 
-/// Encodes the part of a record that grows after the message is accepted.
+/// Encodes the recipients and expansions of a message. They grow after it is accepted, so they may
+/// not fit into its `Carry`.
 pub(super) fn carried_rest(message: &QueuedMessage) -> Bytes {
     let recipients = message.recipients.iter().map(write_attempt).collect();
     let expansions = message.expansions.iter().map(write_expansion).collect();
@@ -465,7 +472,7 @@ pub(super) fn carried_rest(message: &QueuedMessage) -> Bytes {
 }
 
 impl Record {
-    /// Adds what [`carried_rest`] has encoded.
+    /// Sets the recipients and expansions from the bytes that [`carried_rest`] has encoded.
     pub(super) fn complete(&mut self, rest: &[u8]) -> Result<(), FormatError> {
         let rest = pb::Record::decode(rest)?;
         self.recipients = read_attempts(rest.recipients, &[])?;
@@ -534,7 +541,8 @@ pub(super) fn checkpoint_state(
     pb::CheckpointState { version, highest, imports }.encode_to_vec().into()
 }
 
-/// Reverses [`checkpoint_state`].
+/// Decodes the highest message ID of each node and the imported messages, as written by
+/// [`checkpoint_state`].
 pub(super) fn read_checkpoint_state(
     state: &Bytes,
 ) -> Result<(Vec<MessageId>, Vec<pb::Imported>), EntryError> {
@@ -553,7 +561,8 @@ pub(super) fn read_checkpoint_state(
     Ok((highest.collect::<Result<_, _>>()?, state.imports))
 }
 
-fn has_waits(outcome: &pb::Outcome) -> bool {
+/// Whether an outcome uses any of the fields that need [`WAITS_VERSION`].
+fn needs_waits_version(outcome: &pb::Outcome) -> bool {
     !outcome.obsolete.is_empty()
         || outcome.results.iter().any(|result| result.began_ms.is_some() || result.has_siblings)
 }
@@ -580,7 +589,7 @@ fn required_version(kind: &Kind) -> u32 {
     // The arms go from the highest version to the lowest, because the first match wins.
     match kind {
         Kind::Wake(_) => WAITS_VERSION,
-        Kind::Outcome(e) if has_waits(e) => WAITS_VERSION,
+        Kind::Outcome(e) if needs_waits_version(e) => WAITS_VERSION,
         Kind::Outcome(e) if e.creates.iter().any(|created| created.once || created.chunks > 0) => {
             DERIVE_VERSION
         }

@@ -58,8 +58,8 @@ mod frame_field {
 /// Kind of a frame with messages.
 const PIECE: u8 = 1;
 
-/// Kind of a frame that ends a round. All pieces so far are the messages after one entry; this
-/// frame contains the rest of the index.
+/// Kind of a frame that ends a round. Together, the pieces before it describe the messages as of
+/// one log entry. This frame contains the rest of the index as of that entry.
 const MARK: u8 = 2;
 
 /// Owner of a checkpoint.
@@ -89,7 +89,7 @@ pub(super) enum LoadError {
 /// Content of a file.
 pub(super) struct Read {
     pub(super) index: Index,
-    /// The note of the group.
+    /// The Raft metadata that was stored with the last mark.
     pub(super) note: Bytes,
     /// Continues the same file.
     pub(super) writer: Writer,
@@ -126,48 +126,60 @@ pub(super) struct Writer {
     /// Bytes written since the last sync.
     unsynced: u64,
     /// Approximate size of a new file with the same messages; 0 until the first round is complete.
-    base: u64,
-    /// The value of `Imports::changes` at the last mark.
-    imports: Option<u64>,
+    compact_bytes: u64,
+    /// The change counter of the imported messages (`Imports::changes`) at the last mark that this
+    /// writer wrote.
+    imports_revision: Option<u64>,
 }
 
 impl Writer {
     /// Creates a file.
     pub(super) fn create(disk: &dyn Disk, path: PathBuf, owner: &Owner) -> io::Result<Self> {
-        let mut head = [0; HEADER_LEN];
-        head[..header_field::VERSION].copy_from_slice(MAGIC);
-        head[header_field::VERSION..header_field::SALT].copy_from_slice(&VERSION.to_le_bytes());
-        head[header_field::SALT..header_field::NODE].copy_from_slice(&rand::random::<[u8; 4]>());
-        head[header_field::NODE..header_field::PARTITION]
+        let mut header = [0; HEADER_LEN];
+        header[..header_field::VERSION].copy_from_slice(MAGIC);
+        header[header_field::VERSION..header_field::SALT].copy_from_slice(&VERSION.to_le_bytes());
+        header[header_field::SALT..header_field::NODE].copy_from_slice(&rand::random::<[u8; 4]>());
+        header[header_field::NODE..header_field::PARTITION]
             .copy_from_slice(&owner.node.to_le_bytes());
-        head[header_field::PARTITION..header_field::IDENTITY]
+        header[header_field::PARTITION..header_field::IDENTITY]
             .copy_from_slice(&owner.partition.to_le_bytes());
-        head[header_field::IDENTITY..header_field::PADDING].copy_from_slice(&owner.identity);
-        let crc = crc32c::crc32c(&head[..HEADER_CRC]);
-        head[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
+        header[header_field::IDENTITY..header_field::PADDING].copy_from_slice(&owner.identity);
+        let crc = crc32c::crc32c(&header[..HEADER_CRC]);
+        header[HEADER_CRC..].copy_from_slice(&crc.to_le_bytes());
 
         let file = disk.create(&path)?;
-        file.write_at(0, &[&head])?;
+        file.write_at(0, &[&header])?;
         let cursor = Cursor::after_header(crc);
-        Ok(Self { file, path, cursor, unsynced: cursor.offset, base: 0, imports: None })
+        Ok(Self {
+            file,
+            path,
+            cursor,
+            unsynced: cursor.offset,
+            compact_bytes: 0,
+            imports_revision: None,
+        })
     }
 
-    pub(super) fn piece(&mut self, piece: &[u8]) -> io::Result<()> {
+    pub(super) fn write_piece(&mut self, piece: &[u8]) -> io::Result<()> {
         self.push(PIECE, piece)
     }
 
     /// Ends a round and syncs the file. Leaves out the imported messages if the last mark has them:
     /// there may be very many, and they hardly ever change.
-    pub(super) fn mark(&mut self, mut rest: pb::IndexState, imports: u64) -> io::Result<()> {
-        if self.imports == Some(imports) {
-            rest.imports = Vec::new();
-            rest.same_imports = true;
+    pub(super) fn write_mark(
+        &mut self,
+        mut index_state: pb::IndexState,
+        imports_revision: u64,
+    ) -> io::Result<()> {
+        if self.imports_revision == Some(imports_revision) {
+            index_state.imports = Vec::new();
+            index_state.same_imports = true;
         }
-        self.push(MARK, &rest.encode_to_vec())?;
+        self.push(MARK, &index_state.encode_to_vec())?;
         self.sync()?;
-        self.imports = Some(imports);
-        if self.base == 0 {
-            self.base = self.cursor.offset;
+        self.imports_revision = Some(imports_revision);
+        if self.compact_bytes == 0 {
+            self.compact_bytes = self.cursor.offset;
         }
         Ok(())
     }
@@ -181,13 +193,13 @@ impl Writer {
             )));
         }
 
-        let mut head = [0; FRAME_HEADER_LEN];
-        head[frame_field::LENGTH..frame_field::KIND].copy_from_slice(&len.to_le_bytes());
-        head[frame_field::KIND] = kind;
-        head[frame_field::NUMBER..].copy_from_slice(&self.cursor.number.to_le_bytes());
-        let crc = frame_checksum(self.cursor.crc, &head, payload);
-        head[..frame_field::LENGTH].copy_from_slice(&crc.to_le_bytes());
-        self.file.write_at(self.cursor.offset, &[&head, payload])?;
+        let mut header = [0; FRAME_HEADER_LEN];
+        header[frame_field::LENGTH..frame_field::KIND].copy_from_slice(&len.to_le_bytes());
+        header[frame_field::KIND] = kind;
+        header[frame_field::NUMBER..].copy_from_slice(&self.cursor.number.to_le_bytes());
+        let crc = frame_checksum(self.cursor.crc, &header, payload);
+        header[..frame_field::LENGTH].copy_from_slice(&crc.to_le_bytes());
+        self.file.write_at(self.cursor.offset, &[&header, payload])?;
 
         let bytes = (FRAME_HEADER_LEN + payload.len()) as u64;
         self.cursor.advance(bytes, crc);
@@ -206,23 +218,26 @@ impl Writer {
     }
 
     /// Whether the file contains a complete round.
-    pub(super) const fn is_begun(&self) -> bool {
-        self.base > 0
+    pub(super) const fn has_complete_round(&self) -> bool {
+        self.compact_bytes > 0
     }
 
     /// Size that a new file would save.
-    pub(super) const fn waste(&self) -> u64 {
-        self.cursor.offset.saturating_sub(self.base)
+    pub(super) const fn wasted_bytes(&self) -> u64 {
+        self.cursor.offset.saturating_sub(self.compact_bytes)
     }
 
     /// Approximate size of a new file with the same messages.
-    pub(super) const fn base(&self) -> u64 {
-        self.base
+    pub(super) const fn compact_bytes(&self) -> u64 {
+        self.compact_bytes
     }
 }
 
-fn frame_checksum(before: u32, head: &[u8; FRAME_HEADER_LEN], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(before, &head[frame_field::LENGTH..]), payload)
+fn frame_checksum(previous_crc: u32, header: &[u8; FRAME_HEADER_LEN], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(
+        crc32c::crc32c_append(previous_crc, &header[frame_field::LENGTH..]),
+        payload,
+    )
 }
 
 /// Reads a file up to its last mark.
@@ -231,38 +246,40 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
     let mut frames = Frames::begin(file, owner)?;
     let mut loaded = LoadedMessages::default();
     // Pieces after the last mark. They count only if another mark follows.
-    let mut pending = Vec::new();
-    let mut last: Option<(pb::IndexState, Cursor)> = None;
+    let mut pending_pieces = Vec::new();
+    let mut last_mark: Option<(pb::IndexState, Cursor)> = None;
     while let Some((kind, payload)) = frames.next()? {
         match kind {
-            PIECE if last.is_none() => loaded.enter(&payload)?,
-            PIECE => pending.push(payload),
+            // The first round need not be buffered: without its mark, the whole file is rejected.
+            PIECE if last_mark.is_none() => loaded.enter(&payload)?,
+            PIECE => pending_pieces.push(payload),
             MARK => {
-                let mut rest = pb::IndexState::decode(payload).map_err(FormatError::from)?;
-                if rest.same_imports {
-                    rest.imports =
-                        last.take().map(|(before, ..)| before.imports).unwrap_or_default();
+                let mut index_state = pb::IndexState::decode(payload).map_err(FormatError::from)?;
+                if index_state.same_imports {
+                    index_state.imports =
+                        last_mark.take().map(|(before, ..)| before.imports).unwrap_or_default();
                 }
-                for piece in pending.drain(..) {
+                for piece in pending_pieces.drain(..) {
                     loaded.enter(&piece)?;
                 }
-                last = Some((rest, frames.cursor));
+                last_mark = Some((index_state, frames.cursor));
             }
             _ => return Err(FormatError::UnknownFrame(kind).into()),
         }
     }
 
-    let (mut rest, cursor) = last.ok_or(FormatError::Invalid("no round in it is complete"))?;
-    let base = loaded.bytes + HEADER_LEN as u64;
-    let note = std::mem::take(&mut rest.group);
-    let index = Index::read(loaded, rest)?;
+    let (mut index_state, cursor) =
+        last_mark.ok_or(FormatError::Invalid("no round in it is complete"))?;
+    let compact_bytes = loaded.bytes + HEADER_LEN as u64;
+    let note = std::mem::take(&mut index_state.group);
+    let index = Index::read(loaded, index_state)?;
     let writer = Writer {
         file: frames.file,
         path: path.to_path_buf(),
         cursor,
         unsynced: 0,
-        base,
-        imports: None,
+        compact_bytes,
+        imports_revision: None,
     };
     Ok(Read { index, note, writer })
 }
@@ -280,23 +297,23 @@ impl Frames {
         if len < HEADER_LEN as u64 {
             return Err(FormatError::Invalid("it has no header").into());
         }
-        let mut head = [0; HEADER_LEN];
-        file.read_at(0, &mut head)?;
-        let crc = crc32c::crc32c(&head[..HEADER_CRC]);
-        if !head.starts_with(MAGIC) || head[HEADER_CRC..] != crc.to_le_bytes() {
+        let mut header = [0; HEADER_LEN];
+        file.read_at(0, &mut header)?;
+        let crc = crc32c::crc32c(&header[..HEADER_CRC]);
+        if !header.starts_with(MAGIC) || header[HEADER_CRC..] != crc.to_le_bytes() {
             return Err(FormatError::Invalid("its header is not valid").into());
         }
 
-        let found = u32_at(&head, header_field::VERSION);
+        let found = u32_at(&header, header_field::VERSION);
         if found != VERSION {
             return Err(LoadError::Version { found });
         }
 
         let mut identity = [0; 16];
-        identity.copy_from_slice(&head[header_field::IDENTITY..header_field::PADDING]);
+        identity.copy_from_slice(&header[header_field::IDENTITY..header_field::PADDING]);
         let mut node = [0; 8];
-        node.copy_from_slice(&head[header_field::NODE..header_field::PARTITION]);
-        let partition = u32_at(&head, header_field::PARTITION);
+        node.copy_from_slice(&header[header_field::NODE..header_field::PARTITION]);
+        let partition = u32_at(&header, header_field::PARTITION);
         let found = Owner { node: u64::from_le_bytes(node), partition, identity };
         if found != *owner {
             return Err(LoadError::Foreign { found, expected: *owner });
@@ -311,25 +328,25 @@ impl Frames {
         if remaining < FRAME_HEADER_LEN as u64 {
             return Ok(None);
         }
-        let mut head = [0; FRAME_HEADER_LEN];
-        self.file.read_at(cursor.offset, &mut head)?;
-        let bytes = u32_at(&head, frame_field::LENGTH) as usize;
+        let mut header = [0; FRAME_HEADER_LEN];
+        self.file.read_at(cursor.offset, &mut header)?;
+        let bytes = u32_at(&header, frame_field::LENGTH) as usize;
         let frame_len = (FRAME_HEADER_LEN + bytes) as u64;
         if bytes > LOCAL_FRAME_BYTES_MAX
             || frame_len > remaining
-            || u32_at(&head, frame_field::NUMBER) != cursor.number
+            || u32_at(&header, frame_field::NUMBER) != cursor.number
         {
             return Ok(None);
         }
 
         let mut payload = vec![0; bytes];
         self.file.read_at(cursor.offset + FRAME_HEADER_LEN as u64, &mut payload)?;
-        let crc = frame_checksum(cursor.crc, &head, &payload);
-        if head[..frame_field::LENGTH] != crc.to_le_bytes() {
+        let crc = frame_checksum(cursor.crc, &header, &payload);
+        if header[..frame_field::LENGTH] != crc.to_le_bytes() {
             return Ok(None);
         }
         self.cursor.advance(frame_len, crc);
-        Ok(Some((head[frame_field::KIND], payload.into())))
+        Ok(Some((header[frame_field::KIND], payload.into())))
     }
 }
 

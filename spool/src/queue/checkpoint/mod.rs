@@ -53,8 +53,9 @@ struct Inner {
 struct Shared {
     writers: Mutex<BTreeMap<PartitionId, Arc<Mutex<CheckpointWriter>>>>,
     /// Wakes the thread when `ending` is set.
-    end: Condvar,
-    /// Tells the thread to stop, even in the middle of a round.
+    wake_for_shutdown: Condvar,
+    /// Tells the thread to stop, even in the middle of a round, which is one update of a
+    /// partition's checkpoint.
     ending: Arc<AtomicBool>,
 }
 
@@ -68,7 +69,7 @@ struct Directory {
 /// A checkpoint that was read.
 pub(super) struct Loaded {
     pub(super) index: Index,
-    /// The note that the group stored with it.
+    /// The Raft metadata that was stored with the checkpoint.
     pub(super) note: Bytes,
     pub(super) file: Continued,
 }
@@ -104,8 +105,8 @@ impl Checkpoints {
 
     /// Writes all changes, for an orderly end. Blocks on the disk.
     pub fn save(&self) {
-        let all: Vec<_> = self.inner.shared.lock().values().cloned().collect();
-        for writer in all {
+        let current_writers: Vec<_> = self.inner.shared.lock().values().cloned().collect();
+        for writer in current_writers {
             writer.locked().round(Speed::Hurried);
         }
     }
@@ -135,8 +136,9 @@ impl Checkpoints {
         None
     }
 
-    /// Starts to write the checkpoint of a partition: continues the file that the state machine has
-    /// accepted, or begins a new one.
+    /// Registers a partition, so that its checkpoint is written periodically. `continued` is the
+    /// file from which its state was loaded; without one, a new file is begun. `note` supplies the
+    /// Raft metadata to store with each update.
     pub(super) fn keep(
         &self,
         machine: Arc<QueueMachine>,
@@ -145,6 +147,7 @@ impl Checkpoints {
     ) {
         let partition = machine.partition();
         if continued.is_none() {
+            // Start to track changes, with all messages counting as unwritten.
             machine.lock().index.track();
         }
 
@@ -182,7 +185,7 @@ impl Drop for Inner {
             let _writers = self.shared.lock();
             self.shared.ending.store(true, Ordering::Release);
         }
-        self.shared.end.notify_all();
+        self.shared.wake_for_shutdown.notify_all();
         let thread = self.thread.locked().take();
         // Joining ensures that the thread no longer uses the groups or the log. A panic of the
         // thread was reported when it happened.
@@ -200,11 +203,11 @@ impl Shared {
 fn write_periodically(shared: &Shared) {
     let mut writers = shared.lock();
     while !shared.ending.load(Ordering::Acquire) {
-        let waited = shared.end.wait_timeout(writers, LOCAL_CHECKPOINT_PERIOD);
+        let waited = shared.wake_for_shutdown.wait_timeout(writers, LOCAL_CHECKPOINT_PERIOD);
         writers = waited.unwrap_or_else(PoisonError::into_inner).0;
-        let all: Vec<_> = writers.values().cloned().collect();
+        let current_writers: Vec<_> = writers.values().cloned().collect();
         drop(writers);
-        for writer in all {
+        for writer in current_writers {
             writer.locked().round(Speed::Gentle);
         }
         writers = shared.lock();

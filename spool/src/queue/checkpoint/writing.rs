@@ -66,7 +66,7 @@ impl CheckpointWriter {
             warn!(partition, "the local checkpoint was not written: {error}");
             if let Some(writer) = self.writer.take() {
                 // A file with a complete round remains usable up to its last mark.
-                if !writer.is_begun() {
+                if !writer.has_complete_round() {
                     self.directory.remove(writer.path());
                 }
             }
@@ -76,46 +76,46 @@ impl CheckpointWriter {
     }
 
     fn try_round(&mut self, speed: Speed) -> io::Result<()> {
-        let (applied, all) = {
+        let (applied, needs_full_round) = {
             let state = self.machine.lock();
             (state.index.position(), state.index.needs_full_round())
         };
-        if applied.is_none() || (applied == self.written && !all) {
+        if applied.is_none() || (applied == self.written && !needs_full_round) {
             return Ok(());
         }
 
-        if all || self.writer.as_ref().is_none_or(is_bloated) {
+        if needs_full_round || self.writer.as_ref().is_none_or(is_bloated) {
             self.write_all(speed)?;
         }
         self.write_changes(speed)?;
-        self.mark()
+        self.finish_round()
     }
 
     /// Begins a new file with all messages.
     fn write_all(&mut self, speed: Speed) -> io::Result<()> {
-        if let Some(unfinished) = self.writer.take().filter(|writer| !writer.is_begun()) {
+        if let Some(unfinished) = self.writer.take().filter(|writer| !writer.has_complete_round()) {
             self.directory.remove(unfinished.path());
         }
         let path = self.directory.next(self.owner.partition)?;
         let mut writer = Writer::create(&*self.directory.disk, path, &self.owner)?;
         self.machine.lock().index.mark_all_saved();
 
-        let mut after = None;
+        let mut cursor = None;
         loop {
             if self.is_ending(speed) {
                 self.directory.remove(writer.path());
                 return Ok(());
             }
-            let begun = SystemClock.instant();
-            let piece = self.machine.lock().index.piece(after);
-            let Some((piece, last)) = piece else { break };
-            let written = writer.piece(&piece);
-            after = Some(last);
+            let started_at = SystemClock.instant();
+            let piece = self.machine.lock().index.piece(cursor);
+            let Some((piece, last_key)) = piece else { break };
+            let written = writer.write_piece(&piece);
+            cursor = Some(last_key);
             if let Err(error) = written {
                 self.directory.remove(writer.path());
                 return Err(error);
             }
-            pause(speed, SystemClock.instant().saturating_duration_since(begun));
+            throttle(speed, SystemClock.instant().saturating_duration_since(started_at));
         }
         self.writer = Some(writer);
         Ok(())
@@ -125,7 +125,7 @@ impl CheckpointWriter {
     fn write_changes(&mut self, speed: Speed) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         for _ in 0..LOCAL_PIECES_MAX {
-            let begun = SystemClock.instant();
+            let started_at = SystemClock.instant();
             let piece = {
                 let mut state = self.machine.lock();
                 if state.index.changed() <= LOCAL_PIECE_MESSAGES {
@@ -133,15 +133,15 @@ impl CheckpointWriter {
                 }
                 state.index.changed_piece()
             };
-            writer.piece(&piece)?;
-            pause(speed, SystemClock.instant().saturating_duration_since(begun));
+            writer.write_piece(&piece)?;
+            throttle(speed, SystemClock.instant().saturating_duration_since(started_at));
         }
         Ok(())
     }
 
     /// Takes the remaining changes and the rest of the index at the same moment, and ends the
     /// round.
-    fn mark(&mut self) -> io::Result<()> {
+    fn finish_round(&mut self) -> io::Result<()> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         let mut state = self.machine.lock();
         if state.index.needs_full_round() {
@@ -154,11 +154,11 @@ impl CheckpointWriter {
             pieces.push(state.index.changed_piece());
         }
         let rest = state.index.rest();
-        let imports = state.index.imports().changes();
+        let imports_revision = state.index.imports().changes();
         drop(state);
 
         for piece in pieces {
-            writer.piece(&piece)?;
+            writer.write_piece(&piece)?;
         }
         let Some(mut rest) = rest else { return Ok(()) };
         let at = Position { term: rest.applied_term, index: rest.applied_index };
@@ -166,11 +166,13 @@ impl CheckpointWriter {
         // then count as soon as another mark follows.
         let Some(note) = (self.note)(at) else { return Ok(()) };
         rest.group = note;
+        // A start from this mark does not replay the earlier entries, so the observer of the queue
+        // must first write out the changes that it was told about.
         self.machine.write_observed();
 
         // The first mark makes a new file usable. Only then may the older files be removed.
-        let is_first_mark = !writer.is_begun();
-        writer.mark(rest, imports)?;
+        let is_first_mark = !writer.has_complete_round();
+        writer.write_mark(rest, imports_revision)?;
         self.written = Some(at);
         if is_first_mark {
             debug!(partition = self.owner.partition, index = at.index, "a local checkpoint began");
@@ -186,16 +188,18 @@ impl CheckpointWriter {
     /// Removes all files of the partition.
     pub(super) fn forget(&mut self) {
         self.writer = None;
+        // The empty path matches no file, so none is spared.
         self.directory.remove_others(self.owner.partition, &PathBuf::new());
     }
 }
 
 /// Whether a file has so many outdated records that a new one should replace it.
 const fn is_bloated(file: &Writer) -> bool {
-    file.is_begun() && file.waste() > file.base() + LOCAL_GROWTH_MIN
+    file.has_complete_round() && file.wasted_bytes() > file.compact_bytes() + LOCAL_GROWTH_MIN
 }
 
-fn pause(speed: Speed, worked: Duration) {
+/// In a gentle round, sleeps for as long as the last piece took to write.
+fn throttle(speed: Speed, worked: Duration) {
     if speed == Speed::Gentle {
         std::thread::sleep(worked);
     }
