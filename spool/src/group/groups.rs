@@ -65,19 +65,23 @@ struct Inner {
     catch_up: Arc<RateLimit>,
     groups: Mutex<BTreeMap<GroupId, Group>>,
     /// Held while a group is opened or closed, so that this happens to one at a time.
-    changing: tokio::sync::Mutex<()>,
+    lifecycle_lock: tokio::sync::Mutex<()>,
     /// Held until the disk has answered a probe, so that probes of a hanging disk do not pile up.
     probing: Arc<tokio::sync::Mutex<()>>,
     /// The reason for the first fatal failure, once there is one.
     failure: watch::Sender<Option<String>>,
+    /// The free disk space that other nodes have reported.
     peer_headroom: Arc<PeerHeadroom>,
+    /// Tracks which nodes do not answer, so that outages can be logged.
     peers: Arc<Peers>,
+    /// The round-trip time and traffic of the link to each node.
     links: Arc<Links>,
     /// See [`Groups::abstain`].
     abstains: Arc<AtomicBool>,
+    /// How far each node's log is known to be synced. This reveals a disk that was rolled back.
     ends: Arc<LogEnds>,
     damage_registry: Arc<DamageRegistry>,
-    /// Runs from the first group on.
+    /// The maintenance task of all groups. It starts when the first group is opened.
     background: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -114,7 +118,7 @@ impl Groups {
             timing,
             catch_up: Arc::new(catch_up),
             groups: Mutex::default(),
-            changing: tokio::sync::Mutex::new(()),
+            lifecycle_lock: tokio::sync::Mutex::new(()),
             probing: Arc::default(),
             failure,
             peer_headroom: Arc::default(),
@@ -148,7 +152,7 @@ impl Groups {
         id: GroupId,
         machine: Arc<dyn Machine>,
     ) -> Result<Group, LogError> {
-        let _guard = self.inner.changing.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         if let Some(group) = self.get(id) {
             return Ok(group);
         }
@@ -160,13 +164,14 @@ impl Groups {
         let adapter = Adapter::new(machine.clone(), store.clone())?;
         let store = store.restored_upto(adapter.applied_index());
         if let Some(awaited) = inner.damage_registry.awaited(id) {
-            // openraft would read the whole log again before it came to this entry.
+            // An earlier start failed on this damaged entry. Try it first, because openraft would
+            // read the whole log again before it failed in the same place.
             store.read_at_start(awaited.index).await?;
         }
 
         let config = Arc::new(config(id, inner.timing)?);
         let factory = self.peer_factory(&store, &*machine);
-        let peers = factory.clone();
+        let peer_factory = factory.clone();
         let raft = Raft::build(inner.node, config, factory, store.clone(), adapter.clone())
             .await
             .map_err(|error| self.start_error(id, &error))?;
@@ -174,7 +179,7 @@ impl Groups {
             node: inner.node,
             id,
             raft,
-            peers,
+            peer_factory,
             store,
             adapter,
             clock: inner.clock.clone(),
@@ -197,7 +202,7 @@ impl Groups {
             dispenser: self.dispenser(id),
         };
         let sources = Sources::new(replica, inner.damage_registry.clone());
-        Store::new(inner.log.clone(), id).with(sources)
+        Store::new(inner.log.clone(), id).with_sources(sources)
     }
 
     /// Starts the task that tells the machine who leads, and reports a failure of the replica.
@@ -267,14 +272,14 @@ impl Groups {
     /// # Errors
     /// Those of the log.
     pub async fn close(&self, id: GroupId) -> Result<(), LogError> {
-        let _guard = self.inner.changing.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         self.stop_replica(id).await;
         Store::written(|done| self.inner.log.forget(id, done)).await
     }
 
     /// Stops this node's replica of a group, and keeps its records.
     pub async fn suspend(&self, id: GroupId) {
-        let _guard = self.inner.changing.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         self.stop_replica(id).await;
     }
 
@@ -297,8 +302,9 @@ impl Groups {
         store.blocking(move |log| log.copy_group(id, &extension, &types::blank())).await
     }
 
-    /// Stops a replica that has diverged, keeps a copy of it, and empties it. When it is opened
-    /// again, it gets the history of the leader. Returns the directory of the copy.
+    /// Stops a replica that has diverged (it has committed entries that the leader lacks), keeps a
+    /// copy of it, and empties it. When it is opened again, it gets the history of the leader.
+    /// Returns the directory of the copy.
     ///
     /// # Errors
     /// Those of the log. The replica has stopped, and nothing is lost.
@@ -311,13 +317,14 @@ impl Groups {
         let Some(leader) = group.diverged_from() else {
             return Err(LogError::Misuse(format!("group {id} has not diverged")));
         };
-        let _guard = self.inner.changing.lock().await;
+        let _guard = self.inner.lifecycle_lock.lock().await;
         self.stop_replica(id).await;
         let copy_dir = self.keep_copy(id, extension).await?;
 
         // With a vote, the replica can neither vote twice in a term nor be initialised again.
-        let own = group.store().ballot().ok().flatten().filter(|own| own.term > leader.term);
-        let vote = own.unwrap_or(leader).encode_to_vec().into();
+        let newer_vote =
+            group.store().ballot().ok().flatten().filter(|vote| vote.term > leader.term);
+        let vote = newer_vote.unwrap_or(leader).encode_to_vec().into();
         let empty =
             Succession { group: id, forgets: true, vote, entries: Vec::new(), checkpoint: None };
         Store::written(|done| self.inner.log.apply_atomically(vec![empty], done)).await?;
@@ -349,8 +356,9 @@ impl Groups {
         self.inner.links.has_carried_since(peer, since)
     }
 
+    /// Notes that entries of this total size have arrived from a peer.
     pub(super) fn note_arrival(&self, peer: NodeId, bytes: usize) {
-        self.inner.links.note(peer, bytes, || self.inner.clock.instant());
+        self.inner.links.note_arrival(peer, bytes, || self.inner.clock.instant());
     }
 
     /// Stops or resumes all requests of this node's replicas, so that the others elect new leaders.
@@ -374,9 +382,9 @@ impl Groups {
     /// Resolves when a group or the log has failed for good: the process must end.
     pub async fn failed(&self) -> String {
         let mut failure = self.inner.failure.subscribe();
-        let seen = failure.wait_for(Option::is_some).await;
+        let reason = failure.wait_for(Option::is_some).await;
         // The sender lives in `self`, so this cannot fail.
-        seen.ok().and_then(|why| why.clone()).unwrap_or_default()
+        reason.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 
     /// Makes [`Self::failed`] resolve.
@@ -415,7 +423,7 @@ impl Groups {
         let background = self.background().take();
         if let Some(background) = background {
             background.abort();
-            // It was aborted, which is an error.
+            // Wait for the task to end. An aborted task is expected to return an error.
             let _ = background.await;
         }
         let groups = std::mem::take(&mut *self.groups());
@@ -454,6 +462,7 @@ impl Groups {
     /// Stores how far the logs of other nodes have got.
     pub(super) async fn store_ends(&self) {
         let ends = Arc::clone(&self.inner.ends);
+        // A log that is run by an external driver must be used on the caller's thread.
         if self.inner.log.is_driven() {
             return ends.store();
         }
@@ -493,15 +502,15 @@ impl Groups {
         let Some(left) = left else { return };
 
         let node = self.inner.node;
-        let spread = self.inner.timing.election_min;
+        let max_jitter = self.inner.timing.election_min;
         let group = group.clone();
         tokio::spawn(async move {
-            let alone = raft.with_raft_state(move |state| {
+            let is_only_voter = raft.with_raft_state(move |state| {
                 let mut voters = state.membership_state.effective().voter_ids();
                 voters.next() == Some(node) && voters.next().is_none()
             });
-            if !alone.await.unwrap_or(false) {
-                tokio::time::sleep(left + spread.mul_f64(rand::random())).await;
+            if !is_only_voter.await.unwrap_or(false) {
+                tokio::time::sleep(left + max_jitter.mul_f64(rand::random())).await;
             }
             raft.runtime_config().elect(!group.has_diverged());
         });
@@ -514,12 +523,12 @@ impl Groups {
 
 /// Reports a failure. Only the first reason is kept.
 fn fail(failure: &watch::Sender<Option<String>>, why: String) {
-    failure.send_if_modified(|before| {
-        let first = before.is_none();
-        if first {
-            *before = Some(why);
+    failure.send_if_modified(|first_reason| {
+        let is_first = first_reason.is_none();
+        if is_first {
+            *first_reason = Some(why);
         }
-        first
+        is_first
     });
 }
 

@@ -58,7 +58,7 @@ pub(super) struct GroupDeps {
     pub(super) node: NodeId,
     pub(super) id: GroupId,
     pub(super) raft: Raft,
-    pub(super) peers: PeerFactory,
+    pub(super) peer_factory: PeerFactory,
     pub(super) store: Store,
     pub(super) adapter: Adapter,
     pub(super) clock: Arc<dyn Clock>,
@@ -74,15 +74,16 @@ struct Inner {
     led_term: AtomicU64,
     /// The newest term in which this replica began to hand over. This released the followers from
     /// their promise to elect nobody else.
-    handed_over: AtomicU64,
+    handover_term: AtomicU64,
     stopping: Stopping,
     /// The vote of a leader that lacks entries which this replica knows to be committed.
     diverged_from: OnceLock<Ballot>,
     /// When this replica last heard from its leader.
-    heard: Mutex<Option<StdInstant>>,
+    leader_heard_at: Mutex<Option<StdInstant>>,
     commit_time: CommitTime,
+    /// Combines concurrent proposals into batches.
     batches: Batches,
-    /// Held by the transfer under way.
+    /// Held while the leadership is being transferred to another node.
     transferring: tokio::sync::Mutex<()>,
     /// Held by the checkpoint under way.
     checkpointing: tokio::sync::Mutex<()>,
@@ -107,10 +108,10 @@ impl Group {
             batches: Batches::new(deps.raft.clone(), stopping.clone()),
             deps,
             led_term: AtomicU64::new(NOT_LEADING),
-            handed_over: AtomicU64::new(0),
+            handover_term: AtomicU64::new(0),
             stopping,
             diverged_from: OnceLock::new(),
-            heard: Mutex::default(),
+            leader_heard_at: Mutex::default(),
             transferring: tokio::sync::Mutex::default(),
             checkpointing: tokio::sync::Mutex::default(),
             watcher: Mutex::default(),
@@ -200,8 +201,8 @@ impl Group {
         match self.leader() {
             Some(leader) if leader != self.node() => {
                 let peer = self.peer(leader);
-                let asked = timeout(deadline, peer.propose(payload, deadline)).await;
-                asked.unwrap_or(Err(ProposeError::Timeout(deadline)))
+                let answer = timeout(deadline, peer.propose(payload, deadline)).await;
+                answer.unwrap_or(Err(ProposeError::Timeout(deadline)))
             }
             _ => self.propose(payload, deadline).await,
         }
@@ -214,11 +215,11 @@ impl Group {
     }
 
     /// Whether this replica leads, has applied an entry of its term, is not handing over, and a
-    /// majority has answered it less than one lease ago. The deliverer asks this before each
-    /// attempt and before each final dot, so it is cheap.
+    /// majority has answered it less than one lease ago. This must be cheap: it is checked before
+    /// each delivery attempt, and before the final dot that completes an SMTP transaction.
     #[must_use]
     pub fn has_lease(&self) -> bool {
-        self.has_lease_with(Duration::ZERO)
+        self.has_lease_extended_by(Duration::ZERO)
     }
 
     /// Whether this replica has the lease, or has waited for its renewal for less than
@@ -226,16 +227,16 @@ impl Group {
     /// another leader.
     #[must_use]
     pub fn expects_lease(&self) -> bool {
-        self.has_lease_with(limits::LEASE_GAP_MAX)
+        self.has_lease_extended_by(limits::LEASE_GAP_MAX)
     }
 
     /// Whether this replica would have the lease if that lasted longer by `gap`.
-    fn has_lease_with(&self, gap: Duration) -> bool {
+    fn has_lease_extended_by(&self, gap: Duration) -> bool {
         let inner = &self.inner;
-        let promises = &inner.deps.peers.promises;
+        let promises = &inner.deps.peer_factory.promises;
         let claim = Claim {
             led_term: inner.led_term.load(Ordering::Acquire),
-            handed_over: inner.handed_over.load(Ordering::Acquire),
+            handover_term: inner.handover_term.load(Ordering::Acquire),
         };
         let length = lease::length(inner.deps.timing) + gap;
         claim.led_term != NOT_LEADING
@@ -249,10 +250,10 @@ impl Group {
     /// Whether this replica leads, perhaps without a majority at the moment.
     #[must_use]
     pub fn leads(&self) -> bool {
-        let led = self.inner.led_term.load(Ordering::Acquire);
-        led != NOT_LEADING
+        let led_term = self.inner.led_term.load(Ordering::Acquire);
+        led_term != NOT_LEADING
             && !self.is_stopping()
-            && self.inner.metrics.borrow_watched().current_term == led
+            && self.inner.metrics.borrow_watched().current_term == led_term
     }
 
     /// The age of the newest request that a majority has answered, if this replica leads.
@@ -274,13 +275,13 @@ impl Group {
     /// it is unknown which of the last entries are committed.
     #[must_use]
     pub fn is_led(&self) -> bool {
-        let silent = if self.leads() {
+        let silent_for = if self.leads() {
             self.majority_age()
         } else {
-            let heard = *self.inner.heard.locked();
+            let heard = *self.inner.leader_heard_at.locked();
             heard.map(|at| self.inner.deps.clock.instant().saturating_duration_since(at))
         };
-        silent.is_some_and(|silent| silent < limits::LEADER_SILENT_MAX)
+        silent_for.is_some_and(|silent_for| silent_for < limits::LEADER_SILENT_MAX)
     }
 
     /// Whether a leader lacks entries that this replica knows to be committed. The replica then
@@ -316,7 +317,7 @@ impl Group {
     /// Notes that this replica has heard from its leader.
     pub(super) fn hear_leader(&self) {
         let now = self.inner.deps.clock.instant();
-        *self.inner.heard.locked() = Some(now);
+        *self.inner.leader_heard_at.locked() = Some(now);
     }
 
     /// On the leader: bytes of new mail that a majority of the voters can take before their disks
@@ -325,18 +326,19 @@ impl Group {
     #[must_use]
     pub fn headroom(&self) -> u64 {
         let deps = &self.inner.deps;
-        let own = deps.store.log().space();
-        if own.short {
+        let own_space = deps.store.log().space();
+        if own_space.short {
             return 0;
         }
 
         let now = deps.clock.instant();
         let metrics = self.inner.metrics.borrow_watched();
+        // During a change of voters there are two sets of them, and each needs its own majority.
         let configurations = metrics.membership_config.membership().get_joint_config();
         let headrooms = configurations.iter().map(|voters| {
-            space::of_majority(voters.iter().map(|&node| {
+            space::majority_headroom(voters.iter().map(|&node| {
                 if node == deps.node {
-                    own.headroom()
+                    own_space.headroom()
                 } else {
                     deps.peer_headroom.headroom(node, now)
                 }
@@ -393,7 +395,7 @@ impl Group {
     /// `Propose(Stopped)`; `NotNow` if it is not saved within [`limits::CHECKPOINT_TAKE_MAX`].
     pub async fn checkpoint(&self) -> Result<(), ChangeError> {
         let _guard = self.inner.checkpointing.lock().await;
-        let mut taken = self.inner.deps.adapter.taken();
+        let mut finished = self.inner.deps.adapter.finished_checkpoints();
         let work = async {
             loop {
                 let triggered = self.stopping().unless(self.raft().trigger().snapshot()).await;
@@ -401,7 +403,7 @@ impl Group {
                 triggered.map_err(|e| ProposeError::Stopped(e.to_string()))?;
                 // Ask again: openraft ignores a request while it has not yet noted the end of the
                 // previous checkpoint.
-                if timeout(limits::CHECKPOINT_ASK_AGAIN, taken.changed()).await.is_ok() {
+                if timeout(limits::CHECKPOINT_ASK_AGAIN, finished.changed()).await.is_ok() {
                     return Ok(());
                 }
             }
@@ -453,9 +455,10 @@ impl Group {
     /// `DamagedEntry` if it is damaged here, and no other node sends it now.
     pub async fn read(&self, index: u64) -> Result<Bytes, LogError> {
         let store = &self.inner.deps.store;
+        // With a byte limit of 0, the log still returns one entry.
         let mut read = store.read(index, index + 1, 0).await;
         if matches!(read, Err(LogError::DamagedEntry { .. })) {
-            store.repair_soon(index, limits::REPAIR_BODY_MAX).await?;
+            store.try_repair_within(index, limits::REPAIR_BODY_MAX).await?;
             read = store.read(index, index + 1, 0).await;
         }
         let entries = read?;
@@ -475,11 +478,11 @@ impl Group {
         self.inner.deps.adapter.saved()
     }
 
-    /// Passes all proposals behind the entry `after` to `apply`, including those that are not
+    /// Passes all proposals that follow entry `after` to `apply`, including those that are not
     /// committed. Without a leader, a replica does not know which ones are.
     ///
     /// # Errors
-    /// Those of the log; `Missing` if entries behind `after` were purged.
+    /// Those of the log; `Missing` if any of these entries were purged.
     pub async fn replay(
         &self,
         after: Option<u64>,
@@ -513,11 +516,11 @@ impl Group {
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Peer {
-        self.inner.deps.peers.peer(node)
+        self.inner.deps.peer_factory.peer(node)
     }
 
     pub(super) fn round_trip(&self, node: NodeId) -> Duration {
-        self.inner.deps.peers.links.round_trip(node)
+        self.inner.deps.peer_factory.links.round_trip(node)
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -540,7 +543,8 @@ impl Group {
         &self.inner.transferring
     }
 
-    /// Whether this replica must not vote yet.
+    /// Whether this replica must not vote yet, because it has just restarted and a leader's lease
+    /// may still depend on it.
     pub(super) fn is_on_probation(&self) -> bool {
         let deps = &self.inner.deps;
         deps.probation.left(deps.clock.instant()).is_some()
@@ -557,7 +561,7 @@ impl Group {
 
     /// Ends the lease for the rest of a term, because a handover begins.
     pub(super) fn give_up_lease(&self, term: u64) {
-        self.inner.handed_over.fetch_max(term, Ordering::AcqRel);
+        self.inner.handover_term.fetch_max(term, Ordering::AcqRel);
     }
 
     pub(super) fn is_stopping(&self) -> bool {

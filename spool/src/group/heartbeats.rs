@@ -7,6 +7,9 @@
 //! openraft then believes that the answer is up to a round trip newer than it is. This makes the
 //! leader refuse votes for a little longer. The lease does not rely on that record, but on
 //! [`super::promises`].
+//!
+//! The *lease* is the short time after a request, once a majority has answered it, in which the
+//! leader knows that no other node can be elected.
 
 use std::time::Duration;
 
@@ -23,6 +26,8 @@ use tokio::{
 
 use super::types::{LogId, TypeConfig};
 
+/// The outer error means that no usable answer arrived, and the inner one that the follower
+/// rejected the request.
 type HeartbeatResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The heartbeats to one follower whose results have not been passed to openraft yet. Each yields
@@ -55,16 +60,7 @@ impl Heartbeats {
         interval: Duration,
     ) -> HeartbeatResult {
         let now = Instant::now();
-        let mut outcome = None;
-        while let Some(ended) = self.0.try_join_next() {
-            // An old answer does not show that the follower is still there.
-            if let Ok((at, earlier)) = ended
-                && now < at + interval
-            {
-                outcome = Some(earlier);
-            }
-        }
-
+        let mut outcome = self.take_recent_outcome(now, interval);
         self.start(Duration::ZERO, heartbeat);
         if outcome.is_none()
             && let Ok(Some(Ok((_, next)))) = timeout_at(now + interval, self.0.join_next()).await
@@ -73,13 +69,29 @@ impl Heartbeats {
         }
 
         match outcome {
-            // openraft would apply this conflict to the entry of the newest heartbeat.
+            // This conflict answers an earlier heartbeat about another entry, but openraft would
+            // apply it to `previous`. So report only that the follower has answered.
             Some(Ok(Err(AppendError::Conflict { log_id, .. }))) if Some(log_id) != previous => {
                 Ok(Ok(None))
             }
             Some(outcome) => outcome,
             None => Err(Unreachable::new(&AnyError::error("no answer has arrived yet")).into()),
         }
+    }
+
+    /// Removes all heartbeats that have ended. Returns the outcome of the last one that ended less
+    /// than `max_age` ago.
+    fn take_recent_outcome(&mut self, now: Instant, max_age: Duration) -> Option<HeartbeatResult> {
+        let mut outcome = None;
+        while let Some(ended) = self.0.try_join_next() {
+            // An old answer does not show that the follower is still there.
+            if let Ok((ended_at, earlier)) = ended
+                && now < ended_at + max_age
+            {
+                outcome = Some(earlier);
+            }
+        }
+        outcome
     }
 }
 

@@ -1,4 +1,7 @@
 //! The terms of a group's history, by which replicas compare their logs.
+//!
+//! A [`Lineage`] lists the first known entry of each term, oldest first. The terms of purged
+//! entries are no longer in the log, so they are stored with the checkpoint.
 
 use ppsw_proto::raft as wire;
 use prost::Message as _;
@@ -11,17 +14,19 @@ use crate::{
 
 /// Returns the recent terms of a group, including those of entries that were purged.
 pub(super) fn lineage(log: &Log, group: GroupId) -> Lineage {
-    let present = log.lineage(group);
-    let Some(begin) = present.terms().first() else { return present };
+    let in_log = log.lineage(group);
+    let Some(log_start) = in_log.terms().first() else { return in_log };
 
-    let stored = log.state(group).checkpoint;
-    let stored = stored.and_then(|stored| wire::StoredCheckpoint::decode(stored).ok());
+    let encoded = log.state(group).checkpoint;
+    let checkpoint = encoded.and_then(|bytes| wire::StoredCheckpoint::decode(bytes).ok());
     // While a checkpoint from the leader is being installed, the stored one may end before the
     // log begins. The terms in between are unknown, so it cannot be used.
-    let adjoining =
-        stored.filter(|stored| stored.last.is_some_and(|last| last.index >= begin.index));
-    let earlier = adjoining.map(|stored| from_wire(&stored.terms)).unwrap_or_default();
-    earlier.then(&present).up_to(u64::MAX, LINEAGE_TERMS_MAX)
+    let adjoining = checkpoint
+        .filter(|checkpoint| checkpoint.last.is_some_and(|last| last.index >= log_start.index));
+    let in_checkpoint =
+        adjoining.map(|checkpoint| from_wire(&checkpoint.terms)).unwrap_or_default();
+    // Join the two, and keep only the newest terms, whatever their index.
+    in_checkpoint.then(&in_log).up_to(u64::MAX, LINEAGE_TERMS_MAX)
 }
 
 /// Returns the terms that lead up to a checkpoint from another node.

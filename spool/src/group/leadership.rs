@@ -25,14 +25,14 @@ pub(super) fn watch(
         let mut data = group.raft().data_metrics();
         let mut notifier = LeadershipNotifier::new(group.clone(), machine);
         loop {
-            // openraft publishes applied entries before the leader, so what is read here is never
-            // behind.
+            // openraft publishes the applied entries (`data`) before the leader (`server`). Reading
+            // them in the opposite order ensures that `data` is at least as new as `server`.
             let (change, awaits_entry) = {
                 let server = server.borrow_watched();
                 notifier.term.set(server.vote.leader_id.term as f64);
                 leadership(&server, &data.borrow_watched())
             };
-            notifier.notify(change);
+            notifier.report_if_changed(change);
             let can_continue = tokio::select! {
                 changed = server.changed() => changed.is_ok(),
                 // Changes with each commit, so it is watched only until the first entry of a new
@@ -44,7 +44,7 @@ pub(super) fn watch(
             }
         }
 
-        notifier.notify(Leadership::Following { leader: None });
+        notifier.report_if_changed(Leadership::Following { leader: None });
         notifier.clear_metrics();
         if !group.is_stopping() {
             let running_state = group.raft().metrics().borrow_watched().running_state.clone();
@@ -81,7 +81,7 @@ struct LeadershipNotifier {
     machine: Arc<dyn Machine>,
     last_reported: Option<Leadership>,
     /// The last known leader. It is kept during elections, so a re-election counts as no change.
-    leader: Option<NodeId>,
+    last_known_leader: Option<NodeId>,
     term: metrics::Gauge,
     leading: metrics::Gauge,
     changes: metrics::Counter,
@@ -94,14 +94,14 @@ impl LeadershipNotifier {
             group,
             machine,
             last_reported: None,
-            leader: None,
+            last_known_leader: None,
             term: metrics::gauge!("ppsw_raft_term", "group" => label.clone()),
             leading: metrics::gauge!("ppsw_raft_leading", "group" => label.clone()),
             changes: metrics::counter!("ppsw_raft_leader_changes_total", "group" => label),
         }
     }
 
-    fn notify(&mut self, change: Leadership) {
+    fn report_if_changed(&mut self, change: Leadership) {
         if self.last_reported == Some(change) {
             return;
         }
@@ -109,9 +109,9 @@ impl LeadershipNotifier {
         if was_leading && matches!(change, Leadership::Leading { .. }) {
             // This replica was deposed and elected again between two checks. The work of the old
             // term must end all the same.
-            self.deliver(Leadership::Following { leader: None });
+            self.report(Leadership::Following { leader: None });
         }
-        self.deliver(change);
+        self.report(change);
     }
 
     /// Clears the metrics, because the group no longer runs here. 0 would mean that this node
@@ -121,7 +121,8 @@ impl LeadershipNotifier {
         self.term.set(f64::NAN);
     }
 
-    fn deliver(&mut self, change: Leadership) {
+    /// Tells the machine and the group handle about a change, and updates the metrics.
+    fn report(&mut self, change: Leadership) {
         // The lease ends before the machine hears that it no longer leads, and begins after it
         // hears that it leads. In between, `has_lease` returns false.
         let leader = match change {
@@ -132,14 +133,15 @@ impl LeadershipNotifier {
                 Some(self.group.node())
             }
             Leadership::Following { leader } => {
+                // Term 0 means that this replica does not lead.
                 self.group.set_led_term(0);
                 self.machine.leadership(change);
                 self.leading.set(0.0);
                 leader
             }
         };
-        if leader.is_some() && leader != self.leader {
-            self.leader = leader;
+        if leader.is_some() && leader != self.last_known_leader {
+            self.last_known_leader = leader;
             self.changes.increment(1);
         }
         self.last_reported = Some(change);

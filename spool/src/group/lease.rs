@@ -20,7 +20,7 @@ pub(super) struct Claim {
     /// The term in which the machine was told that it leads; 0 if it does not lead.
     pub(super) led_term: u64,
     /// The newest term in which this replica has asked another one to take over; 0 if it never has.
-    pub(super) handed_over: u64,
+    pub(super) handover_term: u64,
 }
 
 /// For how long after a request its answer gives the lease.
@@ -43,26 +43,28 @@ pub(super) fn holds(
         && vote.leader_id.term == claim.led_term;
     // A transfer cannot be taken back: the chosen successor may campaign at any later time. So a
     // leader that began to hand over never holds the lease again in this term.
-    if !leads || claim.led_term == 0 || claim.handed_over >= claim.led_term {
+    if !leads || claim.led_term == 0 || claim.handover_term >= claim.led_term {
         return false;
     }
 
     // During a change of voters, there are two sets, and each needs a majority.
-    let sets = metrics.membership_config.membership().get_joint_config();
+    let voter_sets = metrics.membership_config.membership().get_joint_config();
     // openraft begins a transfer by itself once the leader is no longer a member.
-    if !sets.iter().any(|voters| voters.contains(&metrics.id)) {
+    if !voter_sets.iter().any(|voters| voters.contains(&metrics.id)) {
         return false;
     }
-    if sets.iter().flatten().all(|voter| *voter == metrics.id) {
+    if voter_sets.iter().flatten().all(|voter| *voter == metrics.id) {
         // Nobody else can be elected, and there is nobody to answer.
         return true;
     }
 
-    // The leader is part of the majority, and refuses to vote only while openraft's own record is
-    // recent. There is no record before the first answer in this term. openraft's clock measures
-    // the age, because it also made the time stamp.
+    // Both the leader and enough followers must still refuse to vote for another node. The leader
+    // does so while `last_quorum_acked` is recent, which is unset until a majority has answered in
+    // this term. Its age is measured by openraft's clock, which also made the time stamp.
     metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease)
-        && sets.iter().all(|voters| promises.of_majority(voters, metrics.id, claim.led_term, lease))
+        && voter_sets
+            .iter()
+            .all(|voters| promises.has_recent_majority(voters, metrics.id, claim.led_term, lease))
 }
 
 /// The time after a start in which a replica neither votes nor campaigns, if it may have heard from
@@ -113,7 +115,7 @@ mod tests {
         metrics
     }
 
-    const MINE: Claim = Claim { led_term: 5, handed_over: 0 };
+    const MINE: Claim = Claim { led_term: 5, handover_term: 0 };
 
     /// Replies as node, term of the request, its age in milliseconds, and kind.
     fn promises(replies: &[(u64, u64, u64, Kind)]) -> Promises {
@@ -132,10 +134,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_needs_recent_promises_of_a_majority_of_each_set_of_voters() {
-        let holds = |sets: &[&[u64]], replies: &[_]| {
-            let sets = sets.iter().map(|voters| voters.iter().copied().collect()).collect();
+        let holds = |voter_sets: &[&[u64]], replies: &[_]| {
+            let voter_sets =
+                voter_sets.iter().map(|voters| voters.iter().copied().collect()).collect();
             let mut metrics = leader(&[1], Some(Duration::ZERO));
-            let membership = Membership::new_with_defaults(sets, []);
+            let membership = Membership::new_with_defaults(voter_sets, []);
             metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
             holds(&metrics, MINE, &promises(replies), length(Timing::default()))
         };
@@ -169,8 +172,8 @@ mod tests {
         let metrics = leader(&[1, 2, 3], Some(Duration::ZERO));
         assert!(!holds_by_default(&metrics, Claim { led_term: 0, ..MINE }));
         assert!(!holds_by_default(&metrics, Claim { led_term: 4, ..MINE }));
-        assert!(!holds_by_default(&metrics, Claim { handed_over: 5, ..MINE }));
-        assert!(holds_by_default(&metrics, Claim { handed_over: 4, ..MINE }));
+        assert!(!holds_by_default(&metrics, Claim { handover_term: 5, ..MINE }));
+        assert!(holds_by_default(&metrics, Claim { handover_term: 4, ..MINE }));
         let mut follower = metrics.clone();
         follower.state = ServerState::Follower;
         assert!(!holds_by_default(&follower, MINE));

@@ -14,20 +14,22 @@ use ppsw_base::{MutexExt as _, NodeId};
 
 use crate::limits::{BYTES_PER_ROUND_TRIP_MIN, ROUND_TRIP_MAX};
 
-/// Shorter requests may fit into one packet, and so pass a link that drops large packets.
-const LARGE_BYTES: usize = 2_048;
+/// The size from which a request proves that a link works. A shorter one may fit into one packet,
+/// and so pass a link that drops large packets.
+const LARGE_REQUEST_BYTES: usize = 2_048;
 
+/// The statistics of the link to each peer. All groups of a node share them.
 #[derive(Debug, Default)]
 pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
 
 #[derive(Debug, Default)]
 struct Link {
-    /// When a request of at least [`LARGE_BYTES`] last arrived, in either direction.
+    /// When a request of at least [`LARGE_REQUEST_BYTES`] last arrived, in either direction.
     last_carried: Option<Instant>,
     /// The smoothed round-trip time of heartbeats.
     round_trip: Option<Duration>,
     /// Bytes of all groups that were sent to the peer, and are not answered yet.
-    unanswered: usize,
+    unanswered_bytes: usize,
 }
 
 /// Bytes on their way to a peer. They count until this is dropped.
@@ -40,18 +42,19 @@ pub(super) struct Unanswered {
 
 impl Drop for Unanswered {
     fn drop(&mut self) {
-        self.links.0.locked().entry(self.peer).or_default().unanswered -= self.bytes;
+        self.links.0.locked().entry(self.peer).or_default().unanswered_bytes -= self.bytes;
     }
 }
 
 impl Links {
     /// Notes that entries of this size have arrived, either from the peer or at the peer.
-    pub(super) fn note(&self, peer: NodeId, bytes: usize, now: impl FnOnce() -> Instant) {
-        if bytes >= LARGE_BYTES {
+    pub(super) fn note_arrival(&self, peer: NodeId, bytes: usize, now: impl FnOnce() -> Instant) {
+        if bytes >= LARGE_REQUEST_BYTES {
             self.0.locked().entry(peer).or_default().last_carried = Some(now());
         }
     }
 
+    /// Whether a large request has crossed the link, in either direction, at or after `since`.
     pub(super) fn has_carried_since(&self, peer: NodeId, since: Instant) -> bool {
         self.0.locked().get(&peer).is_some_and(|link| link.last_carried >= Some(since))
     }
@@ -60,9 +63,10 @@ impl Links {
     pub(super) fn note_round_trip(&self, peer: NodeId, took: Duration) {
         let took = took.min(ROUND_TRIP_MAX);
         let mut links = self.0.locked();
-        let known = links.entry(peer).or_default().round_trip.get_or_insert(took);
-        // One slow answer may be the fault of a busy node, but a quick one proves a short link.
-        *known = took.min((*known * 7 + took) / 8);
+        let smoothed = links.entry(peer).or_default().round_trip.get_or_insert(took);
+        // The estimate rises by an eighth of the difference, but falls at once: one slow answer may
+        // be the fault of a busy node, whereas a quick one proves a short link.
+        *smoothed = took.min((*smoothed * 7 + took) / 8);
     }
 
     /// The round trip to a peer; zero if it has never answered a heartbeat.
@@ -70,9 +74,9 @@ impl Links {
         self.0.locked().get(&peer).and_then(|link| link.round_trip).unwrap_or_default()
     }
 
-    /// Notes that bytes are being sent to a peer.
-    pub(super) fn send(self: &Arc<Self>, peer: NodeId, bytes: usize) -> Unanswered {
-        self.0.locked().entry(peer).or_default().unanswered += bytes;
+    /// Counts bytes as being on their way to a peer, until the returned guard is dropped.
+    pub(super) fn track_unanswered(self: &Arc<Self>, peer: NodeId, bytes: usize) -> Unanswered {
+        self.0.locked().entry(peer).or_default().unanswered_bytes += bytes;
         Unanswered { links: Arc::clone(self), peer, bytes }
     }
 
@@ -81,7 +85,7 @@ impl Links {
     pub(super) fn time_to_send(&self, peer: NodeId) -> Duration {
         let links = self.0.locked();
         let Some(link) = links.get(&peer) else { return Duration::ZERO };
-        let round_trips = link.unanswered / BYTES_PER_ROUND_TRIP_MIN;
+        let round_trips = link.unanswered_bytes / BYTES_PER_ROUND_TRIP_MIN;
         let round_trips = u32::try_from(round_trips).unwrap_or(u32::MAX);
         link.round_trip.unwrap_or_default().saturating_mul(round_trips)
     }
@@ -96,7 +100,8 @@ mod tests {
     #[test]
     fn time_to_send_follows_the_round_trip_but_not_one_slow_answer() {
         let links = Arc::new(Links::default());
-        let sent = [4, 6].map(|round_trips| links.send(2, round_trips * BYTES_PER_ROUND_TRIP_MIN));
+        let sent = [4, 6]
+            .map(|round_trips| links.track_unanswered(2, round_trips * BYTES_PER_ROUND_TRIP_MIN));
         let ms = Duration::from_millis;
         let time = || links.time_to_send(2);
         assert_eq!(time(), Duration::ZERO);
@@ -114,9 +119,9 @@ mod tests {
     fn only_large_and_recent_entries_prove_a_link() {
         let links = Links::default();
         let now = SystemClock.instant();
-        links.note(2, 1_400, || now);
+        links.note_arrival(2, 1_400, || now);
         assert!(!links.has_carried_since(2, now));
-        links.note(2, 64 << 10, || now);
+        links.note_arrival(2, 64 << 10, || now);
         assert!(links.has_carried_since(2, now));
         assert!(!links.has_carried_since(2, now + Duration::from_secs(1)));
         assert!(!links.has_carried_since(3, now));

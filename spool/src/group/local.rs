@@ -51,9 +51,9 @@ pub(crate) struct LocalNote {
 }
 
 impl LocalNote {
-    /// Encodes a note for the state after `at`. `None` if the membership of that time is no longer
-    /// known.
-    pub(crate) fn write(
+    /// Encodes a note for the state after the entry `at`. `terms` and `memberships` are keyed by
+    /// log index, like the fields. Returns `None` if the membership at `at` is no longer known.
+    pub(crate) fn encode(
         group: GroupId,
         at: Position,
         terms: &BTreeMap<u64, u64>,
@@ -66,11 +66,11 @@ impl LocalNote {
             terms.push(wire::LogId { term: at.term, index: at.index });
         }
 
-        let known: Vec<_> = memberships.range(..=at.index).collect();
-        if known.is_empty() && !memberships.is_empty() {
+        let applied_memberships: Vec<_> = memberships.range(..=at.index).collect();
+        if applied_memberships.is_empty() && !memberships.is_empty() {
             return None;
         }
-        let memberships = known.into_iter().map(|(index, membership)| {
+        let memberships = applied_memberships.into_iter().map(|(index, membership)| {
             let membership = Some(stored_membership_to_wire(membership));
             wire::LocalMembership { from: *index, membership }
         });
@@ -84,10 +84,14 @@ impl LocalNote {
         Some(note.encode_to_vec().into())
     }
 
-    /// Decodes a note and checks that the log contains the last entry of the state. By log
-    /// matching, all entries before it are the same too. Also checks that none of the entries after
-    /// it can have been purged: `begin` is the end of the replica's Raft checkpoint.
-    pub(crate) fn read(note: &Bytes, begin: Option<u64>, store: &Store) -> Result<Self, NoteError> {
+    /// Decodes a note and checks that the log contains the last entry of the state. Raft then
+    /// guarantees that all earlier entries match too. The state must also reach `checkpoint_end`,
+    /// the last index of the Raft checkpoint, because entries up to there may have been purged.
+    pub(crate) fn decode_and_check(
+        note: &Bytes,
+        checkpoint_end: Option<u64>,
+        store: &Store,
+    ) -> Result<Self, NoteError> {
         let note = wire::LocalState::decode(note.clone())?;
         if note.version != VERSION {
             return Err(NoteError::Version(note.version));
@@ -98,7 +102,7 @@ impl LocalNote {
 
         let applied = note.applied.ok_or(NoteError::NoPosition)?;
         let applied = Position { term: applied.term, index: applied.index };
-        if begin.is_some_and(|begin| applied.index < begin) {
+        if checkpoint_end.is_some_and(|checkpoint_end| applied.index < checkpoint_end) {
             return Err(NoteError::TooOld(applied.index));
         }
         let found = store.log().position(store.group(), applied.index);
@@ -107,9 +111,9 @@ impl LocalNote {
         }
 
         let terms = note.terms.iter().map(|id| (id.index, id.term)).collect();
-        let memberships = note.memberships.iter().map(|known| {
-            let stored = known.membership.clone().unwrap_or_default();
-            (known.from, stored_membership_from_wire(&stored))
+        let memberships = note.memberships.iter().map(|record| {
+            let stored = record.membership.clone().unwrap_or_default();
+            (record.from, stored_membership_from_wire(&stored))
         });
         Ok(Self { applied, terms, memberships: memberships.collect() })
     }
@@ -154,34 +158,37 @@ mod tests {
         let terms = BTreeMap::from([(0, 1), (5, 2)]);
         let memberships = BTreeMap::from([(0, membership(0, 1)), (6, membership(6, 3))]);
         let at = |term, index| Position { term, index };
-        let write = |at| LocalNote::write(7, at, &terms, &memberships).unwrap();
+        let write = |at| LocalNote::encode(7, at, &terms, &memberships).unwrap();
 
-        let note = LocalNote::read(&write(at(2, 5)), Some(3), &store).ok().unwrap();
+        let note = LocalNote::decode_and_check(&write(at(2, 5)), Some(3), &store).ok().unwrap();
         assert_eq!((note.applied, note.terms.len()), (at(2, 5), 2));
         assert_eq!(note.memberships, BTreeMap::from([(0, membership(0, 1))]));
-        let note = LocalNote::read(&write(at(2, 6)), None, &store).ok().unwrap();
+        let note = LocalNote::decode_and_check(&write(at(2, 6)), None, &store).ok().unwrap();
         assert_eq!(note.memberships, memberships);
 
-        let refused =
-            |note: &Bytes, begin| LocalNote::read(note, begin, &store).err().unwrap().to_string();
+        let refused = |note: &Bytes, checkpoint_end| {
+            LocalNote::decode_and_check(note, checkpoint_end, &store).err().unwrap().to_string()
+        };
         assert!(refused(&write(at(2, 5)), Some(6)).contains("before the log's checkpoint"));
         assert!(refused(&write(at(1, 5)), None).contains("the log has Some"), "another term");
         assert!(refused(&write(at(2, 10)), None).contains("the log has None"), "ahead of the log");
-        let other = LocalNote::write(8, at(2, 5), &terms, &memberships).unwrap();
+        let other = LocalNote::encode(8, at(2, 5), &terms, &memberships).unwrap();
         assert!(refused(&other, None).contains("of group 8"));
         let mut newer = wire::LocalState::decode(write(at(2, 5))).unwrap();
         newer.version = 2;
         assert!(refused(&newer.encode_to_vec().into(), None).contains("format 2"));
-        assert!(LocalNote::read(&Bytes::from_static(b"\xff\xff"), None, &store).is_err());
+        assert!(
+            LocalNote::decode_and_check(&Bytes::from_static(b"\xff\xff"), None, &store).is_err()
+        );
 
         let later = BTreeMap::from([(6, membership(6, 3))]);
-        assert_eq!(LocalNote::write(7, at(2, 5), &terms, &later), None, "forgotten");
+        assert_eq!(LocalNote::encode(7, at(2, 5), &terms, &later), None, "forgotten");
     }
 
     #[test]
     fn machine_may_be_one_entry_ahead() {
         let terms = BTreeMap::from([(0, 1)]);
-        let note = LocalNote::write(7, Position { term: 2, index: 5 }, &terms, &BTreeMap::new());
+        let note = LocalNote::encode(7, Position { term: 2, index: 5 }, &terms, &BTreeMap::new());
         let note = wire::LocalState::decode(note.unwrap()).unwrap();
         assert_eq!(note.terms.last(), Some(&wire::LogId { term: 2, index: 5 }));
     }

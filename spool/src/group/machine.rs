@@ -8,6 +8,10 @@
 //! Unlike a usual snapshot, a checkpoint may end long before the last applied entry, because queued
 //! messages still need their entries. So the adapter remembers the terms and memberships since the
 //! last checkpoint, in order to describe any index in between.
+//!
+//! openraft mostly passes *placeholders*, which carry only an entry's position, so that a long
+//! replay need not fit into memory. The adapter reads the real entries in batches. If one is
+//! damaged, it may *adopt* another node's checkpoint, and skip the entries which that covers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,7 +39,7 @@ use super::{
 };
 use crate::{limits, log::LogError};
 
-/// Entries that are read at a time to be applied, unless they are long.
+/// The most entries to read ahead of the one being applied. A byte limit may cut the batch short.
 const APPLY_ENTRIES_MAX: usize = 4_096;
 
 /// A group as openraft runs it, with our state machine.
@@ -53,7 +57,7 @@ pub(crate) struct Adapter {
     saving: Arc<tokio::sync::Mutex<Saving>>,
     /// Counts requests for a checkpoint that are finished: it was saved, or there was nothing to
     /// save.
-    taken: watch::Sender<u64>,
+    finished_checkpoints: watch::Sender<u64>,
 }
 
 #[derive(Default)]
@@ -63,12 +67,13 @@ struct State {
     /// Memberships by the index of their entry: a checkpoint must contain the one that is valid at
     /// its end.
     memberships: BTreeMap<u64, StoredMembership>,
-    /// First applied index of each term: a checkpoint must contain the term of its last entry.
+    /// Maps the first applied index of each term to that term. A checkpoint must contain the term
+    /// of its last entry.
     terms: BTreeMap<u64, u64>,
     /// The last checkpoint that was saved.
     saved: Option<SavedCheckpoint>,
     /// The history of the last checkpoint that has replaced a damaged entry.
-    adopted: Lineage,
+    adopted_lineage: Lineage,
 }
 
 impl State {
@@ -125,7 +130,7 @@ impl Adapter {
             store,
             state: Arc::default(),
             saving: Arc::new(tokio::sync::Mutex::new(Saving::Open)),
-            taken: watch::Sender::new(0),
+            finished_checkpoints: watch::Sender::new(0),
         };
         if let Some(bytes) = adapter.store.log().state(adapter.store.group()).checkpoint {
             adapter.load_checkpoint(bytes)?;
@@ -157,8 +162,8 @@ impl Adapter {
     }
 
     /// Changes when a request for a checkpoint is finished.
-    pub(crate) fn taken(&self) -> watch::Receiver<u64> {
-        self.taken.subscribe()
+    pub(crate) fn finished_checkpoints(&self) -> watch::Receiver<u64> {
+        self.finished_checkpoints.subscribe()
     }
 
     /// Stops saving checkpoints. When this returns, none is being written.
@@ -188,7 +193,7 @@ impl Adapter {
 
     /// Decodes the note of a local checkpoint, or logs why the checkpoint cannot be used.
     fn check_note(&self, note: &Bytes) -> Option<LocalNote> {
-        match LocalNote::read(note, self.saved_index(), &self.store) {
+        match LocalNote::decode_and_check(note, self.saved_index(), &self.store) {
             Ok(local) => Some(local),
             Err(why) => {
                 let group = self.store.group();
@@ -209,7 +214,7 @@ impl Adapter {
     /// See [`super::Group::note`].
     pub(crate) fn note(&self, at: Position) -> Option<Bytes> {
         let state = self.state();
-        LocalNote::write(self.store.group(), at, &state.terms, &state.memberships)
+        LocalNote::encode(self.store.group(), at, &state.terms, &state.memberships)
     }
 
     /// The last saved checkpoint; empty if there is none.
@@ -258,7 +263,7 @@ impl Adapter {
             "the checkpoint of another node replaces a damaged entry"
         );
         self.restore_machine(&adopted);
-        self.state().adopted = lineage;
+        self.state().adopted_lineage = lineage;
         self.require_up_to_date()
     }
 
@@ -268,7 +273,7 @@ impl Adapter {
     /// If the checkpoint turns out to belong to another history.
     fn skip_covered(&self, id: LogId) -> io::Result<()> {
         let mut state = self.state();
-        if !state.adopted.admits(types::position(&id)) {
+        if !state.adopted_lineage.admits(types::position(&id)) {
             let group = self.store.group();
             let text = format!("entry {} of group {group} contradicts a checkpoint", id.index);
             return Err(io::Error::other(text));
@@ -293,21 +298,24 @@ impl Adapter {
         }
     }
 
-    /// Returns a committed entry, or `None` if a checkpoint had to replace it. If `read_ahead` is
-    /// empty, fills it with some of the `following` ones.
+    /// Returns the committed entry with this id, or `None` if a checkpoint had to replace it. If
+    /// `read_ahead` is empty, refills it with up to `following_count` of the next entries.
     async fn resolve_placeholder(
         &self,
         id: LogId,
-        following: usize,
+        following_count: usize,
         read_ahead: &mut VecDeque<types::Entry>,
     ) -> io::Result<Option<types::Entry>> {
         // Discard the entries that openraft has passed in full, instead of as placeholders.
         while read_ahead.pop_front_if(|entry| entry.log_id.index < id.index).is_some() {}
         if read_ahead.is_empty() {
-            let end = id.index + 1 + following.min(APPLY_ENTRIES_MAX) as u64;
+            let end = id.index + 1 + following_count.min(APPLY_ENTRIES_MAX) as u64;
             match self.store.read_committed_entries(id.index..end).await? {
                 Read::Entries(entries) => *read_ahead = entries.into(),
-                Read::Covered(checkpoint) => return self.adopt(checkpoint).map(|()| None),
+                Read::Covered(checkpoint) => {
+                    self.adopt(checkpoint)?;
+                    return Ok(None);
+                }
             }
         }
 
@@ -387,7 +395,7 @@ impl Adapter {
         let in_force = state.memberships.range(..=upto).next_back();
         let meta = SnapshotMeta {
             last_log_id: Some(types::log_id(Position { term: *term, index: upto })),
-            last_membership: in_force.map(|(_, m)| m.clone()).unwrap_or_default(),
+            last_membership: in_force.map(|(_, membership)| membership.clone()).unwrap_or_default(),
         };
         Some(SavedCheckpoint { meta, state: checkpoint.state })
     }
@@ -432,7 +440,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(offered) = self.offered.take() {
             self.adapter.save(offered).await?;
         }
-        self.adapter.taken.send_modify(|count| *count += 1);
+        self.adapter.finished_checkpoints.send_modify(|count| *count += 1);
         // Without any checkpoint, return a starting point before the first entry, which openraft
         // ignores.
         let saved = self.adapter.state().saved.clone();
@@ -471,6 +479,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let id = entry.log_id;
+            // The entry becomes `None` if an adopted checkpoint already contains its effect.
             let entry = if self.store.sources().has_applied(id.index) {
                 None
             } else if types::is_placeholder(&entry) {

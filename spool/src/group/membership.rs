@@ -19,6 +19,9 @@ use tokio::time::timeout;
 use super::{ChangeError, Group, ProposeError, handle::propose_error, types::TypeConfig};
 use crate::limits;
 
+/// The `retain` argument of openraft's membership changes. A removed voter leaves the group.
+const KEEP_AS_LEARNER: bool = false;
+
 impl Group {
     /// Creates the group with these voters. Call this once, and only for a group that was never
     /// initialised. Does nothing if this replica already has a log or a vote.
@@ -34,7 +37,7 @@ impl Group {
     /// Adds a voter: first as a learner until it has caught up, then as a voter. Returns when this
     /// is committed. A second call after an error continues where the first one stopped.
     pub async fn add_voter(&self, node: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        self.add(node, self.caught_up(node), deadline).await
+        self.add_and_promote(node, self.wait_until_caught_up(node), deadline).await
     }
 
     /// Adds a voter that is down, without waiting until it has caught up. The other voters must
@@ -44,11 +47,11 @@ impl Group {
         node: NodeId,
         deadline: Duration,
     ) -> Result<(), ChangeError> {
-        self.add(node, std::future::ready(Ok(())), deadline).await
+        self.add_and_promote(node, std::future::ready(Ok(())), deadline).await
     }
 
     /// Adds a learner, and makes it a voter when it is `ready`.
-    async fn add(
+    async fn add_and_promote(
         &self,
         node: NodeId,
         ready: impl Future<Output = Result<(), ChangeError>>,
@@ -63,15 +66,15 @@ impl Group {
         let work = async {
             if !is_voter {
                 if !status.learners.contains(&node) {
-                    // Not `blocking`: openraft would only wait until the lag is below
-                    // `replication_lag_threshold`, which is unlimited here.
+                    // `false` tells openraft not to wait for the learner. It would only wait until
+                    // the lag is below `replication_lag_threshold`, which is unlimited here.
                     let added = self.raft().add_learner(node, openraft::EmptyNode {}, false).await;
                     added.map_err(|e| change_error(e, deadline))?;
                 }
                 ready.await?;
             }
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
-            let changed = self.raft().change_membership(voters, false).await;
+            let changed = self.raft().change_membership(voters, KEEP_AS_LEARNER).await;
             changed.map_err(|e| change_error(e, deadline))?;
             Ok(())
         };
@@ -104,7 +107,7 @@ impl Group {
         } else {
             return Ok(());
         };
-        match timeout(deadline, self.raft().change_membership(change, false)).await {
+        match timeout(deadline, self.raft().change_membership(change, KEEP_AS_LEARNER)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(change_error(error, deadline)),
             Err(_) => Err(ProposeError::Timeout(deadline).into()),
@@ -144,8 +147,8 @@ impl Group {
         let unchanged =
             Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        match timeout(deadline, self.raft().change_membership_if(change, false, [unchanged])).await
-        {
+        let changed = self.raft().change_membership_if(change, KEEP_AS_LEARNER, [unchanged]);
+        match timeout(deadline, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(change_error(error, deadline)),
             Err(_) => Err(ProposeError::Timeout(deadline).into()),
@@ -176,7 +179,7 @@ impl Group {
     }
 
     /// Waits until a learner lacks at most [`limits::LEARNER_LAG_MAX`] entries.
-    async fn caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
+    async fn wait_until_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let mut metrics = self.raft().metrics();
         loop {
             let status = self.status();
@@ -185,7 +188,7 @@ impl Group {
             }
             let matched = status.matched.get(&node).copied().flatten();
             let last = status.last_index.unwrap_or(0);
-            if matched.is_some_and(|m| m + limits::LEARNER_LAG_MAX >= last) {
+            if matched.is_some_and(|index| index + limits::LEARNER_LAG_MAX >= last) {
                 return Ok(());
             }
             if metrics.changed().await.is_err() {

@@ -1,8 +1,11 @@
 //! Raft groups on the node's log. This is the only module that uses openraft.
 //!
 //! [`Groups`] runs the replicas of a node, and [`Group`] is a handle to one of them. The user of a
-//! group supplies its state machine ([`Machine`]). What Raft calls a snapshot is a [`Checkpoint`]
+//! group supplies its state machine ([`Machine`]). A Raft snapshot is called a [`Checkpoint`]
 //! here.
+//!
+//! A *local checkpoint* is something else: a copy of the state machine on this node's disk, which
+//! only shortens the replay of the log at the next start.
 
 mod background;
 mod batches;
@@ -58,8 +61,8 @@ pub use self::{
 };
 pub use crate::log::{GroupId, Lineage, Position};
 
-/// The deterministic state machine of one group. Volatile: rebuilt at start from the checkpoint and
-/// the log.
+/// The deterministic state machine of one group. It lives in memory, and is rebuilt at each start
+/// from the checkpoint and the log.
 pub trait Machine: Send + Sync + 'static {
     /// Applies one committed entry. Must not block and must not fail: an entry that does not fit
     /// the state is refused the same way on every replica.
@@ -186,12 +189,13 @@ pub enum TrimError {
     Refused(tonic::Status),
 }
 
-/// The two connections to a peer: bulk must not delay heartbeats and votes.
+/// The two connections to a peer. They are separate so that large entries cannot delay heartbeats
+/// and votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerChannel {
-    /// Entries.
+    /// Carries entries and checkpoints.
     Bulk,
-    /// Heartbeats, votes, transfers.
+    /// Carries heartbeats, votes, leadership transfers and forwarded proposals.
     Control,
 }
 

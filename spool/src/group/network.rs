@@ -57,23 +57,29 @@ use crate::{
     rate::RateLimit,
 };
 
-/// Makes [`Peer`]s.
+/// Makes the [`Peer`]s of one group, and holds the state that they share.
 #[derive(Clone)]
 pub(crate) struct PeerFactory {
     pub(super) dial: Arc<dyn Dial>,
     pub(super) store: Store,
     pub(super) clock: Arc<dyn Clock>,
+    /// The free disk space that other nodes have reported.
     pub(super) peer_headroom: Arc<PeerHeadroom>,
     /// Tracks which peers do not answer, for the log.
     pub(super) peers: Arc<Peers>,
+    /// The round-trip time and traffic of the link to each node.
     pub(super) links: Arc<Links>,
-    /// See [`super::Groups::abstain`].
+    /// While this is set, the peers send no requests, so that other nodes take over as leaders.
     pub(super) abstains: Arc<AtomicBool>,
     /// Limits the rate at which lagging followers are sent old entries.
     pub(super) catch_up: Arc<RateLimit>,
+    /// How far each node's log is known to be synced. Nodes exchange these positions to detect an
+    /// *old copy*: a log that was rolled back and has lost acknowledged writes.
     pub(super) ends: Arc<LogEnds>,
+    /// The newest request that each follower has accepted. By accepting, a follower promises to
+    /// elect nobody else for a while.
     pub(super) promises: Arc<Promises>,
-    /// The length of the lease.
+    /// How long after sending a request the leader may rely on the resulting promise.
     pub(super) lease: Duration,
     /// Whether commit notifications may wait for entries.
     pub(super) delays_notifications: bool,
@@ -98,10 +104,10 @@ impl PeerFactory {
     fn track_result<T>(
         &self,
         node: NodeId,
-        which: PeerChannel,
+        channel_kind: PeerChannel,
         answer: RpcResult<T>,
     ) -> RpcResult<T> {
-        let key = (self.store.group(), which);
+        let key = (self.store.group(), channel_kind);
         let now = self.clock.instant();
         let (event, why) = match &answer {
             Ok(_) => (self.peers.answered(node, key, now), None),
@@ -138,13 +144,13 @@ impl RaftNetworkFactory<TypeConfig> for PeerFactory {
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Peer {
-    fn client(&self, which: PeerChannel) -> RpcResult<RaftClient<Channel>> {
+    fn client(&self, channel_kind: PeerChannel) -> RpcResult<RaftClient<Channel>> {
         if self.shared.abstains.load(Ordering::Relaxed) {
             return Err(unreachable_peer("this node leaves the leadership to others".to_owned()));
         }
-        let Some(channel) = self.shared.dial.channel(self.node, which) else {
+        let Some(channel) = self.shared.dial.channel(self.node, channel_kind) else {
             let unknown = unreachable_peer(format!("node {} has no known address", self.node));
-            return self.shared.track_result(self.node, which, Err(unknown));
+            return self.shared.track_result(self.node, channel_kind, Err(unknown));
         };
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(limits::RPC_BYTES_MAX)
@@ -159,11 +165,11 @@ impl Peer {
     /// Waits a limited time for an answer, and notes the result.
     async fn call<T>(
         &self,
-        which: PeerChannel,
+        channel_kind: PeerChannel,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> RpcResult<T> {
         let answer = self.with_timeout(limits::RPC_ANSWER_MAX, call).await;
-        self.shared.track_result(self.node, which, answer)
+        self.shared.track_result(self.node, channel_kind, answer)
     }
 
     async fn with_timeout<T>(
@@ -282,7 +288,7 @@ impl Peer {
         }
 
         // The channel grows no longer than openraft's own list of unanswered requests.
-        let (in_flight, sent) = mpsc::unbounded_channel();
+        let (in_flight, in_flight_receiver) = mpsc::unbounded_channel();
         let encoder = Arc::new(RequestEncoder {
             shared: self.shared.clone(),
             node: self.node,
@@ -291,10 +297,12 @@ impl Peer {
             in_flight,
         });
         let input = notifications::delayed(input, self.shared.delays_notifications);
+        // A request continues the previous one if it begins right after that one's last entry.
         let mut last_sent = None;
         let requests = stream::iter([first]).chain(input).then(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let continues = last_sent.replace(last) == Some(request.prev_log_id);
+            let continues = last_sent == Some(request.prev_log_id);
+            last_sent = Some(last);
             Arc::clone(&encoder).encode(request, continues)
         });
 
@@ -308,12 +316,17 @@ impl Peer {
             Ok(replies) => replies,
         };
 
-        let reader = ReplyReader { shared: self.shared.clone(), node: self.node, replies, sent };
+        let reader = ReplyReader {
+            shared: self.shared.clone(),
+            node: self.node,
+            replies,
+            in_flight: in_flight_receiver,
+        };
         Ok(reader.into_stream())
     }
 
-    /// The deliberate bug `one-voter-majority`: the entries count as replicated, whatever happens
-    /// to them.
+    /// Implements `one-voter-majority`, a bug that is injected to check that the tests detect it.
+    /// The entries count as replicated, whatever happens to them.
     fn pretend_replicated(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -333,6 +346,7 @@ struct RequestEncoder {
     shared: PeerFactory,
     node: NodeId,
     target: Option<wire::Target>,
+    /// The state by which requests are throttled while the follower catches up.
     follower: Mutex<catch_up::Follower>,
     /// Tells the receiving half which requests await a reply.
     in_flight: mpsc::UnboundedSender<(Sent, Unanswered)>,
@@ -351,7 +365,9 @@ impl RequestEncoder {
         catch_up::admit(rate_limit, &self.follower, piece).await;
 
         // Fails if nobody reads the replies any longer.
-        let _ = self.in_flight.send((Sent::now(&request), links.send(self.node, piece.bytes)));
+        let _ = self
+            .in_flight
+            .send((Sent::now(&request), links.track_unanswered(self.node, piece.bytes)));
         let mut request = append_to_wire(self.target, request, ends.for_request(self.node));
         if !continues {
             add_history(store, &mut request).await;
@@ -367,7 +383,7 @@ struct ReplyReader {
     replies: tonic::Streaming<wire::AppendReply>,
     /// The requests that are not answered yet, with the size of their entries. The peer answers
     /// each of them, in order.
-    sent: mpsc::UnboundedReceiver<(Sent, Unanswered)>,
+    in_flight: mpsc::UnboundedReceiver<(Sent, Unanswered)>,
 }
 
 impl ReplyReader {
@@ -394,14 +410,14 @@ impl ReplyReader {
 
     /// Waits for a reply, and credits it to the oldest unanswered request.
     async fn receive(&mut self) -> Option<RpcResult<wire::AppendReply>> {
-        let mut waiting = std::pin::pin!(self.replies.message());
-        let mut oldest = self.sent.try_recv().ok();
+        let mut next_message = std::pin::pin!(self.replies.message());
+        let mut oldest = self.in_flight.try_recv().ok();
         let message = loop {
             let limit = limits::APPEND_IDLE_MAX + self.shared.links.time_to_send(self.node);
-            match timeout(limit, &mut waiting).await {
+            match timeout(limit, &mut next_message).await {
                 Ok(message) => break message,
                 // A request that was sent during this wait has not waited long enough.
-                Err(_) if oldest.is_none() => oldest = self.sent.try_recv().ok(),
+                Err(_) if oldest.is_none() => oldest = self.in_flight.try_recv().ok(),
                 Err(_) => {
                     return Some(Err(unreachable_peer(format!(
                         "node {} does not answer",
@@ -414,10 +430,10 @@ impl ReplyReader {
             Ok(reply) => reply?,
             Err(status) => return Some(Err(refused(&status))),
         };
-        let Some((sent, unanswered)) = oldest.or_else(|| self.sent.try_recv().ok()) else {
+        let Some((sent, unanswered)) = oldest.or_else(|| self.in_flight.try_recv().ok()) else {
             return Some(Err(incomplete_reply()));
         };
-        self.shared.links.note(self.node, unanswered.bytes, || self.shared.clock.instant());
+        self.shared.links.note_arrival(self.node, unanswered.bytes, || self.shared.clock.instant());
         self.shared.note_reply(self.node, sent, &reply);
         Some(Ok(reply))
     }
@@ -432,15 +448,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
         let previous = rpc.prev_log_id;
-        let is_far = self.shared.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
+        let is_distant = self.shared.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
         // A distant follower gets a second heartbeat in the middle of each interval.
-        let copy = if is_far { Some(rpc.clone()) } else { None };
+        let second_request = if is_distant { Some(rpc.clone()) } else { None };
         // Boxed, because moving so large a future into its task costs more than the allocation.
         let heartbeat = Box::pin(self.shared.peer(self.node).heartbeat(rpc));
         let Some(heartbeats) = &mut self.heartbeats else { return heartbeat.await };
         let interval = option.hard_ttl();
-        if let Some(copy) = copy {
-            heartbeats.start(interval / 2, Box::pin(self.shared.peer(self.node).heartbeat(copy)));
+        if let Some(second_request) = second_request {
+            heartbeats.start(
+                interval / 2,
+                Box::pin(self.shared.peer(self.node).heartbeat(second_request)),
+            );
         }
         heartbeats.send(heartbeat, previous, interval).await
     }
@@ -494,7 +513,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             vote: Some(vote_to_wire(&vote)),
             checkpoint: Some(checkpoint),
         };
-        let _unanswered = self.shared.links.send(self.node, bytes);
+        // While this guard lives, the checkpoint's size extends the timeouts on this link.
+        let _unanswered = self.shared.links.track_unanswered(self.node, bytes);
         let limit = limits::RPC_ANSWER_MAX + self.shared.links.time_to_send(self.node);
         let mut client = self.client(PeerChannel::Bulk)?;
         let answer = self.with_timeout(limit, client.checkpoint(request)).await;
@@ -545,8 +565,8 @@ pub(super) async fn ask_trim(
     let channel = dial.channel(leader, PeerChannel::Control).ok_or(TrimError::NoAddress(leader))?;
     let target = Some(wire::Target { version: PROTOCOL_VERSION, node: leader, group });
     let mut client = RaftClient::new(channel);
-    let asked = client.trim(wire::TrimRequest { target, upto });
-    match timeout(limits::RPC_ANSWER_MAX, asked).await {
+    let call = client.trim(wire::TrimRequest { target, upto });
+    match timeout(limits::RPC_ANSWER_MAX, call).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(TrimError::Refused(status)),
         Err(_) => Err(TrimError::Timeout(leader)),

@@ -12,20 +12,20 @@ use crate::limits::NOTIFICATION_MAX_DELAY;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// Passes on the requests of one stream after its first, in order. If `delays` is set, a request
+/// Passes on the requests of one stream after its first, in order. If `may_delay` is set, a request
 /// without entries is held back for up to [`NOTIFICATION_MAX_DELAY`]. If another request arrives
 /// meanwhile, it replaces the first, because it contains the same information or more.
 ///
 /// openraft treats a reply as the reply to all requests up to the entry that it names, so it does
 /// not wait for the dropped ones.
-pub(super) fn delayed<S>(requests: S, delays: bool) -> impl Stream<Item = Request>
+pub(super) fn delayed<S>(requests: S, may_delay: bool) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,
 {
     stream::unfold(requests.fuse(), move |mut requests| async move {
         let mut request = requests.next().await?;
         let mut deadline = None;
-        while delays && request.entries.is_empty() {
+        while may_delay && request.entries.is_empty() {
             let until = *deadline.get_or_insert_with(|| Instant::now() + NOTIFICATION_MAX_DELAY);
             match timeout_at(until, requests.next()).await {
                 Ok(Some(newer)) => request = newer,
@@ -63,7 +63,7 @@ mod tests {
         }
     }
 
-    fn seen(request: Option<Request>) -> Option<(usize, u64)> {
+    fn entry_count_and_commit(request: Option<Request>) -> Option<(usize, u64)> {
         request.map(|request| (request.entries.len(), request.leader_commit.unwrap().index))
     }
 
@@ -72,33 +72,33 @@ mod tests {
         let (send, requests) = mpsc::unbounded();
         let mut delayed = Box::pin(delayed(requests, true));
         let begin = Instant::now();
-        let say = |request| send.unbounded_send(request).unwrap();
-        say(request(10..11, 8));
-        say(request(11..11, 9));
-        say(request(11..11, 10));
-        say(request(11..13, 10));
-        assert_eq!(seen(delayed.next().await), Some((1, 8)));
+        let enqueue = |request| send.unbounded_send(request).unwrap();
+        enqueue(request(10..11, 8));
+        enqueue(request(11..11, 9));
+        enqueue(request(11..11, 10));
+        enqueue(request(11..13, 10));
+        assert_eq!(entry_count_and_commit(delayed.next().await), Some((1, 8)));
         assert_eq!(
-            seen(delayed.next().await),
+            entry_count_and_commit(delayed.next().await),
             Some((2, 10)),
             "the notification before it says no more"
         );
         assert_eq!(begin.elapsed(), Duration::ZERO);
-        say(request(13..13, 11));
+        enqueue(request(13..13, 11));
         let (later, notification) = tokio::join!(
             async {
                 tokio::time::sleep(NOTIFICATION_MAX_DELAY / 2).await;
-                say(request(13..13, 12));
+                enqueue(request(13..13, 12));
             },
             delayed.next()
         );
         let () = later;
-        assert_eq!(seen(notification), Some((0, 12)), "the newest");
+        assert_eq!(entry_count_and_commit(notification), Some((0, 12)), "the newest");
         assert_eq!(begin.elapsed(), NOTIFICATION_MAX_DELAY, "counted from the first");
-        say(request(13..13, 13));
+        enqueue(request(13..13, 13));
         drop(send);
-        assert_eq!(seen(delayed.next().await), Some((0, 13)));
-        assert_eq!(seen(delayed.next().await), None);
+        assert_eq!(entry_count_and_commit(delayed.next().await), Some((0, 13)));
+        assert_eq!(entry_count_and_commit(delayed.next().await), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -106,8 +106,11 @@ mod tests {
         let requests = stream::iter([request(10..11, 8), request(11..11, 9)]);
         let mut delayed = Box::pin(delayed(requests, false));
         let begin = Instant::now();
-        assert_eq!(seen(delayed.next().await), Some((1, 8)));
-        assert_eq!(seen(delayed.next().await), Some((0, 9)));
-        assert_eq!((begin.elapsed(), seen(delayed.next().await)), (Duration::ZERO, None));
+        assert_eq!(entry_count_and_commit(delayed.next().await), Some((1, 8)));
+        assert_eq!(entry_count_and_commit(delayed.next().await), Some((0, 9)));
+        assert_eq!(
+            (begin.elapsed(), entry_count_and_commit(delayed.next().await)),
+            (Duration::ZERO, None)
+        );
     }
 }

@@ -35,7 +35,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Peers {
     silences: Mutex<BTreeMap<NodeId, Silence>>,
     /// Whether `silences` has entries. Makes the check after each answer cheap.
-    any: AtomicBool,
+    has_silences: AtomicBool,
 }
 
 /// The failing requests to one peer.
@@ -43,14 +43,14 @@ pub(super) struct Peers {
 struct Silence {
     since: Instant,
     /// Failures by group and connection: a peer may refuse entries while it answers heartbeats.
-    failing: BTreeMap<(GroupId, PeerChannel), Failing>,
+    failing: BTreeMap<(GroupId, PeerChannel), FailureStreak>,
     /// When the peer was last logged as lost.
     logged_at: Option<Instant>,
 }
 
 /// A series of failed requests, without a success in between.
 #[derive(Debug)]
-struct Failing {
+struct FailureStreak {
     first: Instant,
     last: Instant,
 }
@@ -58,9 +58,9 @@ struct Failing {
 /// An event that deserves a log line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PeerEvent {
-    Lost { silent: Duration, groups: Vec<GroupId> },
-    StillLost { silent: Duration, groups: Vec<GroupId> },
-    Back { silent: Duration },
+    Lost { silent_for: Duration, groups: Vec<GroupId> },
+    StillLost { silent_for: Duration, groups: Vec<GroupId> },
+    Back { silent_for: Duration },
 }
 
 impl Peers {
@@ -72,24 +72,24 @@ impl Peers {
         now: Instant,
     ) -> Option<PeerEvent> {
         let mut silences = self.silences.locked();
-        self.any.store(true, Ordering::Relaxed);
+        self.has_silences.store(true, Ordering::Relaxed);
         let silence = silences.entry(node).or_insert_with(|| Silence::new(now));
-        silence.forget(now);
+        silence.drop_stale_failures(now);
         if silence.failing.is_empty() && silence.logged_at.is_none() {
             silence.since = now;
         }
 
-        let failing = silence.failing.entry(key).or_insert(Failing { first: now, last: now });
+        let failing = silence.failing.entry(key).or_insert(FailureStreak { first: now, last: now });
         failing.last = now;
         let failing_for = now.saturating_duration_since(failing.first);
-        let silent = now.saturating_duration_since(silence.since);
+        let silent_for = now.saturating_duration_since(silence.since);
 
         let event = match silence.logged_at {
             None if failing_for >= LOST_AFTER => {
-                PeerEvent::Lost { silent, groups: silence.groups() }
+                PeerEvent::Lost { silent_for, groups: silence.groups() }
             }
             Some(logged_at) if now.saturating_duration_since(logged_at) >= LOG_AGAIN_AFTER => {
-                PeerEvent::StillLost { silent, groups: silence.groups() }
+                PeerEvent::StillLost { silent_for, groups: silence.groups() }
             }
             _ => return None,
         };
@@ -104,22 +104,22 @@ impl Peers {
         key: (GroupId, PeerChannel),
         now: Instant,
     ) -> Option<PeerEvent> {
-        if !self.any.load(Ordering::Relaxed) {
+        if !self.has_silences.load(Ordering::Relaxed) {
             return None;
         }
         let mut silences = self.silences.locked();
         let silence = silences.get_mut(&node)?;
         silence.failing.remove(&key);
-        silence.forget(now);
+        silence.drop_stale_failures(now);
         if !silence.failing.is_empty() {
             return None;
         }
 
-        let silent = now.saturating_duration_since(silence.since);
+        let silent_for = now.saturating_duration_since(silence.since);
         let was_logged = silence.logged_at.is_some();
         silences.remove(&node);
-        self.any.store(!silences.is_empty(), Ordering::Relaxed);
-        if was_logged { Some(PeerEvent::Back { silent }) } else { None }
+        self.has_silences.store(!silences.is_empty(), Ordering::Relaxed);
+        if was_logged { Some(PeerEvent::Back { silent_for }) } else { None }
     }
 }
 
@@ -136,7 +136,7 @@ impl Silence {
     }
 
     /// Drops the failures that have not recurred for [`FORGOTTEN_AFTER`].
-    fn forget(&mut self, now: Instant) {
+    fn drop_stale_failures(&mut self, now: Instant) {
         self.failing
             .retain(|_, failing| now.saturating_duration_since(failing.last) < FORGOTTEN_AFTER);
     }
@@ -146,18 +146,18 @@ impl PeerEvent {
     /// Writes the log line.
     pub(super) fn log(&self, node: NodeId, why: &str) {
         match self {
-            Self::Lost { silent, groups } => {
-                let seconds = silent.as_secs();
+            Self::Lost { silent_for, groups } => {
+                let seconds = silent_for.as_secs();
                 let groups = GroupNames(groups).to_string();
                 tracing::warn!(node, seconds, groups, why, "a node does not answer");
             }
-            Self::StillLost { silent, groups } => {
-                let seconds = silent.as_secs();
+            Self::StillLost { silent_for, groups } => {
+                let seconds = silent_for.as_secs();
                 let groups = GroupNames(groups).to_string();
                 tracing::warn!(node, seconds, groups, why, "a node still does not answer");
             }
-            Self::Back { silent } => {
-                tracing::info!(node, seconds = silent.as_secs(), "a node answers again");
+            Self::Back { silent_for } => {
+                tracing::info!(node, seconds = silent_for.as_secs(), "a node answers again");
             }
         }
     }
@@ -181,7 +181,7 @@ impl fmt::Display for GroupNames<'_> {
 
 /// The messages that openraft logs for each request that a peer does not answer, with their
 /// modules.
-const COMPLAINTS: [(&str, &str); 7] = [
+const SILENT_PEER_MESSAGES: [(&str, &str); 7] = [
     ("openraft::replication", "ReplicationCore recv RPCError: "),
     ("openraft::engine::handler::replication_handler", "update progress error: "),
     ("openraft::core::heartbeat::failure_log", " heartbeat failed; "),
@@ -195,7 +195,7 @@ const COMPLAINTS: [(&str, &str); 7] = [
 /// not answered a request. The groups report this themselves, once for each peer.
 #[must_use]
 pub fn is_about_a_silent_peer(module: &str, text: &str) -> bool {
-    COMPLAINTS.iter().any(|(from, fragment)| module == *from && text.contains(fragment))
+    SILENT_PEER_MESSAGES.iter().any(|(from, fragment)| module == *from && text.contains(fragment))
 }
 
 #[cfg(test)]
@@ -219,24 +219,24 @@ mod tests {
                 events.extend(peers.failed(2, (7, PeerChannel::Bulk), at(ms)));
             }
         }
-        let silent = Duration::from_secs;
-        let lost = |secs| (silent(secs), vec![0, 7]);
+        let silent_for = Duration::from_secs;
+        let lost = |secs| (silent_for(secs), vec![0, 7]);
         let (first, second, third) = (lost(3), lost(603), lost(1_203));
         assert_eq!(
             events,
             [
-                PeerEvent::Lost { silent: first.0, groups: first.1 },
-                PeerEvent::StillLost { silent: second.0, groups: second.1 },
-                PeerEvent::StillLost { silent: third.0, groups: third.1 },
+                PeerEvent::Lost { silent_for: first.0, groups: first.1 },
+                PeerEvent::StillLost { silent_for: second.0, groups: second.1 },
+                PeerEvent::StillLost { silent_for: third.0, groups: third.1 },
             ]
         );
         let back = at(1_300_000);
         assert_eq!(peers.answered(2, (0, HEARTBEAT), back), None, "in one of two groups");
         assert_eq!(peers.answered(2, (7, HEARTBEAT), back), None);
         let event = peers.answered(2, (7, PeerChannel::Bulk), back);
-        assert_eq!(event, Some(PeerEvent::Back { silent: silent(1_300) }));
+        assert_eq!(event, Some(PeerEvent::Back { silent_for: silent_for(1_300) }));
         assert_eq!(peers.answered(2, (7, PeerChannel::Bulk), back), None);
-        assert!(!peers.any.load(Ordering::Relaxed));
+        assert!(!peers.has_silences.load(Ordering::Relaxed));
     }
 
     #[test]
@@ -264,7 +264,7 @@ mod tests {
             events.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
             events.extend(peers.answered(3, (1, HEARTBEAT), now));
         }
-        assert_eq!(events, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
+        assert_eq!(events, [PeerEvent::Lost { silent_for: LOST_AFTER, groups: vec![1] }]);
     }
 
     #[test]

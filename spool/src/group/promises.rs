@@ -33,7 +33,7 @@ impl Sent {
 /// The newest request that each follower of one group has accepted.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    newest: Mutex<BTreeMap<NodeId, Sent>>,
+    newest_accepted: Mutex<BTreeMap<NodeId, Sent>>,
 }
 
 impl Promises {
@@ -41,27 +41,29 @@ impl Promises {
     pub(super) fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
         // A follower whose log differs accepts the leader all the same.
         if matches!(reply.kind(), Kind::Matched | Kind::Conflict) {
-            let mut newest = self.newest.locked();
-            let known = newest.entry(node).or_insert(sent);
-            *known = sent.max(*known);
+            let mut newest_accepted = self.newest_accepted.locked();
+            let recorded = newest_accepted.entry(node).or_insert(sent);
+            *recorded = sent.max(*recorded);
         }
     }
 
     /// Whether the leader, and the nodes that have accepted a request of `term` that was sent less
-    /// than `age` ago, are a majority of `voters`.
-    pub(super) fn of_majority(
+    /// than `max_age` ago, are a majority of `voters`.
+    pub(super) fn has_recent_majority(
         &self,
         voters: &BTreeSet<NodeId>,
         leader: NodeId,
         term: u64,
-        age: Duration,
+        max_age: Duration,
     ) -> bool {
-        let newest = self.newest.locked();
+        let newest_accepted = self.newest_accepted.locked();
         let now = Instant::now();
         let mut supporters = 0;
         for node in voters {
             if *node == leader
-                || newest.get(node).is_some_and(|sent| sent.term == term && now < sent.at + age)
+                || newest_accepted
+                    .get(node)
+                    .is_some_and(|sent| sent.term == term && now < sent.at + max_age)
             {
                 supporters += 1;
             }

@@ -88,8 +88,9 @@ impl Store {
         let stake = sources.stake(index);
         let is_contained = sources.contains(group, index);
         let mut holders_changed = false;
-        let changed = sources.damage_registry.update(group, index, |damage| {
-            // The stake of a skipped entry was known only at that moment.
+        let updated_damage = sources.damage_registry.update(group, index, |damage| {
+            // A skipped entry keeps its report: its stake (the messages that its loss affects)
+            // could be determined only at the moment when it was skipped.
             if damage.stage != Stage::Skipped {
                 holders_changed = damage.holders.as_ref() != Some(holders);
                 damage.holders = Some(holders.clone());
@@ -97,7 +98,7 @@ impl Store {
                 damage.is_contained = is_contained;
             }
         });
-        if holders_changed && let Some(damage) = changed {
+        if holders_changed && let Some(damage) = updated_damage {
             tracing::warn!(group, index, "this node {damage}");
         }
         Ok(repair)
@@ -106,6 +107,7 @@ impl Store {
     /// Looks for an intact copy of an entry, first here and then on the other nodes, and restores
     /// the entry from it.
     async fn find_and_restore(&self, index: u64) -> Result<Repair, LogError> {
+        // Other copies may exist, so this first attempt does not treat ours as the last one.
         if self.repair_locally(index, false).await? {
             return Ok(Repair::Done);
         }
@@ -127,7 +129,7 @@ impl Store {
                     // The copy cannot be verified, but while it exists, the entry is not skipped.
                     holders.complete.push(node);
                 }
-                PeerAnswer::Checkpoint(sent) if self.is_continued_by(position, &sent) => {
+                PeerAnswer::Checkpoint(sent) if self.is_usable_checkpoint(position, &sent) => {
                     checkpoint = Some(sent);
                     holders.complete.push(node);
                     // A replica that waits should not also wait for nodes that are silent.
@@ -136,11 +138,12 @@ impl Store {
                     }
                 }
                 PeerAnswer::Checkpoint(_) | PeerAnswer::Lacking => {}
-                PeerAnswer::Complete => holders.complete.push(node),
-                PeerAnswer::Old => holders.old.push(node),
-                // The removal of a lost node cannot finish while this group waits for it. But
-                // giving up an entry that cannot be skipped would end the log, and cost the other
-                // groups votes that they need for that removal.
+                PeerAnswer::MayHaveApplied => holders.complete.push(node),
+                PeerAnswer::OlderRelease => holders.old.push(node),
+                // Do not wait for a node whose log is gone for good, because its removal cannot
+                // finish while this group waits. An entry that cannot be skipped is the exception:
+                // giving it up would stop this node's whole log, and the other groups need this
+                // node's votes for that removal.
                 PeerAnswer::Silent if self.sources().is_lost(node) && self.is_skippable(index) => {}
                 PeerAnswer::Silent => holders.silent.push(node),
             }
@@ -153,22 +156,26 @@ impl Store {
         for nodes in [&mut holders.silent, &mut holders.complete, &mut holders.old] {
             nodes.sort_unstable();
         }
-        let checkpoint = checkpoint.or_else(|| self.sources().offered(index)).map(Box::new);
+        let checkpoint =
+            checkpoint.or_else(|| self.sources().leader_checkpoint_covering(index)).map(Box::new);
         Ok(Repair::Failed { holders, checkpoint })
     }
 
     /// Whether a checkpoint covers an entry, and belongs to the history that this replica knows to
     /// be committed.
-    fn is_continued_by(&self, entry: Position, checkpoint: &wire::StoredCheckpoint) -> bool {
+    fn is_usable_checkpoint(&self, entry: Position, checkpoint: &wire::StoredCheckpoint) -> bool {
         let Some(last) = checkpoint.last else { return false };
         if !covers(checkpoint, entry.index) {
             return false;
         }
 
-        let committed = self.log().committed(self.group()).map(|it| it.index.min(last.index));
-        let shared = committed.and_then(|index| self.log().position(self.group(), index));
+        // The checkpoint's terms must agree both with the damaged entry and with the last committed
+        // entry here that the checkpoint covers.
+        let committed =
+            self.log().committed(self.group()).map(|commit| commit.index.min(last.index));
+        let last_shared = committed.and_then(|index| self.log().position(self.group(), index));
         let lineage = history::of_checkpoint(checkpoint);
-        shared.into_iter().chain([entry]).all(|position| lineage.admits(position))
+        last_shared.into_iter().chain([entry]).all(|position| lineage.admits(position))
     }
 
     /// Recovers from a damaged entry without which the group is stuck. Waits for the nodes that may
@@ -296,6 +303,8 @@ impl Store {
             .update(self.group(), index, |damage| damage.blocks_follower = blocks);
     }
 
+    /// Records whether the replica is stuck on the entry (`Awaited`) or works without it
+    /// (`Latent`).
     fn set_stage(&self, index: u64, stage: Stage) {
         self.sources().damage_registry.update(self.group(), index, |damage| damage.stage = stage);
     }
@@ -317,7 +326,11 @@ impl Store {
 
     /// Tries for at most `max_wait` to repair a damaged entry. The caller learns whether it has
     /// worked by reading the entry again.
-    pub(super) async fn repair_soon(&self, index: u64, max_wait: Duration) -> Result<(), LogError> {
+    pub(super) async fn try_repair_within(
+        &self,
+        index: u64,
+        max_wait: Duration,
+    ) -> Result<(), LogError> {
         match timeout(max_wait, self.unless_stopped(self.repair(index))).await {
             Ok(Err(error)) => Err(error),
             Ok(Ok(_)) | Err(_) => Ok(()),
@@ -334,7 +347,8 @@ impl Store {
         }
     }
 
-    /// Restores a damaged entry without other nodes, if that is possible.
+    /// Tries to restore a damaged entry without other nodes. Returns true if it was restored, or is
+    /// no longer in the log. `is_last_copy` permits a less certain correction.
     async fn repair_locally(&self, index: u64, is_last_copy: bool) -> Result<bool, LogError> {
         let group = self.group();
         match self.blocking(move |log| log.correct(group, index, is_last_copy)).await {
@@ -345,7 +359,8 @@ impl Store {
         }
     }
 
-    /// Restores a blank entry, which is the only kind of its length.
+    /// Tries a blank entry in place of the damaged one. This succeeds if the original was blank,
+    /// because no other kind of entry has that length.
     async fn restore_blank(&self, index: u64) -> Result<bool, LogError> {
         let Some(position) = self.log().position(self.group(), index) else { return Ok(true) };
         self.restore(Entry { position, payload: types::blank() }).await

@@ -36,7 +36,8 @@ use super::{
 };
 use crate::limits;
 
-/// Replies are small, and the client reads them as they come.
+/// The most replies that may be queued on one stream. They are small, and the client reads them as
+/// they come.
 const REPLIES_WAITING_MAX: usize = 64;
 
 /// Serves the groups of this node.
@@ -104,9 +105,10 @@ impl Service {
     ) -> Option<AppendResult<TypeConfig>> {
         let awaited = self.groups.awaited(group.id())?;
         let has_purged = awaited.holders?.old.contains(&request.vote?.node);
-        let has_sent = group.store().sources().offered(awaited.index).is_some();
+        let has_sent_checkpoint =
+            group.store().sources().leader_checkpoint_covering(awaited.index).is_some();
         let log_id = log_id_from_wire(&request.previous?);
-        if !has_purged || has_sent {
+        if !has_purged || has_sent_checkpoint {
             return None;
         }
         Some(Err(AppendError::Conflict { log_id, hint: None }))
@@ -121,7 +123,8 @@ impl Service {
         }
     }
 
-    /// Checks the log ends in a request, which may reveal that this node is an old copy. Call this
+    /// Checks the *log ends* in a request: the positions up to which the caller knows the logs to
+    /// be synced. They may reveal that this node's disk was rolled back to an old copy. Call this
     /// before anything is promised to the caller.
     fn check_ends(&self, ends: Option<&wire::LogEnds>) -> Result<(), Status> {
         self.groups.ends().receive(ends).map_err(unavailable)
@@ -135,6 +138,7 @@ impl Service {
     }
 
     /// Serves one stream of append requests, until it ends or nobody reads the replies any longer.
+    /// A failure to send the last reply is ignored, since it only means that the caller has gone.
     async fn serve_appends(
         self,
         mut requests: Streaming<wire::AppendRequest>,
@@ -155,8 +159,8 @@ impl Service {
             return;
         }
 
-        let is_full = Arc::new(AtomicBool::new(false));
-        let admitted = self.admit_stream(&group, first, requests, Arc::clone(&is_full));
+        let is_disk_full = Arc::new(AtomicBool::new(false));
+        let admitted = self.admit_stream(&group, first, requests, Arc::clone(&is_disk_full));
         let results = group.raft().stream_append(Box::pin(admitted));
         let mut results = Box::pin(results.take_until(group.stopping().clone().begun()));
         while let Some(result) = results.next().await {
@@ -170,19 +174,19 @@ impl Service {
             }
         }
 
-        if let Some(status) = reason_for_end(&group, &is_full) {
+        if let Some(status) = reason_for_end(&group, &is_disk_full) {
             let _ = replies.send(Err(status)).await;
         }
     }
 
     /// Checks and decodes a stream of requests. The first one that is refused ends the stream, and
-    /// the peer begins a new one. Sets `is_full` if the reason is a full disk.
+    /// the peer begins a new one. Sets `is_disk_full` if the reason is a full disk.
     fn admit_stream(
         &self,
         group: &Group,
         first: wire::AppendRequest,
         rest: Streaming<wire::AppendRequest>,
-        is_full: Arc<AtomicBool>,
+        is_disk_full: Arc<AtomicBool>,
     ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + use<> {
         let target = first.target;
         let requests = futures::stream::iter([Ok(first)]).chain(rest);
@@ -191,15 +195,15 @@ impl Service {
         let storable = requests.take_while(move |request: &Result<wire::AppendRequest, Status>| {
             let has_entries = request.as_ref().is_ok_and(|r| !r.entries.is_empty());
             let refused = has_entries && !log.takes_entries();
-            is_full.store(refused, Ordering::Relaxed);
+            is_disk_full.store(refused, Ordering::Relaxed);
             futures::future::ready(!refused)
         });
 
-        let receiver = Arc::new((self.clone(), group.clone()));
+        let service_and_group = Arc::new((self.clone(), group.clone()));
         let admitted = storable.then(move |request: Result<wire::AppendRequest, Status>| {
-            let receiver = Arc::clone(&receiver);
+            let service_and_group = Arc::clone(&service_and_group);
             async move {
-                let (service, group) = &*receiver;
+                let (service, group) = &*service_and_group;
                 let request = request.ok().filter(|request| request.target == target)?;
                 service.admit(group, &request).await.ok()
             }
@@ -238,9 +242,11 @@ impl raft_server::Raft for Service {
         let vote = vote_to_wire(&rpc.vote);
         let mut answer = call_raft(&group, raft.append_entries(rpc)).await?;
         match &answer {
-            Err(AppendError::HigherVote(own)) => {
+            Err(AppendError::HigherVote(own_vote)) => {
+                // Two leaders in one term prove that the histories have diverged. Skip that check
+                // if the caller's own log may have been rolled back.
                 if !self.groups.ends().is_suspect(request.ends.as_ref()) {
-                    divergence::check_rival(&group, vote, vote_to_wire(own));
+                    divergence::check_rival(&group, vote, vote_to_wire(own_vote));
                 }
             }
             _ => {
@@ -367,7 +373,7 @@ impl raft_server::Raft for Service {
         };
         divergence::check(&group, self.groups.ends(), &history).await?;
 
-        group.store().sources().offer(stored.clone());
+        group.store().sources().keep_leader_checkpoint(stored.clone());
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let installed = group.raft().install_full_snapshot(vote, Snapshot { meta, snapshot });
@@ -380,7 +386,8 @@ impl raft_server::Raft for Service {
         request: Request<wire::ReadRequest>,
     ) -> Result<Response<wire::ReadReply>, Status> {
         let wire::ReadRequest { target, log_id, feature_level } = request.into_inner();
-        // The group may wait for an entry itself before it can run.
+        // Do not require a running replica: it may be unable to start until a damaged entry of its
+        // own is repaired.
         let group = self.target_group(target)?;
         let position = types::position_from_wire(log_id.ok_or_else(incomplete_request)?);
         let reply = supply::entry(self.groups.log(), group, position, feature_level, || {
@@ -390,6 +397,7 @@ impl raft_server::Raft for Service {
         reply.map(Response::new).map_err(unavailable)
     }
 
+    /// Exchanges log ends with the caller, so that either node can notice a rollback of its disk.
     async fn greet(
         &self,
         request: Request<wire::GreetRequest>,
@@ -412,14 +420,14 @@ async fn call_raft<T, E: std::fmt::Display>(
 }
 
 /// Returns what to tell the leader if it was this side that ended a stream of append requests.
-fn reason_for_end(group: &Group, is_full: &AtomicBool) -> Option<Status> {
+fn reason_for_end(group: &Group, is_disk_full: &AtomicBool) -> Option<Status> {
     if group.is_stopping() {
         return Some(stopping_status());
     }
     if let Err(status) = divergence::require_agreement(group) {
         return Some(status);
     }
-    if is_full.load(Ordering::Relaxed) {
+    if is_disk_full.load(Ordering::Relaxed) {
         // The leader waits before it tries again.
         let why = "the disk is full: the remaining space is reserved for votes and purges";
         return Some(Status::resource_exhausted(why));
@@ -436,9 +444,10 @@ fn stopping_status() -> Status {
 /// The request does not name that leader. But a successor campaigns in the term after the
 /// transfer's, and a term has only one leader.
 async fn predecessor(group: &Group, candidate: &Vote) -> Result<Option<Vote>, Status> {
-    let own = call_raft(group, group.raft().with_raft_state(|state| *state.vote_ref())).await?;
-    let is_next_term = own.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
-    Ok(if own.committed && is_next_term { Some(own) } else { None })
+    let own_vote =
+        call_raft(group, group.raft().with_raft_state(|state| *state.vote_ref())).await?;
+    let is_next_term = own_vote.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
+    Ok(if own_vote.committed && is_next_term { Some(own_vote) } else { None })
 }
 
 /// Refuses a heartbeat while entries of the group are overdue at the disk ([`super::unsynced`]).

@@ -39,7 +39,7 @@ pub(crate) struct Sources {
     pub(super) replaced_end: AtomicU64,
     /// The last checkpoint from a leader. It is stored here because openraft installs it only after
     /// the entries before it are applied.
-    offered: Mutex<Option<wire::StoredCheckpoint>>,
+    leader_checkpoint: Mutex<Option<wire::StoredCheckpoint>>,
     /// Whether the replica was stopped. Then nobody waits for an entry any longer.
     stopped: watch::Sender<bool>,
 }
@@ -77,11 +77,11 @@ pub(super) enum PeerAnswer {
     /// It has sent a checkpoint that covers the entry.
     Checkpoint(wire::StoredCheckpoint),
     /// Its copy is damaged too, but it may have applied the entry before.
-    Complete,
+    MayHaveApplied,
     /// It has neither the entry nor its effect.
     Lacking,
     /// It has no copy, and runs a release that does not say why.
-    Old,
+    OlderRelease,
     /// It has given no usable answer.
     Silent,
 }
@@ -91,10 +91,12 @@ impl Sources {
         Self { replica: Some(replica), damage_registry, ..Self::default() }
     }
 
+    /// Marks the replica as stopped, which cancels the repairs that wait for an entry.
     pub(crate) fn stop(&self) {
         self.stopped.send_replace(true);
     }
 
+    /// Waits until [`Self::stop`] has been called.
     pub(super) async fn stopped(&self) {
         if self.stopped.subscribe().wait_for(|stopped| *stopped).await.is_err() {
             // The sender lives in `self`, so this does not happen.
@@ -102,6 +104,7 @@ impl Sources {
         }
     }
 
+    /// Whether a node's log is gone for good, although the node is still a member.
     pub(super) fn is_lost(&self, node: NodeId) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.dial.is_lost(node))
     }
@@ -144,13 +147,13 @@ impl Sources {
     }
 
     /// Keeps a checkpoint that the leader has sent.
-    pub(super) fn offer(&self, checkpoint: wire::StoredCheckpoint) {
-        *self.offered.locked() = Some(checkpoint);
+    pub(super) fn keep_leader_checkpoint(&self, checkpoint: wire::StoredCheckpoint) {
+        *self.leader_checkpoint.locked() = Some(checkpoint);
     }
 
     /// Returns the leader's checkpoint if it covers an entry.
-    pub(super) fn offered(&self, index: u64) -> Option<wire::StoredCheckpoint> {
-        self.offered.locked().clone().filter(|checkpoint| covers(checkpoint, index))
+    pub(super) fn leader_checkpoint_covering(&self, index: u64) -> Option<wire::StoredCheckpoint> {
+        self.leader_checkpoint.locked().clone().filter(|checkpoint| covers(checkpoint, index))
     }
 
     /// Asks all other nodes for an entry, and yields their answers as they arrive.
@@ -159,12 +162,15 @@ impl Sources {
         group: GroupId,
         position: Position,
     ) -> impl Stream<Item = (NodeId, PeerAnswer)> + Unpin {
-        let questions = FuturesUnordered::new();
-        let Some(ReplicaParts { node: own, dial, .. }) = &self.replica else { return questions };
-        for node in dial.nodes().into_iter().filter(|node| node != own) {
-            questions.push(async move { (node, ask(&**dial, node, group, position).await) });
+        let requests = FuturesUnordered::new();
+        let Some(ReplicaParts { node: this_node, dial, .. }) = &self.replica else {
+            return requests;
+        };
+        for node in dial.nodes().into_iter().filter(|node| node != this_node) {
+            requests
+                .push(async move { (node, ask_for_entry(&**dial, node, group, position).await) });
         }
-        questions
+        requests
     }
 }
 
@@ -180,7 +186,12 @@ pub(super) fn covers(checkpoint: &wire::StoredCheckpoint, index: u64) -> bool {
 }
 
 /// Asks one node for its copy of the entry at `position`.
-async fn ask(dial: &dyn Dial, node: NodeId, group: GroupId, position: Position) -> PeerAnswer {
+async fn ask_for_entry(
+    dial: &dyn Dial,
+    node: NodeId,
+    group: GroupId,
+    position: Position,
+) -> PeerAnswer {
     // A node that was removed meanwhile has no address.
     let Some(channel) = dial.channel(node, PeerChannel::Bulk) else { return PeerAnswer::Lacking };
     let mut client = RaftClient::new(channel).max_decoding_message_size(limits::RPC_BYTES_MAX);
@@ -193,16 +204,19 @@ async fn ask(dial: &dyn Dial, node: NodeId, group: GroupId, position: Position) 
     let reply = match timeout(limits::REPAIR_ANSWER_MAX, client.read(request)).await {
         Ok(Ok(reply)) => reply.into_inner(),
         // The first release cannot send entries, but may have this one.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => return PeerAnswer::Complete,
+        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+            return PeerAnswer::MayHaveApplied;
+        }
         Ok(Err(_)) | Err(_) => return PeerAnswer::Silent,
     };
     match reply.kind() {
         Kind::Found => PeerAnswer::Found(reply.payload),
+        // This is a deliberate bug, which is injected to check that the tests detect it.
         Kind::Checkpoint if faults::active(Fault::SkipPurged) => PeerAnswer::Lacking,
         Kind::Checkpoint => reply.checkpoint.map_or(PeerAnswer::Silent, PeerAnswer::Checkpoint),
-        Kind::Damaged => PeerAnswer::Complete,
+        Kind::Damaged => PeerAnswer::MayHaveApplied,
         Kind::Lacking => PeerAnswer::Lacking,
-        Kind::Absent => PeerAnswer::Old,
+        Kind::Absent => PeerAnswer::OlderRelease,
         Kind::Unknown => PeerAnswer::Silent,
     }
 }

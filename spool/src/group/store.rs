@@ -6,7 +6,7 @@
 //!   ([`Store::read_at_start`]).
 //! - An entry that is to be applied is awaited until it is repaired, covered by the checkpoint of
 //!   another node, or known to be lost ([`Store::read_committed_entries`]).
-//! - A follower can be sent this node's checkpoint instead ([`Store::read_present`]).
+//! - A follower can be sent this node's checkpoint instead ([`Store::read_for_follower`]).
 
 use std::{
     collections::BTreeMap,
@@ -46,11 +46,12 @@ pub(crate) struct Store {
     /// Where damaged entries can be recovered from.
     sources: Arc<Sources>,
     /// The last entry that the machine contained when the group started.
-    restored: Option<u64>,
+    applied_at_start: Option<u64>,
+    /// Tracks how long appended entries have been waiting for the disk.
     unsynced: Arc<Unsynced>,
     /// The changes of membership that were appended and are not applied yet, by index. openraft
     /// answers such a change with the entry from `entries_stream`, so it gets no placeholder.
-    memberships: Arc<Mutex<BTreeMap<u64, Entry>>>,
+    unapplied_memberships: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
 /// The first entries of a range, or what has to serve instead of them.
@@ -67,20 +68,20 @@ impl Store {
             log,
             group,
             sources: Arc::default(),
-            restored: None,
+            applied_at_start: None,
             unsynced: Arc::default(),
-            memberships: Arc::default(),
+            unapplied_memberships: Arc::default(),
         }
     }
 
     /// Adds the nodes that may have other copies of the entries.
-    pub(crate) fn with(self, sources: Sources) -> Self {
+    pub(crate) fn with_sources(self, sources: Sources) -> Self {
         Self { sources: Arc::new(sources), ..self }
     }
 
     /// Notes the last entry that the machine contains from the start.
-    pub(super) fn restored_upto(self, restored: Option<u64>) -> Self {
-        Self { restored, ..self }
+    pub(super) fn restored_upto(self, applied_at_start: Option<u64>) -> Self {
+        Self { applied_at_start, ..self }
     }
 
     pub(crate) fn sources(&self) -> &Sources {
@@ -137,6 +138,7 @@ impl Store {
         &self,
         call: impl FnOnce(&Log) -> Result<T, LogError> + Send + 'static,
     ) -> Result<T, LogError> {
+        // A log that is run by an external driver must be read on the caller's thread.
         if self.log.is_driven() {
             return call(&self.log);
         }
@@ -181,7 +183,7 @@ impl Store {
         }
         let payload = self.log.damaged_payload(self.group, index).unwrap_or_default();
         if let Some(position) = self.log.position(self.group, index)
-            && (Some(index) <= self.restored || types::is_proposal(&payload))
+            && (Some(index) <= self.applied_at_start || types::is_proposal(&payload))
         {
             return Ok(vec![log::Entry { position, payload: types::blank() }]);
         }
@@ -195,7 +197,11 @@ impl Store {
     /// Reads for a follower, up to the first missing entry. The replication tasks of a deposed
     /// leader stop only after one more read. By then the new leader may have had the entries
     /// truncated, or replaced by a checkpoint.
-    async fn read_present(&self, start: u64, mut end: u64) -> Result<Vec<log::Entry>, LogError> {
+    async fn read_for_follower(
+        &self,
+        start: u64,
+        mut end: u64,
+    ) -> Result<Vec<log::Entry>, LogError> {
         loop {
             match self.read_repaired(start, end, Need::Follower).await {
                 Err(LogError::Missing { index, .. }) if index > start => end = index,
@@ -220,12 +226,12 @@ impl Store {
         vote.map(wire::Ballot::decode).transpose().map_err(io::Error::other)
     }
 
-    /// Runs a write and waits until it is durable.
+    /// Waits until a write is durable, and converts its error to the type that openraft expects.
     async fn write_durably(write: impl FnOnce(Done)) -> io::Result<()> {
         Self::written(write).await.map_err(io::Error::other)
     }
 
-    /// Like [`Self::write_durably`], with the log's own error.
+    /// Calls `write` with a completion callback for the log, and waits until the write is durable.
     pub(crate) async fn written(write: impl FnOnce(Done)) -> Result<(), LogError> {
         let (sender, receiver) = oneshot::channel();
         write(Box::new(move |result| {
@@ -244,6 +250,7 @@ impl Store {
             // Usually fails, because nobody waits for the result.
             let _ = sender.send(result);
         }));
+        // Only an error that the log has reported at once can be returned.
         match receiver.try_recv() {
             Ok(Err(refused)) => Err(io::Error::other(refused)),
             Ok(Ok(())) | Err(_) => Ok(()),
@@ -270,7 +277,7 @@ impl Store {
     }
 
     /// The part of a range that the log contains now.
-    fn present(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
+    fn clamp_to_log(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
         let state = self.log.state(self.group);
         let Some(first) = state.first else { return 0..0 };
         let next = state.last.map_or(0, |p| p.index + 1);
@@ -328,7 +335,7 @@ impl RaftLogReader<TypeConfig> for Store {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let Range { start, end } = self.present(&range);
+        let Range { start, end } = self.clamp_to_log(&range);
         if start >= end {
             return Ok(Vec::new());
         }
@@ -336,6 +343,7 @@ impl RaftLogReader<TypeConfig> for Store {
             Err(LogError::DamagedEntry { .. }) => {}
             read => return Self::decode_entries(read.map_err(io::Error::other)?),
         }
+        // The range has a damaged entry. Read one at a time, so that it can get a stand-in.
         let mut entries = Vec::new();
         for index in start..end {
             entries.extend(self.read_at_start(index).await.map_err(io::Error::other)?);
@@ -357,25 +365,26 @@ impl RaftLogReader<TypeConfig> for Store {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let present = self.present(&range);
+        let present = self.clamp_to_log(&range);
         let missing = first_missing(&present, &range);
-        let failed = match missing {
+        let log_failure = match missing {
             Some(index) => self.failure_at(index).await,
             None => None,
         };
 
         let store = self.clone();
-        let mut memberships: BTreeMap<u64, Entry> =
-            self.memberships.locked().extract_if(..present.end, |_, _| true).collect();
+        // Take out the membership changes up to the end of the range, which are passed in full.
+        let mut unapplied_memberships: BTreeMap<u64, Entry> =
+            self.unapplied_memberships.locked().extract_if(..present.end, |_, _| true).collect();
         let placeholders = present.map(move |index| {
             let Some(position) = store.log.position(store.group, index) else {
                 return Err(io::Error::other(LogError::Missing { group: store.group, index }));
             };
-            let membership = memberships.remove(&index);
+            let membership = unapplied_memberships.remove(&index);
             let membership = membership.filter(|entry| types::position(&entry.log_id) == position);
             Ok(membership.unwrap_or_else(|| types::placeholder(position)))
         });
-        stream::iter(placeholders.chain(failed.map(Err)))
+        stream::iter(placeholders.chain(log_failure.map(Err)))
     }
 
     async fn limited_get_log_entries(
@@ -383,7 +392,7 @@ impl RaftLogReader<TypeConfig> for Store {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read_present(start, end).await;
+        let read = self.read_for_follower(start, end).await;
         Self::decode_entries(read.map_err(io::Error::other)?)
     }
 }
@@ -432,7 +441,7 @@ impl RaftLogStorage<TypeConfig> for Store {
             let position = types::position(&entry.log_id);
             encoded.push(log::Entry { position, payload: encode_payload(&entry.payload) });
             if matches!(entry.payload, EntryPayload::Membership(_)) {
-                self.memberships.locked().insert(position.index, entry);
+                self.unapplied_memberships.locked().insert(position.index, entry);
             }
         }
 
