@@ -13,14 +13,15 @@ static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Sleeps for about `period`: until the tick nearest to its end, but at least until the next one.
 pub fn pause(period: Duration) -> Sleep {
     let now = Instant::now();
-    sleep_until(now + rounded(now.saturating_duration_since(*FIRST_TICK), period))
+    sleep_until(now + rounded_pause(now.saturating_duration_since(*FIRST_TICK), period))
 }
 
 /// The length of a pause that begins `elapsed` after the first tick.
-fn rounded(elapsed: Duration, period: Duration) -> Duration {
-    let latest = period.saturating_add(TICK / 2).max(TICK);
-    let excess = elapsed.saturating_add(latest).as_nanos() % TICK.as_nanos();
-    latest - Duration::from_nanos_u128(excess)
+fn rounded_pause(elapsed: Duration, period: Duration) -> Duration {
+    // Adding half a tick and then rounding down gives the nearest tick.
+    let longest_pause = period.saturating_add(TICK / 2).max(TICK);
+    let nanos_past_tick = elapsed.saturating_add(longest_pause).as_nanos() % TICK.as_nanos();
+    longest_pause - Duration::from_nanos_u128(nanos_past_tick)
 }
 
 #[cfg(test)]
@@ -34,7 +35,7 @@ mod tests {
             [(0, 1_000, 1_000), (3, 250, 250), (130, 1_000, 1_250), (251, 200, 500), (250, 0, 500)]
         {
             assert_eq!(
-                ms(elapsed) + rounded(ms(elapsed), ms(period)),
+                ms(elapsed) + rounded_pause(ms(elapsed), ms(period)),
                 ms(end),
                 "{elapsed} {period}"
             );

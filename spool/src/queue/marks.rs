@@ -23,7 +23,8 @@ pub(super) struct Marks(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Each sender is dropped when its entry was applied or has failed.
+    /// The messages to mark. Dropping a sender wakes the attempt that waits for the mark, which
+    /// happens once the entry was applied or has failed.
     ids: Vec<(MessageId, oneshot::Sender<()>)>,
     /// Whether a task is writing marks. It ends when none is left.
     writing: bool,
@@ -34,8 +35,9 @@ impl Marks {
         self.0.locked()
     }
 
-    /// Takes the marks for the next entry. If there are none, the task must end.
-    fn take(&self) -> Vec<(MessageId, oneshot::Sender<()>)> {
+    /// Takes the marks for the next entry. If there are none, this clears `writing`, so the calling
+    /// task must end.
+    fn take_batch(&self) -> Vec<(MessageId, oneshot::Sender<()>)> {
         let mut waiting = self.lock();
         let count = waiting.ids.len().min(MARKS_PER_ENTRY_MAX);
         waiting.writing = count > 0;
@@ -58,15 +60,17 @@ impl Replica {
         }
 
         let (sender, receiver) = oneshot::channel();
-        let first = {
+        let needs_writer_task = {
             let mut waiting = self.marks.lock();
             waiting.ids.push((id, sender));
-            !mem::replace(&mut waiting.writing, true)
+            let was_writing = waiting.writing;
+            waiting.writing = true;
+            !was_writing
         };
-        if first {
+        if needs_writer_task {
             // Runs as a task, so that marks are written even if the attempt that came first gives
             // up.
-            tokio::spawn(write(Arc::clone(self)));
+            tokio::spawn(write_marks(Arc::clone(self)));
         }
         // The task sends nothing; it drops the sender.
         let _ = receiver.await;
@@ -84,16 +88,17 @@ impl Replica {
         self.machine.lock().index.has_marks()
     }
 
+    /// Whether the message has a committed mark that no outcome has ended yet.
     fn is_begun(&self, id: MessageId) -> bool {
         self.machine.lock().index.is_begun(id)
     }
 }
 
 /// Writes marks until none are left.
-async fn write(replica: Arc<Replica>) {
+async fn write_marks(replica: Arc<Replica>) {
     loop {
         tokio::time::sleep(MARKS_GATHER).await;
-        let marks = replica.marks.take();
+        let marks = replica.marks.take_batch();
         if marks.is_empty() {
             return;
         }

@@ -37,10 +37,10 @@ const PERMITS: usize = 10_000;
 /// Transfers to this node fail, as if it lagged behind.
 const LAGGING_NODE: NodeId = 9;
 
-/// What happens to a proposal.
+/// The way in which the group treats a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// It is applied and answered. Each proposal needs a permit of the gate.
+    /// It is applied and answered. Each proposal first needs a permit of `MemoryGroup::gate`.
     Commits,
     /// It is applied, but the proposer gets no answer.
     Mute,
@@ -59,11 +59,12 @@ pub struct MemoryGroup {
     /// One permit for each proposal that may be committed.
     pub(super) gate: Semaphore,
     pub(super) term: AtomicU64,
-    /// Number of proposals that are waiting now, and its maximum.
+    /// Number of proposals that are waiting for a permit of `gate`.
     waiting: AtomicU64,
+    /// The highest value that `waiting` has had.
     pub(super) waiting_most: AtomicU64,
     /// The last index that can no longer be read, or 0 if nothing has been trimmed.
-    trimmed: AtomicU64,
+    trimmed_upto: AtomicU64,
     pub(super) trim_wanted: watch::Sender<Option<u64>>,
     /// Whether `forward` finds a leader.
     pub(super) leader_known: Mutex<bool>,
@@ -127,9 +128,9 @@ impl Proposals for MemoryGroup {
             return Err(LogError::Misuse("another entry stands there".to_owned()));
         }
         let log = self.log.locked();
-        let trimmed = self.trimmed.load(Ordering::SeqCst);
+        let trimmed_upto = self.trimmed_upto.load(Ordering::SeqCst);
         match log.get(index as usize) {
-            Some(entry) if trimmed == 0 || index > trimmed => Ok(entry.clone()),
+            Some(entry) if trimmed_upto == 0 || index > trimmed_upto => Ok(entry.clone()),
             _ => Err(LogError::Missing { group: 1, index }),
         }
     }
@@ -190,7 +191,7 @@ impl MemoryGroup {
             term: AtomicU64::new(0),
             waiting: AtomicU64::new(0),
             waiting_most: AtomicU64::new(0),
-            trimmed: AtomicU64::new(0),
+            trimmed_upto: AtomicU64::new(0),
             trim_wanted: watch::Sender::new(None),
             leader_known: Mutex::new(true),
             headroom: AtomicU64::new(u64::MAX),
@@ -201,8 +202,8 @@ impl MemoryGroup {
             errors: Mutex::default(),
             entry_version: AtomicU32::new(entry::VERSION),
         });
-        let others = Arc::clone(&group);
-        let version = Arc::new(move || others.entry_version.load(Ordering::SeqCst));
+        let group_for_version = Arc::clone(&group);
+        let version = Arc::new(move || group_for_version.entry_version.load(Ordering::SeqCst));
         let replica = Replica::new(machine, Arc::clone(&group) as _, clock, version);
         (group, Arc::new(replica))
     }
@@ -219,25 +220,32 @@ impl MemoryGroup {
 
     /// Returns the outcomes in the log.
     pub fn outcomes(&self) -> Vec<AttemptOutcome> {
-        self.find(|change| if let Change::Outcome(outcome) = change { Some(outcome) } else { None })
+        self.collect_from_log(|change| {
+            if let Change::Outcome(outcome) = change { Some(outcome) } else { None }
+        })
     }
 
     /// Returns the expansions in the log.
     pub fn expansions(&self) -> Vec<Expand> {
-        self.find(|change| if let Change::Expand(expand) = change { Some(expand) } else { None })
+        self.collect_from_log(
+            |change| if let Change::Expand(expand) = change { Some(expand) } else { None },
+        )
     }
 
     /// Returns the message of each attempt mark in the log.
     pub fn marked(&self) -> Vec<MessageId> {
-        self.find(|change| if let Change::Begin { ids } = change { Some(ids) } else { None })
-            .concat()
+        self.collect_from_log(
+            |change| if let Change::Begin { ids } = change { Some(ids) } else { None },
+        )
+        .concat()
     }
 
-    fn find<T>(&self, wanted: impl Fn(Change) -> Option<T>) -> Vec<T> {
+    /// Decodes every entry, and collects the values that `select` returns for them.
+    fn collect_from_log<T>(&self, select: impl Fn(Change) -> Option<T>) -> Vec<T> {
         self.log
             .locked()
             .iter()
-            .filter_map(|payload| wanted(entry::decode(payload).ok()?))
+            .filter_map(|payload| select(entry::decode(payload).ok()?))
             .collect()
     }
 
@@ -262,10 +270,10 @@ impl MemoryGroup {
 
     /// Purges the entries up to `upto`.
     pub fn trim(&self, upto: u64) {
-        self.trimmed.store(upto, Ordering::SeqCst);
+        self.trimmed_upto.store(upto, Ordering::SeqCst);
     }
 
-    /// Makes the replica the leader of a new term.
+    /// Makes the replica the leader of a new term, and returns that term.
     pub fn elect(&self) -> u64 {
         let term = self.term.fetch_add(1, Ordering::SeqCst) + 1;
         self.machine.leadership(Leadership::Leading { term });

@@ -81,8 +81,8 @@ pub struct RecipientEntry {
     /// The finished addresses that did not get the message. In the state `Failed`, an empty set
     /// means the recipient's own address.
     pub failed: BTreeSet<String>,
-    /// The state of each address, if several are left. `attempts`, `last_error`, `reason` and
-    /// `next_due` then sum them up.
+    /// The retry state of each address, if several are left. `attempts`, `last_error`, `reason` and
+    /// `next_due` are then a summary of these states.
     pub waits: BTreeMap<String, Wait>,
     /// Number of the expansion that created this recipient, unless the SMTP server accepted it.
     pub expansion: Option<u32>,
@@ -139,11 +139,12 @@ pub struct Expand {
     /// The expanded address. If it is empty, the new recipients replace the recipient, which is
     /// then finished (the only form in version 1).
     pub from: Expansion,
+    /// The new recipients.
     pub into: Vec<Recipient>,
     /// When the new recipients are due.
     pub due: UnixMs,
-    /// Number of recipients that the message has before, so that an entry that is proposed twice is
-    /// recorded once.
+    /// The position of the first new recipient, which is the number of recipients that the message
+    /// had before. It ensures that an entry that is proposed twice is recorded once.
     pub first: u32,
     /// More recipients of this expansion follow in another entry.
     pub partial: bool,
@@ -184,7 +185,8 @@ pub struct QueuedMessage {
     pub size: u64,
     /// A delay warning has been sent.
     pub warned: bool,
-    /// No attempt before this time, whatever the recipients say (takeover grace).
+    /// No attempt begins before this time, even if a recipient is due. After an unplanned change of
+    /// leader, this gives the attempts of the former leader time to end.
     pub not_before: UnixMs,
 }
 
@@ -235,10 +237,11 @@ pub struct AttemptOutcome {
     pub creates: Vec<Created>,
     /// A delay warning is among `creates`.
     pub warned: bool,
-    /// Partial outcome: the attempt continues, so its mark in the log stays.
+    /// Whether the attempt continues, so that the log must still show it as begun.
     pub partial: bool,
-    /// Waits that no address needs any more. A result for one of several addresses keeps its
-    /// recipient due, until this lists the recipient's [`FinalAddress::others`].
+    /// The addresses whose [`Wait`] is to be removed. After a result for one of several addresses,
+    /// the recipient stays due for the sake of the remaining ones. Listing its
+    /// [`FinalAddress::others`] here says that none remains without a result.
     pub obsolete: Vec<FinalAddress>,
 }
 
@@ -268,8 +271,8 @@ pub(super) enum CreatedBody {
     Accepted { bytes: u64 },
 }
 
-/// Keeps the chunks of a created message from being aborted as abandoned. It is not part of the
-/// message's value.
+/// Keeps the writer of a created message alive, so that its chunks are not aborted as abandoned.
+/// All values are equal, so this does not affect comparisons of [`Created`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Upload {
     pub(super) _writer: Option<Arc<dyn Any + Send + Sync>>,
@@ -402,16 +405,16 @@ impl QueuedMessage {
     /// first. Empty for a recipient that the SMTP server accepted.
     #[must_use]
     pub fn ancestors(&self, recipient: u32) -> Vec<&str> {
-        let mut found = Vec::new();
+        let mut ancestors = Vec::new();
         let mut number = recipient;
         // This ends, because an expansion always belongs to an earlier recipient.
         while let Some(from) = self.expansion_of(number).filter(|from| from.recipient < number) {
-            found.push(from.address.as_str());
-            found.extend(from.parents.iter().rev().map(String::as_str));
+            ancestors.push(from.address.as_str());
+            ancestors.extend(from.parents.iter().rev().map(String::as_str));
             number = from.recipient;
         }
-        found.reverse();
-        found
+        ancestors.reverse();
+        ancestors
     }
 }
 
@@ -419,25 +422,29 @@ impl Expand {
     /// Splits the expansion into parts that fit into an entry each.
     pub(super) fn split(self) -> Vec<Self> {
         let mut parts: Vec<Self> = Vec::new();
-        let mut room = 0;
-        let empty = Self { into: Vec::new(), partial: true, ..self.clone() };
-        for to in self.into {
-            let bytes =
-                to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD_BYTES;
-            if room < bytes {
-                let placed = parts.iter().map(|part| part.into.len()).sum::<usize>();
-                let first = self.first.saturating_add(u32::try_from(placed).unwrap_or(u32::MAX));
-                parts.push(Self { first, ..empty.clone() });
-                room = EXPAND_PART_BYTES;
+        let mut free_bytes = 0;
+        let empty_part = Self { into: Vec::new(), partial: true, ..self.clone() };
+        for recipient in self.into {
+            let bytes = recipient.address.len()
+                + recipient.notify.len()
+                + recipient.original.len()
+                + RECIPIENT_OVERHEAD_BYTES;
+            if free_bytes < bytes {
+                let earlier_recipients = parts.iter().map(|part| part.into.len()).sum::<usize>();
+                let first = self
+                    .first
+                    .saturating_add(u32::try_from(earlier_recipients).unwrap_or(u32::MAX));
+                parts.push(Self { first, ..empty_part.clone() });
+                free_bytes = EXPAND_PART_BYTES;
             }
-            room = room.saturating_sub(bytes);
+            free_bytes = free_bytes.saturating_sub(bytes);
             if let Some(part) = parts.last_mut() {
-                part.into.push(to);
+                part.into.push(recipient);
             }
         }
 
         if parts.is_empty() {
-            parts.push(empty);
+            parts.push(empty_part);
         }
         if let Some(last) = parts.last_mut() {
             last.partial = self.partial;

@@ -15,7 +15,7 @@ pub enum MessageChange<'a> {
         id: MessageId,
         envelope: &'a Envelope,
     },
-    /// The client got an error after all.
+    /// The message was withdrawn, because its client got an error instead of `250`.
     Aborted {
         id: MessageId,
     },
@@ -24,7 +24,7 @@ pub enum MessageChange<'a> {
     Held {
         id: MessageId,
     },
-    /// It is due again, whether it was held or not.
+    /// The message is due again, whether it was held or not.
     Released {
         id: MessageId,
     },
@@ -50,6 +50,8 @@ pub trait Observer: Send + Sync + 'static {
 }
 
 impl<'a> MessageChange<'a> {
+    /// Returns the change as an observer sees it, or `None` if the entry only concerns storage or
+    /// coordination between nodes.
     pub(super) fn of(change: &'a Change) -> Option<Self> {
         Some(match change {
             Change::Accept { id, envelope, .. } => Self::Accepted { id: *id, envelope },

@@ -13,7 +13,8 @@ use ppsw_base::MutexExt as _;
 use super::{Spool, spool::Inner};
 use crate::ticks;
 
-/// How often a node notes that it can store messages. An outage may be measured too long by this.
+/// How often a node notes that it can store messages. The length of an outage may be overestimated
+/// by up to this period.
 const PERIOD: Duration = Duration::from_millis(250);
 
 /// The last time at which a node could store messages.
@@ -32,17 +33,18 @@ impl LastUsable {
     /// Returns the length of the outage. `majority_age` is the time since a majority last answered
     /// in any partition that takes messages, if there is one.
     pub(super) fn outage(&self, now: Instant, majority_age: Option<Duration>) -> Duration {
-        let mut last = self.0.locked();
+        let mut last_usable = self.0.locked();
         if let Some(answered) = majority_age.and_then(|age| now.checked_sub(age)) {
-            *last = answered.max(*last);
+            *last_usable = answered.max(*last_usable);
         }
-        now.saturating_duration_since(*last)
+        now.saturating_duration_since(*last_usable)
     }
 }
 
 /// Keeps the measurement up to date until the spool is dropped.
 pub(super) async fn run(inner: Weak<Inner>) {
     while let Some(inner) = inner.upgrade() {
+        // The length is not needed here. The call updates `LastUsable` as a side effect.
         Spool::from_inner(inner).outage();
         ticks::pause(PERIOD).await;
     }

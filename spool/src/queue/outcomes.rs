@@ -53,12 +53,12 @@ impl Replica {
             return Ok(());
         }
 
-        let shared;
+        let for_older_nodes;
         let outcome = if self.may_write(WAITS_VERSION) {
             outcome
         } else {
-            shared = outcome.with_shared_due_times();
-            &shared
+            for_older_nodes = outcome.with_shared_due_times();
+            &for_older_nodes
         };
         let whole = self.make_repeatable(outcome);
         let payload = entry::outcome(&whole);
@@ -67,7 +67,7 @@ impl Replica {
             return self.check_reply(&whole, reply);
         }
 
-        for part in parts_of(whole.into_owned()) {
+        for part in split_outcome(whole.into_owned()) {
             let part = self.make_repeatable(&part);
             let reply = self.propose(entry::outcome(&part), deadline).await?;
             self.check_reply(&part, reply)?;
@@ -80,19 +80,21 @@ impl Replica {
         if outcome.creates.is_empty() {
             return Cow::Borrowed(outcome);
         }
-        // A repetition is recognised by what the outcome ends, so it has to end something.
-        let ends = outcome.warned
+        // The queue recognises a repetition because the delay warning, recipients or addresses that
+        // it finishes are finished already. That works only if the outcome finishes any.
+        let ends_something = outcome.warned
             || !outcome.finished.is_empty()
             || outcome.results.iter().any(AddressOutcome::is_final);
-        let once = ends && self.may_write(DERIVE_VERSION);
+        let skip_if_repeated = ends_something && self.may_write(DERIVE_VERSION);
         let mut outcome = outcome.clone();
         for created in &mut outcome.creates {
-            created.once = once;
+            created.once = skip_if_repeated;
         }
         Cow::Owned(outcome)
     }
 
-    /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
+    /// Turns a refusal into an error, unless the message has left the queue or all recipients that
+    /// the outcome names are finished.
     fn check_reply(&self, outcome: &AttemptOutcome, reply: Reply) -> Result<(), RecordError> {
         let Reply::Refused(why) = reply else { return Ok(()) };
         let is_needed =
@@ -108,7 +110,7 @@ impl Replica {
 /// Whether an outcome names some recipients, and all of them are already finished.
 fn is_superseded(outcome: &AttemptOutcome, message: &QueuedMessage) -> bool {
     for number in outcome.named_recipients() {
-        if message.recipients.get(number as usize).is_none_or(|attempt| attempt.is_open()) {
+        if message.recipients.get(number as usize).is_none_or(|recipient| recipient.is_open()) {
             return false;
         }
     }
@@ -118,16 +120,16 @@ fn is_superseded(outcome: &AttemptOutcome, message: &QueuedMessage) -> bool {
 /// Returns one group of results for each created message, which reports them, and a last group with
 /// the results that no message reports.
 fn group_by_report(results: Vec<AddressOutcome>, creates: &[Created]) -> Vec<Vec<AddressOutcome>> {
-    let mut reporter = HashMap::new();
+    let mut report_by_address = HashMap::new();
     for (number, created) in creates.iter().enumerate() {
         for (recipient, address) in &created.about {
-            reporter.insert((*recipient, address.as_str()), number);
+            report_by_address.insert((*recipient, address.as_str()), number);
         }
     }
 
     let mut groups = vec![Vec::new(); creates.len() + 1];
     for result in results {
-        let group = reporter.get(&(result.recipient, result.address.as_str()));
+        let group = report_by_address.get(&(result.recipient, result.address.as_str()));
         groups[group.copied().unwrap_or(creates.len())].push(result);
     }
     groups
@@ -136,12 +138,12 @@ fn group_by_report(results: Vec<AddressOutcome>, creates: &[Created]) -> Vec<Vec
 /// Splits an outcome that is too long for one entry. Each new message is followed by the results
 /// that it reports, so a result is never recorded before its message, and normally in the same
 /// entry.
-fn parts_of(outcome: AttemptOutcome) -> Vec<AttemptOutcome> {
+fn split_outcome(outcome: AttemptOutcome) -> Vec<AttemptOutcome> {
     let AttemptOutcome { message, results, finished, creates, warned, partial, obsolete } = outcome;
     let groups = group_by_report(results, &creates);
 
     let empty = AttemptOutcome { message, partial: true, ..AttemptOutcome::default() };
-    let mut parts = Parts { done: Vec::new(), last: empty.clone(), empty, bytes: 0 };
+    let mut parts = Parts { full: Vec::new(), last: empty.clone(), empty, bytes: 0 };
     let mut creates = creates.into_iter();
     for group in groups {
         match creates.next() {
@@ -149,32 +151,37 @@ fn parts_of(outcome: AttemptOutcome) -> Vec<AttemptOutcome> {
             None => group.into_iter().for_each(|result| parts.add(None, vec![result])),
         }
     }
-    let Parts { done: mut parts, mut last, empty, .. } = parts;
+    let Parts { full: mut parts, mut last, empty, .. } = parts;
 
-    // Obsolete waits are removed after all results, because a later result would recreate the wait
-    // of its siblings.
+    // Obsolete waits (retry states of addresses) are removed after all results, because a later
+    // result would recreate the wait that stands for the recipient's other addresses.
     for obsolete in obsolete.chunks(ADDRESSES_PER_ENTRY_MAX) {
         let next = AttemptOutcome { obsolete: obsolete.to_vec(), ..empty.clone() };
         parts.push(std::mem::replace(&mut last, next));
     }
     parts.push(AttemptOutcome { warned, partial, ..last });
 
-    // A finished recipient accepts no more results, so it is finished with its last result.
-    let mut last_part = BTreeMap::new();
+    distribute_finished(&mut parts, finished);
+    parts
+}
+
+/// Lists each finished recipient in the part with its last result, because a finished recipient
+/// accepts no more results. A recipient without results goes into the last part.
+fn distribute_finished(parts: &mut [AttemptOutcome], finished: Vec<u32>) {
+    let mut last_part_by_recipient = BTreeMap::new();
     for (number, part) in parts.iter().enumerate() {
-        last_part.extend(part.results.iter().map(|result| (result.recipient, number)));
+        last_part_by_recipient.extend(part.results.iter().map(|result| (result.recipient, number)));
     }
     for recipient in finished.into_iter().collect::<BTreeSet<u32>>() {
-        let number = last_part.get(&recipient).copied().unwrap_or(parts.len() - 1);
+        let number = last_part_by_recipient.get(&recipient).copied().unwrap_or(parts.len() - 1);
         parts[number].finished.push(recipient);
     }
-    parts
 }
 
 /// The parts of an outcome while it is being split.
 struct Parts {
     /// The parts that are full.
-    done: Vec<AttemptOutcome>,
+    full: Vec<AttemptOutcome>,
     /// The part that is being filled.
     last: AttemptOutcome,
     /// The template for a new part.
@@ -184,17 +191,17 @@ struct Parts {
 }
 
 impl Parts {
-    /// Adds what belongs into one entry.
+    /// Adds a message and results that must share an entry. Begins a new part if they do not fit.
     fn add(&mut self, created: Option<Created>, results: Vec<AddressOutcome>) {
         let creates = created.into_iter().collect();
-        let mut more = AttemptOutcome { results, creates, ..self.empty.clone() };
-        let bytes = entry::outcome(&more).len();
+        let mut addition = AttemptOutcome { results, creates, ..self.empty.clone() };
+        let bytes = entry::outcome(&addition).len();
         if self.bytes > 0 && self.bytes + bytes > OUTCOME_PART_BYTES {
-            self.done.push(std::mem::replace(&mut self.last, self.empty.clone()));
+            self.full.push(std::mem::replace(&mut self.last, self.empty.clone()));
             self.bytes = 0;
         }
         self.bytes += bytes;
-        self.last.creates.append(&mut more.creates);
-        self.last.results.append(&mut more.results);
+        self.last.creates.append(&mut addition.creates);
+        self.last.results.append(&mut addition.results);
     }
 }

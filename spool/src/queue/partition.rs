@@ -65,10 +65,10 @@ impl Partition {
         let replica = Arc::clone(&self.replica);
         let group = self.group.clone();
         // This runs as a task, so that the work is not lost if the caller gives up.
-        let copied = tokio::spawn(async move {
-            replica.copy.get(&replica.machine, &group, replica.clock.instant()).await
+        let copy_task = tokio::spawn(async move {
+            replica.unconfirmed_cache.get(&replica.machine, &group, replica.clock.instant()).await
         });
-        copied
+        copy_task
             .await
             .unwrap_or_else(|error| Err(LogError::Disk(format!("reading was cancelled: {error}"))))
     }
@@ -76,15 +76,15 @@ impl Partition {
     /// Reads the bytes of a message in the result of [`Self::unconfirmed`]. `None` if there is no
     /// such message.
     pub fn unconfirmed_body(&self, queue: &Arc<Unconfirmed>, id: MessageId) -> Option<BodyReader> {
-        BodyReader::of_copy(Arc::clone(&self.replica), queue, id)
+        BodyReader::of_unconfirmed(Arc::clone(&self.replica), queue, id)
     }
 
     /// Rewrites a message at the head of the log, with its state, so that older segments can be
     /// freed.
     ///
     /// # Errors
-    /// `Read` if the body cannot be read; otherwise as for `hold`. Refused if the message changes
-    /// meanwhile; then try again.
+    /// `Read` if the body cannot be read; otherwise an error of the proposal. Refused if the
+    /// message changes meanwhile; then try again.
     pub async fn carry(&self, id: MessageId, deadline: Duration) -> Result<Reply, CarryError> {
         Arc::clone(&self.replica).carry(id, deadline, None).await
     }
@@ -100,7 +100,7 @@ impl Partition {
     }
 
     /// The last index that a new replica does not need.
-    pub(super) fn start_index(&self) -> Option<u64> {
+    pub(super) fn last_purgeable_index(&self) -> Option<u64> {
         let mut state = self.replica.machine.lock();
         let applied = state.index.applied().max(self.group.status().applied_index)?;
         state.index.checkpoint(applied)
@@ -113,8 +113,8 @@ impl Partition {
         applied.map_or((0, Pin::Nobody), |applied| state.index.first_pin(applied))
     }
 
-    /// Sets whether new messages may begin here while this node leads. A partition whose home is
-    /// gone accepts none, so that it becomes empty.
+    /// Sets whether new messages may begin here while this node leads. A partition is closed when
+    /// its home node (the one with the same number) is gone, so that it becomes empty.
     pub fn set_open(&self, open: bool) {
         self.replica.set_closed(!open);
     }
@@ -130,11 +130,16 @@ impl Partition {
         self.replica.machine.lock().index.imports().contains(former, now)
     }
 
-    /// Whether this replica has applied an entry of another log ([`super::Salvage::fingerprint`]).
-    /// Also returns false if the entry was purged or cannot be read.
+    /// Whether this replica has applied an entry with this index and checksum, which come from the
+    /// log of another node ([`super::Salvage::fingerprint`]). Also returns false if the entry was
+    /// purged or cannot be read.
     pub async fn has_applied(&self, index: u64, checksum: u32) -> bool {
         self.group.status().applied_index >= Some(index)
-            && self.group.read(index).await.is_ok_and(|read| crc32c::crc32c(&read) == checksum)
+            && self
+                .group
+                .read(index)
+                .await
+                .is_ok_and(|payload| crc32c::crc32c(&payload) == checksum)
     }
 
     /// How many imported messages this partition remembers. It should get no more once this reaches
@@ -147,14 +152,14 @@ impl Partition {
     /// under this leader: the partition is closed to new messages, and none is being written. Also
     /// false while the partition has to refuse repeated imports.
     pub fn is_idle(&self) -> bool {
-        let still = self.replica.is_drained();
+        let is_drained = self.replica.is_drained();
         let now = self.replica.clock.now();
-        let empty = {
+        let is_empty = {
             let state = self.replica.machine.lock();
-            let repeated = state.index.imports().may_be_repeated(now);
-            state.index.len() == 0 && state.index.uploads().is_empty() && !repeated
+            let import_may_be_repeated = state.index.imports().may_be_repeated(now);
+            state.index.len() == 0 && state.index.uploads().is_empty() && !import_may_be_repeated
         };
-        still && empty && self.group.has_lease()
+        is_drained && is_empty && self.group.has_lease()
     }
 
     /// Approximate size of the entries after `index`, which a replica that has only applied those
@@ -180,7 +185,7 @@ impl Partition {
 
     /// Begins a message. `None` if the partition accepts no new ones.
     pub(super) fn writer(&self, id: MessageId, term: u64) -> Option<MessageWriter> {
-        if !self.replica.admit(id) {
+        if !self.replica.try_register_writer(id) {
             return None;
         }
         Some(MessageWriter::new(Arc::clone(&self.replica), id, term))

@@ -27,8 +27,8 @@ pub(super) struct ChunkPermits {
     clock: Arc<dyn Clock>,
     /// One permit for each KiB. The semaphore is never closed.
     permits: Arc<Semaphore>,
-    /// When the last short message was proposed.
-    short_at: Mutex<Option<Instant>>,
+    /// When the last small message was proposed.
+    last_small_message_at: Mutex<Option<Instant>>,
     /// Each long upload holds a clone.
     long_uploads: LongUpload,
 }
@@ -58,19 +58,28 @@ pub(super) struct ChunkPermit {
 impl ChunkPermits {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         let permits = Arc::new(Semaphore::new(CHUNKS_PER_PARTITION_KIB_MAX));
-        Self { clock, permits, short_at: Mutex::default(), long_uploads: LongUpload::default() }
+        Self {
+            clock,
+            permits,
+            last_small_message_at: Mutex::default(),
+            long_uploads: LongUpload::default(),
+        }
     }
 
     /// Notes that a small message is proposed. It needs no permit.
-    pub(super) fn note_short(&self) {
-        *self.short_at.locked() = Some(self.clock.instant());
+    pub(super) fn note_small_message(&self) {
+        *self.last_small_message_at.locked() = Some(self.clock.instant());
     }
 
+    /// Returns a guard that counts as one long upload. A writer takes it when its message reaches
+    /// [`crate::limits::LONG_UPLOAD_BYTES`].
     pub(super) fn long_upload(&self) -> LongUpload {
         self.long_uploads.clone()
     }
 
-    /// Size of the chunk `number` (from 0) of a message.
+    /// Returns the size of the chunk `number` (from 0) of a message. While uploads are throttled,
+    /// chunks are shorter, with two exceptions: the first one, so that a medium message needs only
+    /// one, and those late in a huge message, which could otherwise have too many.
     pub(super) fn chunk_bytes(&self, number: u32) -> usize {
         if (1..CHUNKS_BESIDE_SHORT_MAX).contains(&number) && self.pace() == Pace::Throttled {
             CHUNK_BESIDE_SHORT_BYTES
@@ -83,15 +92,16 @@ impl ChunkPermits {
     /// their calls.
     pub(super) async fn take(&self, number: u32, bytes: usize) -> ChunkPermit {
         let kib = bytes.div_ceil(1024).max(1);
-        let count = match self.pace() {
+        let cost_kib = match self.pace() {
             Pace::Free => kib,
             Pace::Shared => kib * CHUNKS_BESIDE_SHORT_DIVISOR,
             Pace::Throttled if number == 0 => kib * CHUNKS_THROTTLED_DIVISOR,
+            // A later chunk takes all permits, so that it is in flight alone.
             Pace::Throttled => CHUNKS_PER_PARTITION_KIB_MAX,
         };
         // A chunk that needs more than all permits gets all of them.
-        let count = u32::try_from(count.min(CHUNKS_PER_PARTITION_KIB_MAX)).unwrap_or(1);
-        let permit = Arc::clone(&self.permits).acquire_many_owned(count).await.ok();
+        let cost_kib = u32::try_from(cost_kib.min(CHUNKS_PER_PARTITION_KIB_MAX)).unwrap_or(1);
+        let permit = Arc::clone(&self.permits).acquire_many_owned(cost_kib).await.ok();
         ChunkPermit { permit, taken_at: self.clock.instant() }
     }
 
@@ -99,14 +109,14 @@ impl ChunkPermits {
     /// the commit took, so that small messages have processors and disks for themselves.
     pub(super) async fn give_back(&self, permit: ChunkPermit) {
         if self.pace() == Pace::Throttled {
-            let took = self.clock.instant().saturating_duration_since(permit.taken_at);
-            sleep(took.min(CHUNK_PAUSE_MAX)).await;
+            let commit_duration = self.clock.instant().saturating_duration_since(permit.taken_at);
+            sleep(commit_duration.min(CHUNK_PAUSE_MAX)).await;
         }
         drop(permit.permit);
     }
 
     fn pace(&self) -> Pace {
-        let last = *self.short_at.locked();
+        let last = *self.last_small_message_at.locked();
         let silence = last.map(|at| self.clock.instant().saturating_duration_since(at));
         if silence.is_none_or(|silence| silence >= SHORT_MESSAGE_WINDOW) {
             return Pace::Free;
@@ -127,9 +137,9 @@ mod tests {
     use super::*;
 
     /// The runtime's clock. It stands still while a task is working.
-    struct Paused;
+    struct PausedClock;
 
-    impl Clock for Paused {
+    impl Clock for PausedClock {
         fn now(&self) -> UnixMs {
             UnixMs(0)
         }
@@ -139,67 +149,94 @@ mod tests {
         }
     }
 
-    const CHUNK: Duration = Duration::from_millis(8);
+    const COMMIT_DURATION: Duration = Duration::from_millis(8);
 
     /// How long it takes to commit ten chunks with this number and size.
-    async fn ten(permits: &ChunkPermits, number: u32, bytes: usize) -> Duration {
-        let begun = Paused.instant();
+    async fn time_ten_chunks(permits: &ChunkPermits, number: u32, bytes: usize) -> Duration {
+        let begun = PausedClock.instant();
         let chunks = (0..10).map(|_| async {
             let permit = permits.take(number, bytes).await;
-            sleep(CHUNK).await;
+            sleep(COMMIT_DURATION).await;
             permits.give_back(permit).await;
         });
         futures::future::join_all(chunks).await;
-        Paused.instant() - begun
+        PausedClock.instant() - begun
     }
 
-    fn crowded() -> (ChunkPermits, Vec<LongUpload>) {
-        let permits = ChunkPermits::new(Arc::new(Paused));
+    fn with_many_long_uploads() -> (ChunkPermits, Vec<LongUpload>) {
+        let permits = ChunkPermits::new(Arc::new(PausedClock));
         let long = vec![permits.long_upload(); LONG_UPLOADS_THROTTLED];
         (permits, long)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_few_long_uploads_are_not_throttled() {
-        let (permits, mut long) = crowded();
+        let (permits, mut long) = with_many_long_uploads();
         long.pop();
-        permits.note_short();
+        permits.note_small_message();
         assert_eq!(permits.chunk_bytes(9), CHUNK_BYTES_MAX);
-        assert_eq!(ten(&permits, 9, CHUNK_BYTES_MAX).await, 3 * CHUNK, "four, four and two");
+        assert_eq!(
+            time_ten_chunks(&permits, 9, CHUNK_BYTES_MAX).await,
+            3 * COMMIT_DURATION,
+            "four, four and two"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_chunks_back_off_for_small_messages() {
-        let (permits, _long) = crowded();
-        assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 2 * CHUNK, "eight, and two");
-        permits.note_short();
-        assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 10 * 2 * CHUNK);
+        let (permits, _long) = with_many_long_uploads();
+        assert_eq!(
+            time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX).await,
+            2 * COMMIT_DURATION,
+            "eight, and two"
+        );
+        permits.note_small_message();
+        assert_eq!(time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX).await, 10 * 2 * COMMIT_DURATION);
         sleep(SHORT_MESSAGE_WINDOW).await;
-        assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 2 * CHUNK, "no short ones for a while");
+        assert_eq!(
+            time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX).await,
+            2 * COMMIT_DURATION,
+            "no short ones for a while"
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn later_chunks_are_short_while_small_messages_arrive() {
-        let (permits, _long) = crowded();
+        let (permits, _long) = with_many_long_uploads();
         assert_eq!(permits.chunk_bytes(1), CHUNK_BYTES_MAX);
-        assert_eq!(ten(&permits, 1, CHUNK_BESIDE_SHORT_BYTES).await, CHUNK, "all at once");
-        permits.note_short();
+        assert_eq!(
+            time_ten_chunks(&permits, 1, CHUNK_BESIDE_SHORT_BYTES).await,
+            COMMIT_DURATION,
+            "all at once"
+        );
+        permits.note_small_message();
         assert_eq!(permits.chunk_bytes(0), CHUNK_BYTES_MAX);
         assert_eq!(permits.chunk_bytes(1), CHUNK_BESIDE_SHORT_BYTES);
         assert_eq!(permits.chunk_bytes(CHUNKS_BESIDE_SHORT_MAX), CHUNK_BYTES_MAX);
-        assert_eq!(ten(&permits, 1, CHUNK_BESIDE_SHORT_BYTES).await, 10 * 2 * CHUNK);
+        assert_eq!(
+            time_ten_chunks(&permits, 1, CHUNK_BESIDE_SHORT_BYTES).await,
+            10 * 2 * COMMIT_DURATION
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn small_chunks_share_the_permits_of_a_large_one() {
-        let (permits, _long) = crowded();
-        assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX / 4).await, CHUNK, "all at once");
-        permits.note_short();
+        let (permits, _long) = with_many_long_uploads();
         assert_eq!(
-            ten(&permits, 0, CHUNK_BYTES_MAX / 4).await,
-            3 * 2 * CHUNK,
+            time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX / 4).await,
+            COMMIT_DURATION,
+            "all at once"
+        );
+        permits.note_small_message();
+        assert_eq!(
+            time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX / 4).await,
+            3 * 2 * COMMIT_DURATION,
             "four, four and two"
         );
-        assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX * 100).await, 10 * 2 * CHUNK, "one at a time");
+        assert_eq!(
+            time_ten_chunks(&permits, 0, CHUNK_BYTES_MAX * 100).await,
+            10 * 2 * COMMIT_DURATION,
+            "one at a time"
+        );
     }
 }

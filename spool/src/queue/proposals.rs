@@ -17,6 +17,7 @@ use crate::{
 /// does the group in `memory.rs`, for tests.
 #[async_trait]
 pub(super) trait Proposals: Send + Sync + 'static {
+    /// Proposes an entry, and waits up to `deadline` for the reply of the state machine.
     fn propose<'a>(
         &'a self,
         payload: Bytes,
@@ -33,15 +34,19 @@ pub(super) trait Proposals: Send + Sync + 'static {
     ) -> Result<Reply, ProposeError>;
     /// Proposes through the leader that this replica knows.
     async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError>;
+    /// Reads the payload of the entry at `index` from the local log.
     async fn read(&self, index: u64) -> Result<Bytes, LogError>;
+    /// Transfers the leadership to the node `to`.
     async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError>;
+    /// Takes a checkpoint, so that the log can be purged up to it.
     async fn checkpoint(&self) -> Result<(), ChangeError>;
+    /// Whether this node leads, and a majority has answered it less than one lease ago.
     fn has_lease(&self) -> bool;
     /// Whether the lease holds, or may be about to be renewed.
     fn expects_lease(&self) -> bool;
     /// Size of new mail for which a majority of the voters has space.
     fn headroom(&self) -> u64;
-    /// Whether the disk of this node is low.
+    /// Whether the disk of this node is low on space.
     fn is_low(&self) -> bool;
     /// The last index that was purged from the log.
     fn purged(&self) -> Option<u64>;

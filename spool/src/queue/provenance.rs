@@ -1,4 +1,5 @@
-//! The stored form of a message's provenance.
+//! The stored form of a message's provenance: who sent it, and what authentication and filters
+//! have found.
 
 use ppsw_base::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
 use ppsw_proto::queue as pb;
@@ -51,12 +52,12 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_verified_post,
         is_outside_post,
     } = provenance;
-    let authentication = authentication.map(|found| pb::Authentication {
-        spf: write_auth(found.spf),
-        dkim: write_auth(found.dkim),
-        dmarc: write_auth(found.dmarc),
-        arc: write_auth(found.arc),
-        results: found.results,
+    let authentication = authentication.map(|checks| pb::Authentication {
+        spf: write_auth(checks.spf),
+        dkim: write_auth(checks.dkim),
+        dmarc: write_auth(checks.dmarc),
+        arc: write_auth(checks.arc),
+        results: checks.results,
     });
     let filters = write_verdict(filters);
     pb::Provenance {
@@ -74,12 +75,12 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
 pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
     let kind = read_kind(stored.kind());
     let filters = read_verdict(stored.filters());
-    let authentication = stored.authentication.map(|found| Authentication {
-        spf: read_auth(found.spf()),
-        dkim: read_auth(found.dkim()),
-        dmarc: read_auth(found.dmarc()),
-        arc: read_auth(found.arc()),
-        results: found.results,
+    let authentication = stored.authentication.map(|checks| Authentication {
+        spf: read_auth(checks.spf()),
+        dkim: read_auth(checks.dkim()),
+        dmarc: read_auth(checks.dmarc()),
+        arc: read_auth(checks.arc()),
+        results: checks.results,
     });
     let pb::Provenance { author, signs, is_reinjected, is_verified_post, is_outside_post, .. } =
         stored;

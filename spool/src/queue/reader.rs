@@ -22,11 +22,13 @@ use crate::log::LogError;
 /// time.
 pub struct BodyReader {
     replica: Arc<Replica>,
-    /// The queue that contains the message, if it is not that of the replica.
-    copy: Option<Arc<Unconfirmed>>,
+    /// The copy of the queue, including uncommitted entries, in which the message is looked up. If
+    /// this is `None`, the replica's own queue is used.
+    unconfirmed: Option<Arc<Unconfirmed>>,
     id: MessageId,
-    /// Entry with the added header fields. `None` if the message has left the queue.
-    record: Option<u64>,
+    /// Log index of the entry with the envelope and the added header fields. `None` if the message
+    /// has left the queue.
+    envelope_index: Option<u64>,
     body: Body,
     /// Number of body parts read so far.
     parts_read: usize,
@@ -42,48 +44,48 @@ impl BodyReader {
         Self::open(replica, None, message)
     }
 
-    /// Reads a message of a copy. `None` if it is not there.
-    pub(super) fn of_copy(
+    /// Reads a message from a copy of the queue. Returns `None` if the copy lacks the message.
+    pub(super) fn of_unconfirmed(
         replica: Arc<Replica>,
-        copy: &Arc<Unconfirmed>,
+        unconfirmed: &Arc<Unconfirmed>,
         id: MessageId,
     ) -> Option<Self> {
-        let message = copy.index.get(id)?;
-        Some(Self::open(replica, Some(Arc::clone(copy)), &message))
+        let message = unconfirmed.index.get(id)?;
+        Some(Self::open(replica, Some(Arc::clone(unconfirmed)), &message))
     }
 
     fn open(
         replica: Arc<Replica>,
-        copy: Option<Arc<Unconfirmed>>,
+        unconfirmed: Option<Arc<Unconfirmed>>,
         message: &QueuedMessage,
     ) -> Self {
         let mut reader = Self {
             replica,
-            copy,
+            unconfirmed,
             id: message.id,
-            record: None,
+            envelope_index: None,
             body: message.body.clone(),
             parts_read: 0,
             inline_body: None,
             has_read_headers: false,
         };
-        reader.record = match message.body {
+        reader.envelope_index = match message.body {
             Body::Inline { index } => Some(index),
-            Body::Chunks { .. } => reader.find(Index::record_of),
+            Body::Chunks { .. } => reader.query_index(Index::record_of),
         };
         reader
     }
 
     /// Returns the message as it is now, and the index of the entry with its envelope.
     fn look_up(&self) -> Option<(Arc<QueuedMessage>, u64)> {
-        self.find(|index, id| index.get(id).zip(index.record_of(id)))
+        self.query_index(|index, id| index.get(id).zip(index.record_of(id)))
     }
 
     /// Runs a query for this message on the index that contains it.
-    fn find<T>(&self, find: impl FnOnce(&Index, MessageId) -> Option<T>) -> Option<T> {
-        match &self.copy {
-            Some(copy) => find(&copy.index, self.id),
-            None => find(&self.replica.machine.lock().index, self.id),
+    fn query_index<T>(&self, query: impl FnOnce(&Index, MessageId) -> Option<T>) -> Option<T> {
+        match &self.unconfirmed {
+            Some(unconfirmed) => query(&unconfirmed.index, self.id),
+            None => query(&self.replica.machine.lock().index, self.id),
         }
     }
 
@@ -94,19 +96,24 @@ impl BodyReader {
     /// As for `next`.
     pub(super) async fn prepend(&mut self) -> Result<Bytes, LogError> {
         let partition = self.replica.machine.partition();
-        let gone = LogError::Missing { group: partition, index: self.record.unwrap_or_default() };
-        let record = self.record.ok_or(gone)?;
-        let (record, payload) = match self.replica.raft.read(record).await {
-            Ok(payload) => (record, payload),
-            Err(LogError::Missing { .. }) if self.relocate_envelope(record) => {
-                let record = self.record.unwrap_or(record);
-                (record, self.replica.raft.read(record).await?)
+        let missing_error =
+            LogError::Missing { group: partition, index: self.envelope_index.unwrap_or_default() };
+        let envelope_index = self.envelope_index.ok_or(missing_error)?;
+        let (envelope_index, payload) = match self.replica.raft.read(envelope_index).await {
+            Ok(payload) => (envelope_index, payload),
+            Err(error @ LogError::Missing { .. }) => {
+                let has_moved = self.relocate_envelope(envelope_index);
+                if !has_moved {
+                    return Err(error);
+                }
+                let envelope_index = self.envelope_index.unwrap_or(envelope_index);
+                (envelope_index, self.replica.raft.read(envelope_index).await?)
             }
             Err(error) => return Err(error),
         };
 
-        let (prepend, inline) =
-            entry::contents_of(payload, self.id).map_err(|why| self.misuse(record, &why))?;
+        let (prepend, inline) = entry::contents_of(payload, self.id)
+            .map_err(|why| self.invalid_entry(envelope_index, &why))?;
         self.inline_body = if matches!(self.body, Body::Inline { .. }) { inline } else { None };
         self.has_read_headers = true;
         Ok(prepend)
@@ -132,10 +139,14 @@ impl BodyReader {
         let Some((index, part)) = self.next_part() else { return Ok(None) };
         let bytes = match self.replica.raft.read(index).await {
             Ok(payload) => self.extract(index, payload, part)?,
-            // The message was rewritten meanwhile: the same parts have other indexes.
-            Err(LogError::Missing { .. }) if self.relocate_body(index) => {
+            // If the message was rewritten meanwhile, the same parts have other indexes.
+            Err(error @ LogError::Missing { .. }) => {
+                let has_moved = self.relocate_body(index);
+                if !has_moved {
+                    return Err(error);
+                }
                 let (index, part) =
-                    self.next_part().ok_or_else(|| self.misuse(index, "no piece"))?;
+                    self.next_part().ok_or_else(|| self.invalid_entry(index, "no piece"))?;
                 let payload = self.replica.raft.read(index).await?;
                 self.extract(index, payload, part)?
             }
@@ -145,7 +156,7 @@ impl BodyReader {
         Ok(Some(bytes))
     }
 
-    /// Place of the next part.
+    /// Returns the log index of the next part of the body, and which part is expected there.
     fn next_part(&self) -> Option<(u64, Part)> {
         match &self.body {
             Body::Inline { index } if self.parts_read == 0 => Some((*index, Part::Whole)),
@@ -157,26 +168,28 @@ impl BodyReader {
         }
     }
 
-    /// Looks up the envelope again. Returns true if it is no longer at `record`.
-    fn relocate_envelope(&mut self, record: u64) -> bool {
-        let Some((message, now)) = self.look_up() else { return false };
+    /// Updates the reader with the message's current location. Returns true if the envelope is no
+    /// longer at `envelope_index`.
+    fn relocate_envelope(&mut self, envelope_index: u64) -> bool {
+        let Some((message, new_index)) = self.look_up() else { return false };
         self.body = message.body.clone();
-        self.record = Some(now);
-        now != record
+        self.envelope_index = Some(new_index);
+        new_index != envelope_index
     }
 
-    /// Looks up the message again. Returns true if its next part is no longer at `index`.
+    /// Updates the reader with the body's current location. Returns true if its next part is no
+    /// longer at `index`.
     fn relocate_body(&mut self, index: u64) -> bool {
         let Some((message, _)) = self.look_up() else { return false };
         self.body = message.body.clone();
-        self.next_part().is_some_and(|(now, _)| now != index)
+        self.next_part().is_some_and(|(new_index, _)| new_index != index)
     }
 
     fn extract(&self, index: u64, payload: Bytes, part: Part) -> Result<Bytes, LogError> {
-        entry::body_of(payload, self.id, part).map_err(|why| self.misuse(index, &why))
+        entry::body_of(payload, self.id, part).map_err(|why| self.invalid_entry(index, &why))
     }
 
-    fn misuse(&self, index: u64, why: impl std::fmt::Display) -> LogError {
+    fn invalid_entry(&self, index: u64, why: impl std::fmt::Display) -> LogError {
         LogError::Misuse(format!(
             "entry {index} of partition {}: {why}",
             self.replica.machine.partition()

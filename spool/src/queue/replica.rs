@@ -1,10 +1,13 @@
 //! One replica of a partition: its queue, and the messages that are being written here.
 //!
-//! Queries read the local index. Changes, such as [`Replica::hold`], are proposed to the Raft group,
-//! and take effect when their entry is applied.
+//! Queries read the local index. Changes, such as [`Replica::hold`], are proposed to the Raft
+//! group, and take effect when their entry is applied.
 //!
 //! The deliverer *borrows* due messages with [`Replica::lend`], and gives them back afterwards.
 //! Before a planned change of leader, the replica is *quiesced*, so that no new attempt begins.
+//!
+//! An *abort* withdraws a message whose client got no `250`. It is *pending* until the partition's
+//! periodic upkeep task has committed it.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -24,7 +27,7 @@ use super::{
     message::{Expand, QueuedMessage, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
-    unconfirmed::LastCopy,
+    unconfirmed::UnconfirmedCache,
 };
 use crate::{
     faults::{self, Fault},
@@ -37,12 +40,12 @@ pub struct Replica {
     pub(super) machine: Arc<QueueMachine>,
     pub(super) raft: Arc<dyn Proposals>,
     pub(super) clock: Arc<dyn Clock>,
-    /// Attempt marks that wait to be written.
+    /// Attempt marks that wait to be written. A mark records in the log that a delivery has begun.
     pub(super) marks: Marks,
     /// Permits for chunks that are not yet committed.
     pub(super) permits: ChunkPermits,
     /// A cached copy of the queue that includes the entries not known to be committed.
-    pub(super) copy: LastCopy,
+    pub(super) unconfirmed_cache: UnconfirmedCache,
     /// Returns the highest format of entries that all nodes can read.
     entry_version: EntryVersion,
     witness: bool,
@@ -75,7 +78,7 @@ impl Replica {
             marks: Marks::default(),
             permits: ChunkPermits::new(Arc::clone(&clock)),
             clock,
-            copy: LastCopy::default(),
+            unconfirmed_cache: UnconfirmedCache::default(),
             entry_version,
             witness: false,
             local: Mutex::default(),
@@ -83,7 +86,7 @@ impl Replica {
     }
 
     /// Sets whether this replica is on a witness, which neither accepts nor delivers messages.
-    pub(super) fn on_witness(self, witness: bool) -> Self {
+    pub(super) fn with_witness(self, witness: bool) -> Self {
         Self { witness, ..self }
     }
 
@@ -153,7 +156,8 @@ impl Replica {
         drop(totals);
     }
 
-    /// Iterates over the classes of the [counted](Self::count) messages, a page at a time.
+    /// Iterates over the totals of each [class](super::Class) of similar messages, a page at a
+    /// time. They include only the messages that [`Self::count`] has added.
     pub fn classes(self: &Arc<Self>) -> impl Iterator<Item = ClassTotal> + Send + use<> {
         let replica = Arc::clone(self);
         let mut after = None;
@@ -221,10 +225,12 @@ impl Replica {
         due.into_iter().filter_map(|id| self.get(id)).collect()
     }
 
-    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first. A message is
-    /// not lent again until it is given back or the leader changes.
+    /// Lends up to `limit` messages that are due at `now`, earliest first. `turn` selects first
+    /// attempts or retries. A message is not lent again until it is given back or the leader
+    /// changes.
     pub fn lend(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
-        // Their clients got `451`, so they are delivered only if the abort is refused.
+        // Messages with a pending abort are skipped, because their clients got `451`. The set is
+        // cloned so that the two locks are not held together.
         let aborting = self.local().pending_aborts.clone();
         self.machine.lock().index.lend(now, turn, limit, &aborting)
     }
@@ -335,14 +341,14 @@ impl Replica {
     /// # Errors
     /// Reason why the leadership was not transferred.
     pub async fn hand_over(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        // Also runs if the caller drops this future.
+        // The guard resumes deliveries after an error, and also if the caller drops this future.
         let guard = ResumeGuard { replica: self, armed: true };
         self.quiesce();
-        let begun = self.clock.instant();
+        let started_at = self.clock.instant();
         if let Reply::Refused(why) = self.propose(entry::handover(to), deadline).await? {
             return Err(ChangeError::NotNow(why));
         }
-        let waited = self.clock.instant().saturating_duration_since(begun);
+        let waited = self.clock.instant().saturating_duration_since(started_at);
         self.raft.transfer(to, deadline.saturating_sub(waited)).await?;
         // After a transfer to itself, this node still leads and may deliver.
         if to != self.machine.node() {
@@ -391,21 +397,22 @@ impl Replica {
     }
 
     /// Registers the writer of a new message. Returns false if the partition is closed.
-    pub(super) fn admit(&self, id: MessageId) -> bool {
+    pub(super) fn try_register_writer(&self, id: MessageId) -> bool {
         let mut local = self.local();
         !self.witness && !local.closed && local.writing.insert(id)
     }
 
-    /// Registers a writer.
+    /// Registers a writer even if the partition is closed, so that its chunks do not count as
+    /// abandoned. [`Self::leave`] undoes this.
     pub(super) fn enter(&self, id: MessageId) {
         self.local().writing.insert(id);
     }
 
-    /// Removes a writer. With `aborts`, also schedules the abort of its message.
-    pub(super) fn leave(&self, id: MessageId, aborts: bool) {
+    /// Removes a writer. With `needs_abort`, also schedules the abort of its message.
+    pub(super) fn leave(&self, id: MessageId, needs_abort: bool) {
         let mut local = self.local();
         local.writing.remove(&id);
-        if !aborts {
+        if !needs_abort {
             return;
         }
         if local.pending_aborts.len() < PENDING_ABORTS_MAX {
@@ -430,7 +437,7 @@ impl Replica {
     }
 
     /// Notes that the abort of a message is no longer pending.
-    pub(super) fn aborted(&self, id: MessageId) {
+    pub(super) fn clear_pending_abort(&self, id: MessageId) {
         self.local().pending_aborts.remove(&id);
     }
 
@@ -471,6 +478,7 @@ impl Replica {
         self.is_deliverer() && self.raft.expects_lease()
     }
 
+    /// Whether this node meets all conditions for delivering, apart from the lease.
     fn is_deliverer(&self) -> bool {
         !self.witness
             && self.machine.leading().is_some()

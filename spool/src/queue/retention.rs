@@ -5,6 +5,9 @@
 //! grow to twice the size of the queued mail, or to a configured floor if that is more. Beyond that
 //! *bound*, each group with entries in the oldest segments takes a checkpoint. If messages still
 //! need those entries, its leader is asked to rewrite them ([`super::carry`]).
+//!
+//! The *generation* of a segment is its sequence number. A [`Hold`] names the first entry of a
+//! group, and the generation of the segment that contains it.
 
 use std::sync::Weak;
 
@@ -56,7 +59,7 @@ pub enum PinReason {
     Message { id: MessageId, received: UnixMs },
     /// A message that is being received.
     Upload { id: MessageId },
-    /// Recent entries on which the decision about later ones may depend.
+    /// A replay needs these recent entries to decide whether later ones are applied or refused.
     History,
     /// No reason: a checkpoint could free `entries`. It is taken as soon as that frees enough.
     Checkpoint { entries: u64 },
@@ -74,7 +77,7 @@ pub(super) async fn run(inner: Weak<Inner>) {
         let pause = period.mul_f64(rand::rng().random_range(0.75..1.25));
         tokio::time::sleep(pause).await;
         let Some(inner) = inner.upgrade() else { return };
-        too_long = Spool::from_inner(inner).retain().await;
+        too_long = Spool::from_inner(inner).trim_if_too_long().await;
     }
 }
 
@@ -88,22 +91,25 @@ impl Spool {
         let live_bytes = self.live_bytes();
         let mut kept: Vec<PinnedRange> =
             retention.holds.iter().map(|hold| self.pinned_range(*hold, &retention)).collect();
-        kept.sort_by_key(|kept| (std::cmp::Reverse(kept.segments), kept.group));
+        kept.sort_by_key(|range| (std::cmp::Reverse(range.segments), range.group));
         LogReport { usage, live_bytes, bound_bytes: self.bound_bytes(live_bytes), kept }
     }
 
     /// If the log is too long, takes the checkpoints that shorten it, and asks the leaders to do
     /// the rest. Returns whether it is too long.
-    async fn retain(&self) -> bool {
+    async fn trim_if_too_long(&self) -> bool {
         let retention = self.groups().log().retention();
-        let live = self.live_bytes();
-        let bound = self.bound_bytes(live);
+        let live_bytes = self.live_bytes();
+        let bound = self.bound_bytes(live_bytes);
+        // The bound also limits how many free segment files are kept for reuse.
         self.groups().log().keep_files(bound);
-        report_metrics(&retention, live);
+        report_metrics(&retention, live_bytes);
 
-        let Some(needed) = first_needed(&retention, bound) else { return false };
-        for hold in retention.holds.iter().filter(|hold| hold.generation < needed) {
-            let Some(upto) = self.groups().log().last_before(hold.group, needed) else { continue };
+        let Some(keep_from) = first_generation_to_keep(&retention, bound) else { return false };
+        for hold in retention.holds.iter().filter(|hold| hold.generation < keep_from) {
+            let Some(upto) = self.groups().log().last_before(hold.group, keep_from) else {
+                continue;
+            };
             self.trim_group(*hold, upto).await;
         }
         true
@@ -125,19 +131,19 @@ impl Spool {
             // The checkpoint of the control group contains its whole state.
             return take_checkpoint(&group).await;
         };
-        let start = partition.start_index();
-        if start >= Some(hold.first) {
+        let last_purgeable = partition.last_purgeable_index();
+        if last_purgeable >= Some(hold.first) {
             take_checkpoint(&group).await;
         }
-        if start < Some(upto)
+        if last_purgeable < Some(upto)
             && let Err(why) = self.groups().ask_trim(hold.group, upto).await
         {
             debug!(partition = hold.group, upto, "cannot ask the leader to trim the log: {why}");
         }
     }
 
-    fn bound_bytes(&self, live: u64) -> u64 {
-        self.log_floor().max(live.saturating_mul(2))
+    fn bound_bytes(&self, live_bytes: u64) -> u64 {
+        self.log_floor().max(live_bytes.saturating_mul(2))
     }
 
     fn live_bytes(&self) -> u64 {
@@ -157,9 +163,10 @@ impl Spool {
             return reason;
         }
 
-        let last_in_oldest = self.groups().log().last_before(hold.group, hold.generation + 1);
+        let last_in_oldest_segment =
+            self.groups().log().last_before(hold.group, hold.generation + 1);
         let (first_needed, pin) = partition.first_pin();
-        if Some(first_needed) > last_in_oldest {
+        if Some(first_needed) > last_in_oldest_segment {
             // The oldest segment could be freed.
             return PinReason::Checkpoint { entries: first_needed.saturating_sub(hold.first) };
         }
@@ -228,9 +235,9 @@ fn pinned_size(hold: Hold, retention: &Retention) -> PinnedSize {
 
 /// The first generation to keep, so that the log is not longer than `bound`. `None` if it is short
 /// enough. The segment that is being written always stays.
-fn first_needed(retention: &Retention, bound: u64) -> Option<u64> {
+fn first_generation_to_keep(retention: &Retention, bound: u64) -> Option<u64> {
     let mut bytes = log_bytes(retention);
-    let mut needed = None;
+    let mut keep_from = None;
     for pair in retention.segments.windows(2) {
         if bytes <= bound {
             break;
@@ -238,9 +245,9 @@ fn first_needed(retention: &Retention, bound: u64) -> Option<u64> {
         let (_, oldest_bytes) = pair[0];
         let (next_generation, _) = pair[1];
         bytes -= oldest_bytes;
-        needed = Some(next_generation);
+        keep_from = Some(next_generation);
     }
-    needed
+    keep_from
 }
 
 #[cfg(test)]
@@ -251,11 +258,15 @@ mod tests {
     fn oldest_segments_go_until_the_log_is_short_enough() {
         let segments = vec![(3, 10), (4, 10), (5, 15), (6, 10)];
         let retention = Retention { segments, holds: Vec::new() };
-        assert_eq!(first_needed(&retention, 45), None);
-        assert_eq!(first_needed(&retention, 44), Some(4));
-        assert_eq!(first_needed(&retention, 25), Some(5));
-        assert_eq!(first_needed(&retention, 24), Some(6));
-        assert_eq!(first_needed(&retention, 0), Some(6), "never the one that is being written");
+        assert_eq!(first_generation_to_keep(&retention, 45), None);
+        assert_eq!(first_generation_to_keep(&retention, 44), Some(4));
+        assert_eq!(first_generation_to_keep(&retention, 25), Some(5));
+        assert_eq!(first_generation_to_keep(&retention, 24), Some(6));
+        assert_eq!(
+            first_generation_to_keep(&retention, 0),
+            Some(6),
+            "never the one that is being written"
+        );
         let hold = Hold { group: 1, first: 7, generation: 5 };
         let size = pinned_size(hold, &retention);
         assert_eq!((size.segments, size.bytes), (2, 25));

@@ -43,7 +43,8 @@ pub struct SpoolOptions {
     pub checkpoints: Option<Checkpoints>,
     /// Records what happens to messages.
     pub observer: Option<Arc<dyn Observer>>,
-    /// By default, all nodes are taken to run this program.
+    /// Returns the highest format of entries that all nodes can read. By default, all nodes are
+    /// assumed to run this version of the program.
     pub entry_version: EntryVersion,
     /// Whether this node neither accepts nor delivers messages, even while it leads a partition.
     pub witness: bool,
@@ -81,7 +82,7 @@ pub(super) struct Inner {
     witness: bool,
     partitions: Mutex<BTreeMap<PartitionId, Partition>>,
     /// Locked while a partition is opened or closed.
-    changing: tokio::sync::Mutex<()>,
+    open_close_lock: tokio::sync::Mutex<()>,
     /// See [`Spool::set_log_floor`].
     log_floor: AtomicU64,
     last_usable: LastUsable,
@@ -128,7 +129,7 @@ impl Spool {
             entry_version,
             witness,
             partitions: Mutex::default(),
-            changing: tokio::sync::Mutex::new(()),
+            open_close_lock: tokio::sync::Mutex::new(()),
             log_floor: AtomicU64::new(LOG_FLOOR_BYTES),
             tasks: OnceLock::new(),
         }))
@@ -150,26 +151,27 @@ impl Spool {
             return Ok(partition);
         }
         let inner = &self.inner;
-        let _changing = inner.changing.lock().await;
+        let _guard = inner.open_close_lock.lock().await;
         if let Some(partition) = self.get(id) {
             return Ok(partition);
         }
 
         let machine = Arc::new(self.new_machine(id));
-        let continued = self.offer_checkpoint(&machine).await;
+        let checkpoint_file = self.offer_checkpoint(&machine).await;
         let group = inner.groups.open(id, Arc::clone(&machine) as Arc<dyn Machine>).await?;
         if let Some(checkpoints) = &inner.checkpoints {
-            // The old file is continued only if the group has accepted its content.
-            let continued = continued.filter(|_| machine.has_recalled());
+            // New checkpoints go into the existing file only if the group has accepted its content.
+            let checkpoint_file = checkpoint_file.filter(|_| machine.has_recalled());
             let group = group.clone();
+            // Each checkpoint is stored with a note that the group needs to use it after a restart.
             let note_at = Box::new(move |position| group.note(position));
-            checkpoints.keep(Arc::clone(&machine), continued, note_at);
+            checkpoints.keep(Arc::clone(&machine), checkpoint_file, note_at);
         }
 
         let clock = Arc::clone(&inner.clock);
         let version = Arc::clone(&inner.entry_version);
         let replica = Replica::new(machine, Arc::new(group.clone()), clock, version);
-        let partition = Partition::start(Arc::new(replica.on_witness(inner.witness)), group);
+        let partition = Partition::start(Arc::new(replica.with_witness(inner.witness)), group);
         self.lock_partitions().insert(id, partition.clone());
         self.start_tasks_once();
         Ok(partition)
@@ -197,7 +199,7 @@ impl Spool {
     /// # Errors
     /// An error of the log.
     pub async fn close(&self, id: PartitionId) -> Result<(), LogError> {
-        let _changing = self.inner.changing.lock().await;
+        let _guard = self.inner.open_close_lock.lock().await;
         self.stop(id).await;
         self.inner.groups.close(id).await
     }
@@ -205,7 +207,7 @@ impl Spool {
     /// Stops this node's replica of a partition, and runs `change` on its records before anybody
     /// can open it again.
     pub async fn while_stopped<T>(&self, id: PartitionId, change: impl Future<Output = T>) -> T {
-        let _changing = self.inner.changing.lock().await;
+        let _guard = self.inner.open_close_lock.lock().await;
         self.stop(id).await;
         change.await
     }
@@ -252,24 +254,24 @@ impl Spool {
     /// waiting) if the disks of a majority are low.
     pub async fn begin(&self, max_wait: Duration) -> Result<MessageWriter, AcceptError> {
         let mut elections = self.inner.elections.subscribe();
-        let begun = self.inner.clock.instant();
+        let started_at = self.inner.clock.instant();
         loop {
             let error = match self.try_begin() {
                 Ok(writer) => return Ok(writer),
                 Err(error) => error,
             };
-            let waited = self.inner.clock.instant().saturating_duration_since(begun);
-            let left = max_wait.saturating_sub(waited);
-            if left.is_zero() || matches!(error, AcceptError::NoSpace) {
+            let waited = self.inner.clock.instant().saturating_duration_since(started_at);
+            let remaining = max_wait.saturating_sub(waited);
+            if remaining.is_zero() || matches!(error, AcceptError::NoSpace) {
                 return Err(error);
             }
             // The renewal of a lease sends no notification, so check regularly.
-            let _ = tokio::time::timeout(left.min(LEASE_POLL), elections.changed()).await;
+            let _ = tokio::time::timeout(remaining.min(LEASE_POLL), elections.changed()).await;
         }
     }
 
-    /// Reads the local checkpoint of a partition that is about to be opened. Does not block this
-    /// thread.
+    /// Loads the local checkpoint of a partition on a blocking thread, and offers it to `machine`
+    /// as its initial state. Returns the checkpoint file, if there is a usable one.
     async fn offer_checkpoint(&self, machine: &QueueMachine) -> Option<Continued> {
         let checkpoints = self.inner.checkpoints.clone()?;
         let partition = machine.partition();
@@ -295,15 +297,15 @@ impl Spool {
     /// Begins a message in the best partition that can take it now.
     fn try_begin(&self) -> Result<MessageWriter, AcceptError> {
         let inner = &self.inner;
-        let mut led: Vec<_> =
+        let mut candidates: Vec<_> =
             self.partitions().into_iter().filter(Partition::accepts_messages).collect();
         // Prefers partitions that are not about to be handed over, and among these the home
         // partition.
-        led.sort_by_key(|partition| {
+        candidates.sort_by_key(|partition| {
             (partition.is_quiesced(), u64::from(partition.id()) != inner.node)
         });
         let mut error = AcceptError::NoPartition;
-        for partition in led {
+        for partition in candidates {
             match self.new_writer(&partition) {
                 Err(AcceptError::NoPartition) => {}
                 Err(cause @ (AcceptError::NoMajority | AcceptError::NoSpace)) => error = cause,
@@ -343,32 +345,37 @@ impl Spool {
     /// # Errors
     /// `NoSpace`; `NoMajority` or `NoPartition` after [`OUTAGE_MAX`].
     pub fn check(&self, bytes: u64) -> Result<(), AcceptError> {
-        let usable = self.accepting_groups();
-        let headrooms = usable.iter().filter(|group| group.has_lease()).map(Group::headroom);
+        let accepting = self.accepting_groups();
+        let headrooms = accepting.iter().filter(|group| group.has_lease()).map(Group::headroom);
         match headrooms.max() {
-            Some(most) if most == 0 || most < bytes => Err(AcceptError::NoSpace),
+            Some(headroom) if headroom == 0 || headroom < bytes => Err(AcceptError::NoSpace),
             Some(_) => Ok(()),
             None if self.outage() < OUTAGE_MAX => Ok(()),
-            None if usable.is_empty() => Err(AcceptError::NoPartition),
+            None if accepting.is_empty() => Err(AcceptError::NoPartition),
             None => Err(AcceptError::NoMajority),
         }
     }
 
     /// How long this node has been unable to store messages.
     pub(super) fn outage(&self) -> Duration {
-        let ages = self.accepting_groups().into_iter().filter_map(|group| group.majority_age());
-        self.inner.last_usable.outage(self.inner.clock.instant(), ages.min())
+        let majority_ages =
+            self.accepting_groups().into_iter().filter_map(|group| group.majority_age());
+        self.inner.last_usable.outage(self.inner.clock.instant(), majority_ages.min())
     }
 
-    /// Begins to measure outages anew. Called when this node goes into service: its partition is
-    /// about to come home, and clients may wait for it.
+    /// Begins to measure outages anew. This is called when the node goes into service: it is about
+    /// to lead its home partition again, and clients may wait for that.
     pub fn reset_outage(&self) {
         self.inner.last_usable.reset(self.inner.clock.instant());
     }
 
     /// Groups of the partitions that take messages here, perhaps without a majority.
     fn accepting_groups(&self) -> Vec<Group> {
-        self.partitions().iter().filter(|p| p.accepts_messages()).map(Partition::group).collect()
+        self.partitions()
+            .iter()
+            .filter(|partition| partition.accepts_messages())
+            .map(Partition::group)
+            .collect()
     }
 
     /// Returns a new id, for a message that an [`super::AttemptOutcome`] creates. `None` if the

@@ -53,9 +53,9 @@ impl Unconfirmed {
 
 /// The last copy of a replica's index, and when it was last used.
 #[derive(Default)]
-pub(super) struct LastCopy(Mutex<Option<(Arc<Unconfirmed>, Instant)>>);
+pub(super) struct UnconfirmedCache(Mutex<Option<(Arc<Unconfirmed>, Instant)>>);
 
-impl LastCopy {
+impl UnconfirmedCache {
     /// Returns the last copy, or a new one if the replica has changed. Reads only the entries that
     /// the index lacks.
     pub(super) async fn get(
@@ -67,19 +67,20 @@ impl LastCopy {
         let mut cached = self.0.lock().await;
         let last = group.last();
         let applied = machine.lock().index.applied();
-        if let Some((copy, used)) = &mut *cached
+        if let Some((copy, last_used)) = &mut *cached
             && copy.basis == (Basis { applied, last })
         {
-            *used = now;
+            *last_used = now;
             return Ok(Arc::clone(copy));
         }
 
         // Free the old copy before the new one needs the memory.
         *cached = None;
         let mut index = machine.lock().index.clone();
+        // More entries may have been applied since the check above.
         let applied = index.applied();
-        let after = applied.max(group.last_checkpoint().upto);
-        group.replay(after, |at, payload| apply(&mut index, at, payload)).await?;
+        let replay_after = applied.max(group.last_checkpoint().upto);
+        group.replay(replay_after, |at, payload| apply(&mut index, at, payload)).await?;
         let copy = Arc::new(Unconfirmed { index, basis: Basis { applied, last } });
         *cached = Some((Arc::clone(&copy), now));
         Ok(copy)
@@ -89,8 +90,8 @@ impl LastCopy {
     pub(super) fn forget_idle(&self, now: Instant) {
         // Somebody is using it if it is locked.
         let Ok(mut cached) = self.0.try_lock() else { return };
-        if let Some((_, used)) = &*cached
-            && now.saturating_duration_since(*used) >= IDLE_MAX
+        if let Some((_, last_used)) = &*cached
+            && now.saturating_duration_since(*last_used) >= IDLE_MAX
         {
             *cached = None;
         }

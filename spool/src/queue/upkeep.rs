@@ -1,5 +1,8 @@
 //! Regular tasks of a partition: aborts abandoned uploads, revokes a handover that failed, trims
 //! the log, and frees memory.
+//!
+//! An *upload* consists of the chunks of a message that is not accepted yet. A *pending abort* is
+//! left by a writer that gave up, and also withdraws the message if it was committed after all.
 
 use std::{
     sync::{Arc, Weak},
@@ -18,24 +21,26 @@ use crate::{
 /// Runs until the replica is dropped.
 pub(super) async fn run(replica: Weak<Replica>) {
     loop {
+        // Only the machine is held during the wait, so that the replica can be dropped meanwhile.
         let Some(machine) = replica.upgrade().map(|replica| Arc::clone(&replica.machine)) else {
             return;
         };
-        let wanted = tokio::time::timeout(pause(), machine.upkeep_wanted()).await.is_ok();
+        let was_woken_early =
+            tokio::time::timeout(jittered_period(), machine.upkeep_wanted()).await.is_ok();
         drop(machine);
 
         let Some(replica) = replica.upgrade() else { return };
-        replica.copy.forget_idle(replica.clock.instant());
+        replica.unconfirmed_cache.forget_idle(replica.clock.instant());
         if let Err(error) = settle(&replica).await {
             debug!(partition = replica.machine.partition(), "cannot commit aborts yet: {error}");
         }
-        if !wanted && let Err(error) = trim(&replica).await {
+        if !was_woken_early && let Err(error) = trim(&replica).await {
             warn!(partition = replica.machine.partition(), "the log was not trimmed: {error}");
         }
     }
 }
 
-fn pause() -> Duration {
+fn jittered_period() -> Duration {
     UPKEEP_PERIOD.mul_f64(rand::rng().random_range(0.5..1.0))
 }
 
@@ -49,16 +54,19 @@ pub(super) async fn settle(replica: &Replica) -> Result<(), ProposeError> {
     }
 
     for id in replica.pending_aborts() {
-        // Refused if the message was tried or never committed. In both cases nothing is left to do.
-        replica.raft.propose(entry::abort(id, false), ABORT_COMMIT_MAX).await?;
-        replica.aborted(id);
+        // The abort is refused if the message was tried or never committed. In both cases nothing
+        // is left to do, so the reply is ignored.
+        let upload_only = false;
+        replica.raft.propose(entry::abort(id, upload_only), ABORT_COMMIT_MAX).await?;
+        replica.clear_pending_abort(id);
     }
 
     let uploads = replica.machine.lock().index.uploads();
-    for (id, began) in uploads {
-        // The client of an earlier term's session got `451`.
-        if began < term || !replica.is_writing(id) {
-            replica.raft.propose(entry::abort(id, true), ABORT_COMMIT_MAX).await?;
+    for (id, upload_term) in uploads {
+        // An upload from an earlier term cannot be finished: its client gets `451`.
+        if upload_term < term || !replica.is_writing(id) {
+            let upload_only = true;
+            replica.raft.propose(entry::abort(id, upload_only), ABORT_COMMIT_MAX).await?;
         }
     }
     Ok(())
@@ -68,8 +76,9 @@ pub(super) async fn settle(replica: &Replica) -> Result<(), ProposeError> {
 /// nevertheless.
 async fn forward_aborts(replica: &Replica) -> Result<(), ProposeError> {
     for id in replica.pending_aborts() {
-        replica.raft.forward(entry::abort(id, false), ABORT_COMMIT_MAX).await?;
-        replica.aborted(id);
+        let upload_only = false;
+        replica.raft.forward(entry::abort(id, upload_only), ABORT_COMMIT_MAX).await?;
+        replica.clear_pending_abort(id);
     }
     Ok(())
 }
@@ -87,8 +96,8 @@ pub(super) async fn trim(replica: &Replica) -> Result<(), ChangeError> {
         (entries, state.index.bytes_between(purged, upto))
     };
 
-    let little = entries < TRIM_ENTRIES_MIN && bytes < TRIM_BYTES_MIN;
-    if entries == 0 || (little && !replica.raft.is_low()) {
+    let frees_little = entries < TRIM_ENTRIES_MIN && bytes < TRIM_BYTES_MIN;
+    if entries == 0 || (frees_little && !replica.raft.is_low()) {
         return Ok(());
     }
     debug!(partition = replica.machine.partition(), entries, bytes, "trimming the log");

@@ -143,7 +143,7 @@ impl RecipientEntry {
     }
 
     /// Returns the wait of an address. If it has none, it gets a copy of the one for [`OTHERS`].
-    fn wait_of(&mut self, address: &str) -> &mut Wait {
+    fn get_or_insert_wait(&mut self, address: &str) -> &mut Wait {
         self.ensure_others_wait();
         let others = self.waits.get(OTHERS).cloned().unwrap_or_default();
         self.waits.entry(address.to_owned()).or_insert(others)
@@ -174,7 +174,7 @@ impl RecipientEntry {
     }
 
     /// Notes that an address was delivered, or has failed for good.
-    fn note_end(&mut self, result: &AddressOutcome) {
+    fn note_final_result(&mut self, result: &AddressOutcome) {
         self.done.insert(result.address.clone());
         if result.verdict == AddressStatus::Failed {
             self.failed.insert(result.address.clone());
@@ -183,16 +183,16 @@ impl RecipientEntry {
     }
 
     /// Records a result that leaves the recipient's other addresses as they are.
-    fn record_for_one(&mut self, result: &AddressOutcome) {
+    fn record_for_address(&mut self, result: &AddressOutcome) {
         self.ensure_others_wait();
         let AddressStatus::Deferred { next_due } = result.verdict else {
             self.waits.remove(&result.address);
-            return self.note_end(result);
+            return self.note_final_result(result);
         };
-        let wait = self.wait_of(&result.address);
-        let before = wait.schedule();
-        wait.due = due_after(result, before, next_due);
-        wait.attempts = before.attempts_after_result();
+        let wait = self.get_or_insert_wait(&result.address);
+        let old_schedule = wait.schedule();
+        wait.due = due_after_deferral(result, old_schedule, next_due);
+        wait.attempts = old_schedule.attempts_after_result();
         truncate_text(&result.text).clone_into(&mut wait.error);
         wait.reason = result.reason;
         wait.obstacle.clone_from(&result.obstacle);
@@ -206,54 +206,55 @@ impl RecipientEntry {
             || (only_delivers && !self.waits.is_empty());
         if is_per_address {
             for result in results {
-                self.record_for_one(result);
+                self.record_for_address(result);
             }
         } else {
             // The remaining addresses inherit the count of attempts, so a delivery to another
             // address must not raise it.
             let counts_as_attempt = finishes || !only_delivers || self.attempts == 0;
-            self.record_for_all(results, counts_as_attempt);
+            self.record_for_recipient(results, counts_as_attempt);
         }
     }
 
     /// Records results that concern the whole recipient, whose own fields then replace any waits.
-    fn record_for_all(&mut self, results: &[&AddressOutcome], counts_as_attempt: bool) {
+    fn record_for_recipient(&mut self, results: &[&AddressOutcome], counts_as_attempt: bool) {
         self.waits.clear();
-        let before = self.own_schedule();
+        let old_schedule = self.own_schedule();
         if counts_as_attempt {
-            self.attempts = before.attempts_after_result();
+            self.attempts = old_schedule.attempts_after_result();
         }
 
-        let mut due = None;
+        let mut earliest_due = None;
         for result in results {
             match result.verdict {
                 AddressStatus::Deferred { next_due } => {
-                    let next_due = due_after(result, before, next_due);
-                    due = Some(next_due.min(due.unwrap_or(next_due)));
+                    let next_due = due_after_deferral(result, old_schedule, next_due);
+                    earliest_due = Some(next_due.min(earliest_due.unwrap_or(next_due)));
                     self.note_error(result);
                     self.obstacle.clone_from(&result.obstacle);
                 }
-                AddressStatus::Delivered | AddressStatus::Failed => self.note_end(result),
+                AddressStatus::Delivered | AddressStatus::Failed => self.note_final_result(result),
             }
         }
-        self.next_due = due.unwrap_or(self.next_due);
+        self.next_due = earliest_due.unwrap_or(self.next_due);
     }
 
     /// Closes the recipient, and drops the state that only further attempts would need.
     fn finish(&mut self) {
-        let own = &self.recipient.address;
+        let own_address = &self.recipient.address;
         self.state =
             if self.failed.is_empty() { RecipientState::Delivered } else { RecipientState::Failed };
         self.waits.clear();
         self.obstacle = None;
-        // Keep finished addresses, because other recipients may lead to them, too. The
-        // recipient's own address is implied.
+        // A recipient that the SMTP server accepted keeps its finished addresses, because other
+        // recipients may lead to them, too. Its own address is implied.
         if self.expansion.is_some() {
             self.done = BTreeSet::new();
         }
-        self.done.remove(own);
+        self.done.remove(own_address);
+        // In the state `Failed`, an empty set stands for the recipient's own address.
         if self.failed.len() == 1 {
-            self.failed.remove(own);
+            self.failed.remove(own_address);
         }
     }
 }
@@ -262,9 +263,9 @@ impl RecipientEntry {
 ///
 /// A transaction begins only for an address that is due, so a later `stored` time was set while it
 /// ran. That was a wake-up, unless the transaction has parked the address itself.
-fn due_after(result: &AddressOutcome, stored: Schedule, next_due: UnixMs) -> UnixMs {
-    let has_changed = result.began.is_some_and(|began| began < stored.due);
-    if has_changed && stored.reason != Reason::Unanswered {
+fn due_after_deferral(result: &AddressOutcome, stored: Schedule, next_due: UnixMs) -> UnixMs {
+    let was_rescheduled = result.began.is_some_and(|began| began < stored.due);
+    if was_rescheduled && stored.reason != Reason::Unanswered {
         return stored.due.min(next_due);
     }
     next_due
@@ -283,17 +284,17 @@ impl QueuedMessage {
     ) -> impl Iterator<Item = &'a RecipientEntry> {
         let named = recipients.iter().filter_map(|number| self.recipients.get(*number as usize));
         let open = named.filter(|entry| entry.is_open());
-        open.filter(move |entry| entry.schedules().any(|(_, it)| it.is_parked(now)))
+        open.filter(move |entry| entry.schedules().any(|(_, schedule)| schedule.is_parked(now)))
     }
 
     /// Updates the message with the results of an attempt.
     pub(super) fn record(&mut self, outcome: &AttemptOutcome) {
-        let mut named = BTreeMap::<u32, Vec<&AddressOutcome>>::new();
+        let mut results_by_recipient = BTreeMap::<u32, Vec<&AddressOutcome>>::new();
         for result in &outcome.results {
-            named.entry(result.recipient).or_default().push(result);
+            results_by_recipient.entry(result.recipient).or_default().push(result);
         }
         let finished = BTreeSet::from_iter(outcome.finished.iter().copied());
-        for (number, results) in &named {
+        for (number, results) in &results_by_recipient {
             if let Some(entry) = self.open_recipient_mut(*number) {
                 entry.record(results, finished.contains(number));
             }
@@ -302,10 +303,11 @@ impl QueuedMessage {
         for FinalAddress { recipient, address } in &outcome.obsolete {
             if let Some(entry) = self.open_recipient_mut(*recipient) {
                 entry.waits.remove(address);
-                named.entry(*recipient).or_default();
+                // The next loop must summarise this recipient too, even if it has no results.
+                results_by_recipient.entry(*recipient).or_default();
             }
         }
-        for number in named.into_keys() {
+        for number in results_by_recipient.into_keys() {
             if let Some(entry) = self.open_recipient_mut(number) {
                 entry.summarise_waits();
             }
@@ -319,7 +321,7 @@ impl QueuedMessage {
         self.warned |= outcome.warned;
     }
 
-    /// Sets the due time of these addresses, or of all if there are none.
+    /// Sets the due time of these addresses, or of all open ones if `addresses` is empty.
     pub(super) fn wake(&mut self, addresses: &[FinalAddress], due: UnixMs) {
         if addresses.is_empty() {
             for entry in self.recipients.iter_mut().filter(|entry| entry.is_open()) {
@@ -341,7 +343,7 @@ impl QueuedMessage {
             match entry.waits.get_mut(address) {
                 Some(wait) => wait.wake(due),
                 // Its first deferral may be on its way to the log.
-                None => entry.wait_of(address).wake(due),
+                None => entry.get_or_insert_wait(address).wake(due),
             }
             needs_summary.insert(*recipient);
         }
@@ -359,16 +361,20 @@ impl AttemptOutcome {
     pub(super) fn with_shared_due_times(&self) -> Self {
         let mut outcome = self.clone();
         let obsolete = std::mem::take(&mut outcome.obsolete);
-        let complete: BTreeSet<u32> =
-            obsolete.iter().filter(|it| it.is_others()).map(|it| it.recipient).collect();
+        let fully_tried_recipients: BTreeSet<u32> = obsolete
+            .iter()
+            .filter(|address| address.is_others())
+            .map(|address| address.recipient)
+            .collect();
         for result in &mut outcome.results {
             let began = result.began.take();
             let has_siblings = std::mem::take(&mut result.has_siblings);
             if let AddressStatus::Deferred { next_due } = &mut result.verdict
                 && let Some(began) = began
                 && has_siblings
-                && !complete.contains(&result.recipient)
+                && !fully_tried_recipients.contains(&result.recipient)
             {
+                // The address was due when its transaction began, so this keeps the recipient due.
                 *next_due = began;
             }
         }

@@ -1,4 +1,7 @@
 //! Makes waiting addresses due, without ending a hold.
+//!
+//! The `Wake` entry needs `WAITS_VERSION`. While some node is too old for it, older kinds of
+//! entries are written instead.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,7 +23,7 @@ impl Replica {
     /// Sets the due time of all addresses of a message, as an operator asks.
     ///
     /// # Errors
-    /// As for `hold`.
+    /// As for [`Self::hold`].
     pub async fn wake_all(
         &self,
         id: MessageId,
@@ -28,15 +31,17 @@ impl Replica {
         deadline: Duration,
     ) -> Result<Reply, ProposeError> {
         if !self.may_write(WAITS_VERSION) {
+            // Unlike a `Wake` entry, this fallback also ends a hold.
             return self.release(id, Some(due), deadline).await;
         }
+        // An empty list stands for all addresses.
         self.propose(entry::wake(id, &[], due), deadline).await
     }
 
     /// Sets the due time of some addresses.
     ///
     /// # Errors
-    /// As for `hold`.
+    /// As for [`Self::hold`].
     pub async fn wake(
         &self,
         id: MessageId,
@@ -72,13 +77,22 @@ impl Replica {
         let mut outcome =
             AttemptOutcome { message: id, partial: true, ..AttemptOutcome::default() };
         let Some(message) = self.get(id) else { return outcome };
-        for number in BTreeSet::from_iter(addresses.iter().map(|it| it.recipient)) {
-            let Some(attempt) = message.recipients.get(number as usize) else { continue };
-            if attempt.is_open() && attempt.next_due > due && attempt.reason != Reason::Unanswered {
+        for number in BTreeSet::from_iter(addresses.iter().map(|address| address.recipient)) {
+            let Some(recipient) = message.recipients.get(number as usize) else { continue };
+            // `Unanswered` means that the next hop may have the message already.
+            if recipient.is_open()
+                && recipient.next_due > due
+                && recipient.reason != Reason::Unanswered
+            {
                 let verdict = AddressStatus::Deferred { next_due: due };
-                let text = attempt.last_error.clone();
-                let result =
-                    AddressOutcome::of_recipient(number, attempt, verdict, text, attempt.reason);
+                let text = recipient.last_error.clone();
+                let result = AddressOutcome::of_recipient(
+                    number,
+                    recipient,
+                    verdict,
+                    text,
+                    recipient.reason,
+                );
                 outcome.results.push(result);
             }
         }

@@ -4,8 +4,9 @@
 //! chunks, several at a time, and its `Accept` follows when all of them are committed. Only the
 //! `Accept` puts the message into the queue.
 //!
-//! If the writer is dropped after it has proposed something, but without success, it leaves an abort
-//! pending. The partition's upkeep proposes that later.
+//! If the writer is dropped after it has proposed something, but without success, it leaves an
+//! abort pending, which the partition's periodic upkeep task proposes later. That task also runs
+//! the *sweep of uploads*, which removes chunks that have neither a message nor a writer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,18 +46,19 @@ pub struct MessageWriter {
     /// Total size of the chunks so far.
     chunked_bytes: u64,
     /// Number of chunks so far.
-    chunks: u32,
+    chunk_count: u32,
     /// Held once the message reaches `LONG_UPLOAD_BYTES`, so that it counts as a long upload.
     long_upload: Option<LongUpload>,
     /// The proposals of chunks that are not yet committed.
     in_flight: JoinSet<Result<Reply, ProposeError>>,
     /// Whether the log may contain parts of the message, so that a failure needs an abort.
     needs_abort: bool,
-    /// Whether the message comes from another cluster. It is never aborted: once it is committed, a
-    /// repeated import is refused. Chunks without it are left to the sweep of uploads.
+    /// Whether the message comes from another cluster. An import is never aborted: once it is
+    /// committed, a repeated import is refused, so an abort would lose the message. The chunks of a
+    /// failed import are left to the sweep of uploads.
     is_import: bool,
     /// The error that ended this message.
-    failed: Option<AcceptError>,
+    failure: Option<AcceptError>,
 }
 
 impl MessageWriter {
@@ -68,12 +70,12 @@ impl MessageWriter {
             term,
             buffer: BytesMut::new(),
             chunked_bytes: 0,
-            chunks: 0,
+            chunk_count: 0,
             long_upload: None,
             in_flight: JoinSet::new(),
             needs_abort: false,
             is_import: false,
-            failed: None,
+            failure: None,
         }
     }
 
@@ -109,7 +111,7 @@ impl MessageWriter {
             rest = excess;
 
             let is_at_boundary = self.buffer.len() == boundary;
-            if is_at_boundary && boundary >= self.replica.permits.chunk_bytes(self.chunks) {
+            if is_at_boundary && boundary >= self.replica.permits.chunk_bytes(self.chunk_count) {
                 // Boxed, so that the future of every write does not grow.
                 Box::pin(self.flush()).await?;
             }
@@ -126,7 +128,7 @@ impl MessageWriter {
             self.wait_for_chunk().await?;
         }
         self.check_usable()?;
-        let indexes = self.replica.machine.lock().index.chunks(self.id, self.chunks);
+        let indexes = self.replica.machine.lock().index.chunks(self.id, self.chunk_count);
         // Another leader has aborted the upload meanwhile.
         let Some(indexes) = indexes else { return Err(self.fail(AcceptError::Moved)) };
         let tail = Bytes::copy_from_slice(&self.buffer);
@@ -163,9 +165,12 @@ impl MessageWriter {
         deadline: Duration,
     ) -> Result<Reply, AcceptError> {
         self.is_import = true;
-        let at = self.replica.clock.now();
+        let imported_at = self.replica.clock.now();
         let Import { former, record, .. } = import;
-        self.finish(deadline, |id, body| entry::import(id, former, at, record.clone(), body)).await
+        self.finish(deadline, |id, body| {
+            entry::import(id, former, imported_at, record.clone(), body)
+        })
+        .await
     }
 
     /// Aborts the message.
@@ -177,31 +182,32 @@ impl MessageWriter {
         drop(self);
     }
 
-    /// Proposes the last entry of the message, which `entry` creates.
+    /// Proposes the last entry of the message, which `encode_entry` creates.
     async fn finish(
         &mut self,
         deadline: Duration,
-        entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
+        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
     ) -> Result<Reply, AcceptError> {
         self.check_usable()?;
-        let finished = tokio::time::timeout(deadline, self.propose_last(deadline, entry)).await;
+        let finished =
+            tokio::time::timeout(deadline, self.propose_last(deadline, encode_entry)).await;
         finished.unwrap_or(Err(AcceptError::NoMajority))
     }
 
     async fn propose_last(
         &mut self,
         deadline: Duration,
-        entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
+        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
     ) -> Result<Reply, AcceptError> {
-        let inline = self.chunks == 0 && self.buffer.len() <= INLINE_BODY_BYTES_MAX;
-        let body = if inline {
-            self.replica.permits.note_short();
+        let fits_inline = self.chunk_count == 0 && self.buffer.len() <= INLINE_BODY_BYTES_MAX;
+        let body = if fits_inline {
+            self.replica.permits.note_small_message();
             BodyBytes::Inline(std::mem::take(&mut self.buffer).freeze())
         } else {
             Box::pin(self.flush_all()).await?;
-            BodyBytes::Chunks { count: self.chunks, bytes: self.chunked_bytes }
+            BodyBytes::Chunks { count: self.chunk_count, bytes: self.chunked_bytes }
         };
-        let payload = entry(self.id, body);
+        let payload = encode_entry(self.id, body);
         if payload.len() > ENTRY_BYTES_MAX {
             let bytes = payload.len();
             return Err(self.fail(AcceptError::TooLarge { bytes, limit: ENTRY_BYTES_MAX }));
@@ -228,7 +234,7 @@ impl MessageWriter {
         let flushed = tokio::time::timeout(deadline, self.flush_all()).await;
         flushed.unwrap_or(Err(AcceptError::NoMajority))?;
         self.needs_abort = false;
-        Ok(self.chunks)
+        Ok(self.chunk_count)
     }
 
     /// Proposes the rest as a chunk, and waits until all chunks are committed.
@@ -247,12 +253,12 @@ impl MessageWriter {
         while self.in_flight.len() >= CHUNKS_IN_FLIGHT_MAX {
             self.wait_for_chunk().await?;
         }
-        let permit = self.replica.permits.take(self.chunks, self.buffer.len()).await;
+        let permit = self.replica.permits.take(self.chunk_count, self.buffer.len()).await;
 
         // Check only after the wait, because the state may have changed meanwhile.
         self.check_usable()?;
         self.check_space()?;
-        if self.chunks >= CHUNKS_PER_MESSAGE_MAX {
+        if self.chunk_count >= CHUNKS_PER_MESSAGE_MAX {
             let limit = usize::try_from(self.chunked_bytes).unwrap_or(usize::MAX - 1);
             return Err(self.fail(AcceptError::TooLarge { bytes: limit + 1, limit }));
         }
@@ -263,14 +269,15 @@ impl MessageWriter {
             self.long_upload.get_or_insert_with(|| self.replica.permits.long_upload());
         }
         // The entry is a copy, so the next chunk can use the same buffer.
-        let payload = entry::chunk(self.id, self.chunks, data);
-        self.chunks += 1;
+        let payload = entry::chunk(self.id, self.chunk_count, data);
+        self.chunk_count += 1;
         self.needs_abort = true;
 
         // Runs as a task, so that the chunk proceeds while the client is slow to send more.
         let replica = Arc::clone(&self.replica);
         self.in_flight.spawn(async move {
             let result = replica.raft.propose(payload, CHUNK_COMMIT_MAX).await;
+            // Releasing the permit may include a pause, which must not delay the result.
             tokio::spawn(async move { replica.permits.give_back(permit).await });
             result
         });
@@ -289,7 +296,7 @@ impl MessageWriter {
     /// Fails if the message has failed, or if this node no longer leads in the term in which it
     /// began.
     fn check_usable(&mut self) -> Result<(), AcceptError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
         if self.replica.machine.leading() != Some(self.term) {
@@ -298,7 +305,8 @@ impl MessageWriter {
         Ok(())
     }
 
-    /// Fails if the disks are low. The rest is reserved for entries that free space.
+    /// Fails if the disks are low on space. Their remaining space is reserved for entries that free
+    /// more of it.
     fn check_space(&mut self) -> Result<(), AcceptError> {
         match self.replica.raft.headroom() {
             0 => Err(self.fail(AcceptError::NoSpace)),
@@ -333,7 +341,7 @@ impl MessageWriter {
 
     /// Remembers an error, so that all further calls return it too.
     fn fail(&mut self, error: AcceptError) -> AcceptError {
-        self.failed = Some(error.clone());
+        self.failure = Some(error.clone());
         error
     }
 }
@@ -341,6 +349,7 @@ impl MessageWriter {
 impl Drop for MessageWriter {
     fn drop(&mut self) {
         self.in_flight.abort_all();
-        self.replica.leave(self.id, self.needs_abort && !self.is_import);
+        let needs_abort = self.needs_abort && !self.is_import;
+        self.replica.leave(self.id, needs_abort);
     }
 }

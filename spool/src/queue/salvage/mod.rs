@@ -60,7 +60,8 @@ struct Queue {
 #[derive(Clone, Debug)]
 pub struct Salvaged {
     pub partition: PartitionId,
-    /// Number of the log with the state of its partition.
+    /// The most advanced log of its partition, as a position in the directories that were given to
+    /// [`Salvage::read`].
     pub log: usize,
     pub message: Arc<QueuedMessage>,
 }
@@ -112,7 +113,7 @@ impl Salvage {
             }
         }
         let mut salvage = Self { logs, queues, damage: Vec::new() };
-        salvage.damage = salvage.describe(losses);
+        salvage.damage = salvage.describe_losses(losses);
         Ok(salvage)
     }
 
@@ -137,7 +138,8 @@ impl Salvage {
         })
     }
 
-    /// Gives a machine what the logs contain of the control group.
+    /// Restores `machine` from the checkpoint of the control group, and applies all readable
+    /// entries after it.
     pub fn replay_control(&self, machine: &dyn Machine) {
         let Some(best) = merged::best(&self.logs, CONTROL_GROUP) else { return };
         let stored = self.logs.get(best).and_then(|log| log.checkpoint(CONTROL_GROUP));
@@ -152,21 +154,22 @@ impl Salvage {
         }
     }
 
-    /// The entry with which a message came into its partition. If it was rewritten, an entry before
-    /// that.
+    /// Returns the position of the entry with which a message came into its partition. If
+    /// compaction has rewritten the message, this is the entry after which its state was copied,
+    /// provided that a log still has it.
     #[must_use]
     pub fn origin(&self, salvaged: &Salvaged) -> Position {
         let id = salvaged.message.id;
         let Some(queue) = self.queues.get(&salvaged.partition) else { return Position::default() };
-        let record = queue.index.record_of(id).unwrap_or_default();
+        let envelope_index = queue.index.record_of(id).unwrap_or_default();
 
-        if let Ok(payload) = self.payload(salvaged.partition, id, record)
+        if let Ok(payload) = self.payload(salvaged.partition, id, envelope_index)
             && let Ok(Change::Carry { made_at, .. }) = entry::decode(&payload)
             && let Some((_, position)) = queue.entries.find(made_at)
         {
             return position;
         }
-        queue.entries.find(record).map(|(_, position)| position).unwrap_or_default()
+        queue.entries.find(envelope_index).map(|(_, position)| position).unwrap_or_default()
     }
 
     /// The index and the checksum of the entry that contains a message. Unlike a position, they
@@ -182,12 +185,12 @@ impl Salvage {
     /// The header fields that were added to a message.
     ///
     /// # Errors
-    /// The damage.
+    /// The entry with the envelope is damaged or missing.
     pub fn prepend(&self, salvaged: &Salvaged) -> Result<Bytes, Damage> {
         let id = salvaged.message.id;
         let queue = self.queues.get(&salvaged.partition);
-        let record = queue.and_then(|queue| queue.index.record_of(id));
-        let payload = self.payload(salvaged.partition, id, record.unwrap_or_default())?;
+        let envelope_index = queue.and_then(|queue| queue.index.record_of(id));
+        let payload = self.payload(salvaged.partition, id, envelope_index.unwrap_or_default())?;
         match entry::contents_of(payload, id) {
             Ok((prepend, _)) => Ok(prepend),
             Err(error) => Err(Damage::Message { id, what: error.to_string() }),
@@ -219,22 +222,22 @@ impl Salvage {
     /// The state of a message, for [`super::Import`].
     ///
     /// # Errors
-    /// The damage.
+    /// The entry with the envelope is damaged or missing.
     pub fn record(&self, salvaged: &Salvaged) -> Result<Bytes, Damage> {
         let prepend = self.prepend(salvaged)?;
         let mut message = QueuedMessage::clone(&salvaged.message);
         let body_bytes = message.size.saturating_sub(prepend.len() as u64);
         message.envelope.prepend = prepend;
         let queue = self.queues.get(&salvaged.partition);
-        let tried = queue.map(|queue| queue.index.tried(message.id)).unwrap_or_default();
-        let record = entry::record(&message, tried, body_bytes).encode_to_vec();
+        let attempt_flags = queue.map(|queue| queue.index.tried(message.id)).unwrap_or_default();
+        let record = entry::record(&message, attempt_flags, body_bytes).encode_to_vec();
         if record.len() + INLINE_BODY_BYTES_MAX + IMPORT_OVERHEAD_BYTES <= ENTRY_BYTES_MAX {
             return Ok(record.into());
         }
 
         // With thousands of recipients, the error texts can make the record too long to import.
         message.recipients.iter_mut().for_each(RecipientEntry::forget_error);
-        Ok(entry::record(&message, tried, body_bytes).encode_to_vec().into())
+        Ok(entry::record(&message, attempt_flags, body_bytes).encode_to_vec().into())
     }
 
     /// Reads the entry at `index`. A failure is reported as damage to the message `id`.
@@ -248,27 +251,27 @@ impl Salvage {
     }
 
     /// Lists the damage that has caused a loss.
-    fn describe(&self, losses: Losses) -> Vec<Damage> {
-        let mut all = Vec::new();
+    fn describe_losses(&self, losses: Losses) -> Vec<Damage> {
+        let mut reported = Vec::new();
         for log in self.logs.iter() {
             for damage in log.damage().iter().filter(|damage| self.is_loss(damage)) {
                 // Messages that lack a chunk are reported by their ids, below.
                 let id = damaged_subject(log, damage);
-                if id.is_none_or(|id| !losses.broken.contains(&id)) {
-                    all.push(file_damage(damage.clone(), id));
+                if id.is_none_or(|id| !losses.incomplete_messages.contains(&id)) {
+                    reported.push(file_damage(damage.clone(), id));
                 }
             }
         }
-        all.extend(losses.unreadable.into_iter().map(|damage| file_damage(damage, None)));
+        reported.extend(losses.unreadable.into_iter().map(|damage| file_damage(damage, None)));
 
-        for id in losses.broken {
+        for id in losses.incomplete_messages {
             let is_saved = self.queues.values().any(|queue| queue.index.get(id).is_some());
             if !is_saved {
                 let what = "a part of its content is damaged or missing".to_owned();
-                all.push(Damage::Message { id, what });
+                reported.push(Damage::Message { id, what });
             }
         }
-        all
+        reported
     }
 
     /// Returns false if the damaged entry is in another log, or is covered by the checkpoint.
@@ -284,7 +287,7 @@ impl Salvage {
 #[derive(Default)]
 struct Losses {
     /// Messages that lack a chunk.
-    broken: BTreeSet<MessageId>,
+    incomplete_messages: BTreeSet<MessageId>,
     /// Entries that were intact when the log was scanned, but failed when they were read again.
     unreadable: Vec<salvage_reader::Damage>,
 }
@@ -305,10 +308,10 @@ impl Queue {
             return Ok(Some(Self { entries, index: Index::default() }));
         }
 
-        let (highest, imports) =
+        let (highest_ids, imports) =
             entry::read_checkpoint_state(&checkpoint.state).map_err(|e| misuse(group, e))?;
         let imports = Imports::read(imports).map_err(|e| misuse(group, e))?;
-        let mut queue = Self { entries, index: Index::restored(highest, imports) };
+        let mut queue = Self { entries, index: Index::restored(highest_ids, imports) };
         queue.apply_entries(group, losses)?;
         Ok(Some(queue))
     }
@@ -320,8 +323,12 @@ impl Queue {
         for at in entries.range() {
             let payload = match entries.entry(at) {
                 Some(Ok(payload)) => payload,
-                missing => {
-                    losses.unreadable.extend(missing.and_then(Result::err));
+                Some(Err(damage)) => {
+                    losses.unreadable.push(damage);
+                    is_after_gap = true;
+                    continue;
+                }
+                None => {
                     is_after_gap = true;
                     continue;
                 }
@@ -348,33 +355,40 @@ fn misuse(group: GroupId, why: impl fmt::Display) -> LogError {
 }
 
 /// Applies an entry that may depend on one that is lost.
-fn apply_after_gap(index: &mut Index, at: Position, change: Change, losses: &mut Losses) {
+fn apply_after_gap(
+    index: &mut Index,
+    entry_position: Position,
+    change: Change,
+    losses: &mut Losses,
+) {
     match &change {
         Change::Accept { id, body: NewBody::Chunks { count, .. }, .. }
         | Change::Carry { id, body: NewBody::Chunks { count, .. }, .. }
         | Change::Import { id, body: NewBody::Chunks { count, .. }, .. }
             if index.chunks(*id, *count).is_none() =>
         {
-            losses.broken.insert(*id);
+            losses.incomplete_messages.insert(*id);
         }
         Change::Outcome(outcome) if index.get(outcome.message).is_none() => {
             // The message of the outcome is lost, but those that it created may be whole.
             for created in &outcome.creates {
                 let envelope = created.envelope.clone();
                 let accept = Change::Accept { id: created.id, envelope, body: created.into() };
-                apply_after_gap(index, at, accept, losses);
+                apply_after_gap(index, entry_position, accept, losses);
             }
         }
         _ => {}
     }
 
-    let rewritten = match &change {
+    // A rewritten message (`Carry`) may have part of its record in earlier chunks, so a refusal of
+    // such an entry counts as a loss.
+    let id_with_chunked_record = match &change {
         Change::Carry { id, rest: Some(_), .. } => Some(*id),
         _ => None,
     };
     // Other refusals are those that every replica has made, too.
-    if index.apply(at, 0, change).is_err() {
-        losses.broken.extend(rewritten);
+    if index.apply(entry_position, 0, change).is_err() {
+        losses.incomplete_messages.extend(id_with_chunked_record);
     }
 }
 
