@@ -37,8 +37,9 @@ pub fn queue_entry(data: &[u8]) {
         let at = Position { term: 1, index };
         assert_eq!(leader.apply(at, &payload), follower.apply(at, &payload));
 
-        let known = first_ids(&leader).first().copied();
-        let id = known.unwrap_or(MessageId { second: 0, counter: 0, node: 0 });
+        let first_queued = first_ids(&leader).first().copied();
+        let id = first_queued.unwrap_or(MessageId { second: 0, counter: 0, node: 0 });
+        // The results are discarded, because these decoders only have to avoid a panic.
         let _ = entry::body_of(payload.clone(), id, Part::Whole);
         let _ = entry::body_of(payload.clone(), id, Part::Chunk(0));
         let _ = entry::read_checkpoint_state(&payload);
@@ -54,6 +55,7 @@ fn new_machine(elections: watch::Sender<u64>) -> QueueMachine {
     QueueMachine::new(1, 1, Arc::new(SystemClock), Arc::new(IdGenerator::new(1)), elections)
 }
 
+/// Returns the ids of the first 100 messages in the queue.
 fn first_ids(machine: &QueueMachine) -> Vec<MessageId> {
     let messages = machine.lock().index.page(None, 100);
     messages.iter().map(|message| message.id).collect()
@@ -62,13 +64,13 @@ fn first_ids(machine: &QueueMachine) -> Vec<MessageId> {
 /// Returns the input of [`queue_entry`] for these entries.
 #[must_use]
 pub fn queue_entry_input(entries: &[Bytes]) -> Vec<u8> {
-    let mut all = BytesMut::new();
+    let mut input = BytesMut::new();
     for payload in entries {
         let len = u16::try_from(payload.len()).unwrap_or(u16::MAX);
-        all.put_u16_le(len);
-        all.put_slice(payload.get(..usize::from(len)).unwrap_or_default());
+        input.put_u16_le(len);
+        input.put_slice(payload.get(..usize::from(len)).unwrap_or_default());
     }
-    all.to_vec()
+    input.to_vec()
 }
 
 #[cfg(test)]
@@ -142,8 +144,8 @@ mod tests {
             1 => (0..4_u64).prop_map(|n| hold(id(n))),
             1 => (0..4_u64).prop_map(move |n| release(id(n), Some(due))),
             2 => (0..4_u64, 0..3_u32, 0..3_usize, any::<bool>(), 0..4_u32).prop_map(
-                move |(n, recipient, count, some, first)| {
-                    let address = if some { "l@x".to_owned() } else { String::new() };
+                move |(n, recipient, count, has_address, first)| {
+                    let address = if has_address { "l@x".to_owned() } else { String::new() };
                     let from = Expansion { recipient, address, ..Expansion::default() };
                     let (message, into) = (id(n), recipients(count));
                     expand(&Expand { message, from, into, due, first, partial: false })

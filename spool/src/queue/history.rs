@@ -7,7 +7,7 @@
 //! partition can be trimmed.
 //!
 //! For example, an `Accept` is refused if an `Abort` of its message came first. A replay that began
-//! between the two would accept the message, so [`History::start`] never chooses such an index.
+//! between the two would accept the message, so [`History::replay_start`] avoids such an index.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -22,11 +22,12 @@ use crate::limits::{HISTORY_ENTRIES, VOLUME_MARK_ENTRIES, VOLUME_MARKS_KEPT, VOL
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// Length of the window in entries.
-    entries: u64,
-    /// Entries in the window, oldest first, each with its message. An entry without one concerns
-    /// all messages.
+    window_len: u64,
+    /// The log index and the message of each entry in the window, oldest first. An entry without a
+    /// message concerns all messages.
     window: VecDeque<(u64, Option<MessageId>)>,
-    /// Only nodes choose ids, so a quick hash without a secret is safe.
+    /// The entries in the window, summarised by message. Only nodes choose ids, so a quick hash
+    /// without a secret is safe.
     touched: HashMap<MessageId, Touched, FixedState>,
     /// Refusals that depended on earlier entries: from the refused index to that of the earlier
     /// entry. A replay that saw the refused entry without the earlier one would apply it.
@@ -48,9 +49,9 @@ struct Touched {
     /// The last entry about the message.
     last: u64,
     /// The last abort of the message.
-    ended: Option<u64>,
+    aborted_at: Option<u64>,
     /// The entry whose outcome created the message.
-    made: Option<u64>,
+    created_at: Option<u64>,
 }
 
 impl Default for History {
@@ -60,10 +61,10 @@ impl Default for History {
 }
 
 impl History {
-    /// A history of the last `entries` entries. The number must be the same on every replica.
-    pub(super) fn new(entries: u64) -> Self {
+    /// A history of the last `window_len` entries. The number must be the same on every replica.
+    pub(super) fn new(window_len: u64) -> Self {
         Self {
-            entries,
+            window_len,
             window: VecDeque::new(),
             touched: HashMap::default(),
             refusals: BTreeMap::new(),
@@ -72,19 +73,19 @@ impl History {
     }
 
     #[cfg(test)]
-    pub(super) fn set_entries(&mut self, entries: u64) {
-        self.entries = entries;
+    pub(super) fn set_window_len(&mut self, window_len: u64) {
+        self.window_len = window_len;
     }
 
     /// Length of the window in entries.
-    pub(super) fn entries(&self) -> u64 {
-        self.entries
+    pub(super) fn window_len(&self) -> u64 {
+        self.window_len
     }
 
     /// Forgets entries that are too old to matter for the one at `index`.
     pub(super) fn advance(&mut self, index: u64) {
-        if let Some(last) = index.checked_sub(self.entries) {
-            self.drop_to(last);
+        if let Some(last) = index.checked_sub(self.window_len) {
+            self.trim_window(last);
         }
     }
 
@@ -93,7 +94,7 @@ impl History {
     /// refuses also sees the `Settle`.
     pub(super) fn settle(&mut self, at: u64, upto: u64) {
         self.touch_all(at);
-        self.drop_to(upto);
+        self.trim_window(upto);
         if self.settled.is_none_or(|settled| settled.upto < upto) {
             self.settled = Some(Settled { at, upto });
         }
@@ -115,23 +116,24 @@ impl History {
         None
     }
 
-    /// The `Settle` that forbids a record of the state after `made_at`, if there is one.
+    /// Returns the index of a `Settle` that has removed entries after `made_at` from the window. A
+    /// copy of a message that was made at that index can then no longer be checked for changes.
     pub(super) fn settled_after(&self, made_at: u64) -> Option<u64> {
         self.settled.filter(|settled| made_at < settled.upto).map(|settled| settled.at)
     }
 
     /// Removes the entries up to `last` from the window.
-    fn drop_to(&mut self, last: u64) {
-        while let Some(&(old, id)) = self.window.front() {
-            if old > last {
+    fn trim_window(&mut self, last: u64) {
+        while let Some(&(oldest, id)) = self.window.front() {
+            if oldest > last {
                 return;
             }
             self.window.pop_front();
             let Some(id) = id else { continue };
             if let Some(touched) = self.touched.get_mut(&id) {
-                touched.ended = touched.ended.filter(|ended| *ended > old);
-                touched.made = touched.made.filter(|made| *made > old);
-                if touched.last <= old {
+                touched.aborted_at = touched.aborted_at.filter(|aborted_at| *aborted_at > oldest);
+                touched.created_at = touched.created_at.filter(|created_at| *created_at > oldest);
+                if touched.last <= oldest {
                     self.touched.remove(&id);
                 }
             }
@@ -140,51 +142,51 @@ impl History {
 
     /// Notes that the entry at `index` concerns `id`, whether it was refused or not.
     pub(super) fn touch(&mut self, index: u64, id: MessageId, is_abort: bool) {
-        let touched = self.entry(index, id);
+        let touched = self.push_to_window(index, id);
         if is_abort {
-            touched.ended = Some(index);
+            touched.aborted_at = Some(index);
         }
     }
 
     /// Notes that the entry at `index` created `id`.
-    pub(super) fn made(&mut self, index: u64, id: MessageId) {
-        self.entry(index, id).made = Some(index);
+    pub(super) fn note_creation(&mut self, index: u64, id: MessageId) {
+        self.push_to_window(index, id).created_at = Some(index);
     }
 
     /// Adds an entry to the window, and returns what is known about its message.
-    fn entry(&mut self, index: u64, id: MessageId) -> &mut Touched {
+    fn push_to_window(&mut self, index: u64, id: MessageId) -> &mut Touched {
         self.window.push_back((index, Some(id)));
-        let new = Touched { last: index, ended: None, made: None };
+        let new = Touched { last: index, aborted_at: None, created_at: None };
         let touched = self.touched.entry(id).or_insert(new);
         touched.last = index;
         touched
     }
 
     /// The last entry in the window that concerns `id`.
-    pub(super) fn last(&self, id: MessageId) -> Option<u64> {
+    pub(super) fn last_touch(&self, id: MessageId) -> Option<u64> {
         self.touched.get(&id).map(|touched| touched.last)
     }
 
     /// The last abort of `id` in the window.
-    pub(super) fn ended(&self, id: MessageId) -> Option<u64> {
-        self.touched.get(&id).and_then(|touched| touched.ended)
+    pub(super) fn last_abort(&self, id: MessageId) -> Option<u64> {
+        self.touched.get(&id).and_then(|touched| touched.aborted_at)
     }
 
     /// The entry in the window that created `id`.
-    pub(super) fn created(&self, id: MessageId) -> Option<u64> {
-        self.touched.get(&id).and_then(|touched| touched.made)
+    pub(super) fn created_at(&self, id: MessageId) -> Option<u64> {
+        self.touched.get(&id).and_then(|touched| touched.created_at)
     }
 
     /// Notes that the entry at `index` was refused because of the one at `because`, or one between
     /// the two.
-    pub(super) fn refused(&mut self, index: u64, because: u64) {
-        let slot = self.refusals.entry(index).or_insert(because);
-        *slot = because.min(*slot);
+    pub(super) fn note_refusal(&mut self, index: u64, because: u64) {
+        let earliest_cause = self.refusals.entry(index).or_insert(because);
+        *earliest_cause = because.min(*earliest_cause);
     }
 
     /// The highest index up to `upto` after which a replay may begin and still decide like this
     /// replica, or `None` if it must begin with the first entry.
-    pub(super) fn start(&self, upto: u64) -> Option<u64> {
+    pub(super) fn replay_start(&self, upto: u64) -> Option<u64> {
         let mut start = match self.window.front() {
             Some(&(oldest, _)) => upto.min(oldest.checked_sub(1)?),
             None => upto,
@@ -200,15 +202,15 @@ impl History {
     }
 
     /// The lowest start from `upto` on that no refusal forbids.
-    pub(super) fn reach(&self, upto: u64) -> u64 {
-        let mut reach = upto;
-        // As in `start`, one pass is enough, here from the bottom up.
+    pub(super) fn next_allowed_start(&self, upto: u64) -> u64 {
+        let mut start = upto;
+        // As in `replay_start`, one pass is enough, here from the bottom up.
         for (&refused, &because) in &self.refusals {
-            if because <= reach && reach < refused {
-                reach = refused;
+            if because <= start && start < refused {
+                start = refused;
             }
         }
-        reach
+        start
     }
 
     /// The oldest entry in the window.
@@ -217,29 +219,27 @@ impl History {
     }
 
     /// Forgets refusals that cannot affect a later start.
-    pub(super) fn forget(&mut self, start: u64) {
+    pub(super) fn forget_refusals_upto(&mut self, start: u64) {
         self.refusals = self.refusals.split_off(&start.saturating_add(1));
     }
 
     /// Converts the history for a local checkpoint.
     pub(super) fn write(&self) -> pb::HistoryState {
-        let window = self.window.iter();
+        let window =
+            self.window.iter().map(|&(index, id)| pb::Touch { index, message: id.map(write_id) });
         let touched = self.touched.iter().map(|(id, touched)| pb::Touched {
             message: Some(write_id(*id)),
             last: touched.last,
-            ended: touched.ended,
-            made: touched.made,
+            ended: touched.aborted_at,
+            made: touched.created_at,
         });
-        let refusals = self.refusals.iter();
+        let refusals =
+            self.refusals.iter().map(|(&index, &because)| pb::RefusedEntry { index, because });
         pb::HistoryState {
             settled: self.settled.map(|s| pb::SettledUpto { at: s.at, upto: s.upto }),
-            window: window
-                .map(|&(index, id)| pb::Touch { index, message: id.map(write_id) })
-                .collect(),
+            window: window.collect(),
             touched: touched.collect(),
-            refusals: refusals
-                .map(|(&index, &because)| pb::RefusedEntry { index, because })
-                .collect(),
+            refusals: refusals.collect(),
         }
     }
 
@@ -250,8 +250,8 @@ impl History {
             let message = touch.message.map(|id| read_id(Some(id))).transpose()?;
             history.window.push_back((touch.index, message));
         }
-        for pb::Touched { message, last, ended, made } in state.touched {
-            history.touched.insert(read_id(message)?, Touched { last, ended, made });
+        for pb::Touched { message, last, ended: aborted_at, made: created_at } in state.touched {
+            history.touched.insert(read_id(message)?, Touched { last, aborted_at, created_at });
         }
         history.settled = state.settled.map(|s| Settled { at: s.at, upto: s.upto });
         history.refusals = state.refusals.iter().map(|r| (r.index, r.because)).collect();
@@ -264,6 +264,7 @@ impl History {
 pub(super) struct Volume {
     /// In ascending order of index.
     marks: VecDeque<VolumeMark>,
+    /// The size in bytes of all entries that were added.
     total: u64,
 }
 
@@ -277,11 +278,11 @@ struct VolumeMark {
 impl Volume {
     /// Adds the entry at `index`.
     pub(super) fn add(&mut self, index: u64, bytes: u64) {
-        let due = self
+        let needs_mark = self
             .marks
             .back()
             .is_none_or(|mark| index.saturating_sub(mark.index) >= VOLUME_MARK_ENTRIES);
-        if due {
+        if needs_mark {
             if self.marks.len() >= VOLUME_MARKS_MAX {
                 // The first mark stays, because sizes are measured from it.
                 self.marks.remove(1);
@@ -293,14 +294,14 @@ impl Volume {
 
     /// Size of the entries after `purged` up to `upto`, rounded outwards to the marks. Also drops
     /// the marks that the purge has made unnecessary.
-    pub(super) fn between(&mut self, purged: Option<u64>, upto: u64) -> u64 {
+    pub(super) fn bytes_between(&mut self, purged: Option<u64>, upto: u64) -> u64 {
         while self.marks.get(1).is_some_and(|mark| Some(mark.index) <= purged) {
             self.marks.pop_front();
         }
-        let first = self.marks.front().map_or(self.total, |mark| mark.bytes);
+        let start_bytes = self.marks.front().map_or(self.total, |mark| mark.bytes);
         let next_mark = self.marks.partition_point(|mark| mark.index <= upto);
-        let last = self.marks.get(next_mark).map_or(self.total, |mark| mark.bytes);
-        last.saturating_sub(first)
+        let end_bytes = self.marks.get(next_mark).map_or(self.total, |mark| mark.bytes);
+        end_bytes.saturating_sub(start_bytes)
     }
 
     /// Returns some of the marks, and the total, for a local checkpoint.
@@ -318,7 +319,7 @@ impl Volume {
     }
 
     /// Size of all entries after `index`, as precise as the marks. Too high rather than too low.
-    pub(super) fn behind(&self, index: Option<u64>) -> u64 {
+    pub(super) fn bytes_after(&self, index: Option<u64>) -> u64 {
         let next_mark = self.marks.partition_point(|mark| Some(mark.index) <= index);
         let before = self.marks.get(next_mark.saturating_sub(1)).map_or(0, |mark| mark.bytes);
         self.total.saturating_sub(before)
@@ -337,25 +338,32 @@ mod tests {
         history.touch(10, ID, true);
         history.touch(20, ID, false);
         history.advance(10 + HISTORY_ENTRIES);
-        assert_eq!((history.ended(ID), history.last(ID)), (None, Some(20)));
-        assert_eq!(history.start(5000), Some(19));
+        assert_eq!((history.last_abort(ID), history.last_touch(ID)), (None, Some(20)));
+        assert_eq!(history.replay_start(5000), Some(19));
         history.advance(20 + HISTORY_ENTRIES);
-        assert_eq!((history.last(ID), history.start(5000)), (None, Some(5000)));
+        assert_eq!((history.last_touch(ID), history.replay_start(5000)), (None, Some(5000)));
     }
 
     #[test]
     fn start_is_never_between_a_refusal_and_its_cause() {
         let mut history = History::default();
-        history.refused(10, 5);
-        history.refused(7, 3);
-        assert_eq!(history.start(10), Some(10));
-        assert_eq!(history.start(9), Some(2), "9 lies in 5..10, 4 then in 3..7");
-        assert_eq!(history.start(2), Some(2));
-        assert_eq!((history.reach(2), history.reach(4), history.reach(11)), (2, 10, 11));
-        history.refused(8, 6);
-        assert_eq!(history.reach(4), 10, "4 lies in 3..7, 7 in 6..8, 8 in 5..10");
-        history.refused(4, 0);
-        assert_eq!(history.start(9), None);
+        history.note_refusal(10, 5);
+        history.note_refusal(7, 3);
+        assert_eq!(history.replay_start(10), Some(10));
+        assert_eq!(history.replay_start(9), Some(2), "9 lies in 5..10, 4 then in 3..7");
+        assert_eq!(history.replay_start(2), Some(2));
+        assert_eq!(
+            (
+                history.next_allowed_start(2),
+                history.next_allowed_start(4),
+                history.next_allowed_start(11)
+            ),
+            (2, 10, 11)
+        );
+        history.note_refusal(8, 6);
+        assert_eq!(history.next_allowed_start(4), 10, "4 lies in 3..7, 7 in 6..8, 8 in 5..10");
+        history.note_refusal(4, 0);
+        assert_eq!(history.replay_start(9), None);
     }
 
     #[test]
@@ -364,11 +372,11 @@ mod tests {
         for index in 0..10_000 {
             volume.add(index, 100);
         }
-        let bytes = volume.between(None, 9_999);
+        let bytes = volume.bytes_between(None, 9_999);
         assert_eq!(bytes, 1_000_000);
-        assert_eq!(volume.behind(None), 1_000_000);
-        assert!((100_000..=130_000).contains(&volume.behind(Some(9_000))));
-        let bytes = volume.between(Some(5_000), 8_000);
+        assert_eq!(volume.bytes_after(None), 1_000_000);
+        assert!((100_000..=130_000).contains(&volume.bytes_after(Some(9_000))));
+        let bytes = volume.bytes_between(Some(5_000), 8_000);
         assert!((250_000..=350_000).contains(&bytes), "{bytes}");
     }
 }

@@ -15,7 +15,9 @@ use crate::limits::CLUSTER_NAME_BYTES_MAX;
 #[derive(Clone, Debug)]
 pub struct Import {
     pub(super) former: FormerId,
+    /// The stored form of the envelope and of the delivery state of all recipients.
     pub(super) record: pb::Record,
+    /// The decoded envelope, with only the recipients that are left to deliver.
     envelope: Envelope,
 }
 
@@ -25,9 +27,9 @@ impl Import {
     /// # Errors
     /// The reason why the record is invalid.
     pub fn read(cluster: &str, id: MessageId, record: Bytes) -> Result<Self, String> {
-        let is_name =
+        let is_alphanumeric =
             !cluster.is_empty() && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if !is_name || cluster.len() > CLUSTER_NAME_BYTES_MAX {
+        if !is_alphanumeric || cluster.len() > CLUSTER_NAME_BYTES_MAX {
             return Err(format!(
                 "expected the name of a cluster, up to {CLUSTER_NAME_BYTES_MAX} letters and digits"
             ));
@@ -40,7 +42,7 @@ impl Import {
         let decoded = entry::read_record(record.clone()).map_err(|error| error.to_string())?;
 
         let open = decoded.recipients.into_iter().filter(RecipientEntry::is_open);
-        let recipients: Vec<Recipient> = open.map(|attempt| attempt.recipient).collect();
+        let recipients: Vec<Recipient> = open.map(|entry| entry.recipient).collect();
         if recipients.is_empty() {
             return Err(format!("{id} has no recipient that is left to deliver"));
         }

@@ -20,16 +20,17 @@ const fn day(at: UnixMs) -> u64 {
     at.0 / DAY_MS
 }
 
+/// The recent imports of one partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Imports {
     /// The names of the former clusters. The other fields refer to them by position.
     clusters: Vec<String>,
     /// The imports, in the order of the log.
     records: VecDeque<ImportRecord>,
-    /// The day on which each message was last imported.
+    /// The day on which each message was last imported, by its former cluster and former id.
     days: BTreeMap<(usize, Key), u64>,
     /// The latest day of all imports.
-    newest: u64,
+    newest_day: u64,
     /// Counts the changes.
     changes: u64,
 }
@@ -58,25 +59,25 @@ impl Imports {
         let cluster = self.clusters.iter().position(|known| *known == former.cluster);
         let key = cluster.zip(Key::of(former.id));
         let Some(imported_on) = key.and_then(|key| self.days.get(&key)) else { return false };
-        imported_on + IMPORT_DAYS >= self.newest.max(day(at))
+        imported_on + IMPORT_DAYS >= self.newest_day.max(day(at))
     }
 
     /// Notes the import by the entry at `index`.
-    pub(super) fn take(&mut self, index: u64, former: &FormerId, at: UnixMs) {
+    pub(super) fn note_import(&mut self, index: u64, former: &FormerId, at: UnixMs) {
         if let Some(key) = Key::of(former.id) {
-            let cluster = self.cluster(&former.cluster);
+            let cluster = self.intern_cluster(&former.cluster);
             self.add(ImportRecord { index, day: day(at), cluster, key });
         }
     }
 
-    /// How many are remembered.
+    /// Returns the number of imports that are remembered.
     pub(super) fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether a repeated import may still come at `now`.
+    /// Whether any import is so recent that a repetition at `now` would have to be refused.
     pub(super) fn may_be_repeated(&self, now: UnixMs) -> bool {
-        !self.records.is_empty() && self.newest + IMPORT_DAYS >= day(now)
+        !self.records.is_empty() && self.newest_day + IMPORT_DAYS >= day(now)
     }
 
     /// A number that grows with every change.
@@ -86,12 +87,25 @@ impl Imports {
 
     /// The state for a checkpoint that ends at `upto`. Forgets what no later checkpoint needs.
     pub(super) fn checkpoint(&mut self, upto: u64) -> Vec<pb::Imported> {
+        self.forget_expired(upto);
+
+        // Every later checkpoint covers these imports too, so their indexes need not be stored.
+        let mut state = self.write(upto);
+        for part in &mut state {
+            part.indexes.clear();
+        }
+        state
+    }
+
+    /// Drops the records that no checkpoint from the log index `upto` on needs, and removes their
+    /// messages from `days` in the same pass.
+    fn forget_expired(&mut self, upto: u64) {
         let covered = self.records.iter().take_while(|import| import.index <= upto);
-        let newest = covered.map(|import| import.day).max().unwrap_or_default();
+        let newest_day = covered.map(|import| import.day).max().unwrap_or_default();
 
         let count_before = self.records.len();
         self.records.retain(|import| {
-            let has_expired = import.has_expired(upto, newest);
+            let has_expired = import.has_expired(upto, newest_day);
             let key = (import.cluster, import.key);
             // If the message was imported again on a later day, `days` must keep that import.
             if has_expired && self.days.get(&key) == Some(&import.day) {
@@ -102,13 +116,6 @@ impl Imports {
         if self.records.len() < count_before {
             self.changes += 1;
         }
-
-        // Every later checkpoint covers these imports too, so their indexes need not be stored.
-        let mut state = self.write(upto);
-        for part in &mut state {
-            part.indexes.clear();
-        }
-        state
     }
 
     /// The whole state, for a local checkpoint.
@@ -119,12 +126,12 @@ impl Imports {
     /// Encodes the imports up to the log index `upto`.
     fn write(&self, upto: u64) -> Vec<pb::Imported> {
         let mut parts: Vec<pb::Imported> = Vec::new();
-        let mut last = None;
+        let mut previous_part = None;
         for import in self.records.iter().take_while(|import| import.index <= upto) {
             // Consecutive imports from one cluster on one day share a part.
-            let current = Some((import.cluster, import.day));
-            if last != current {
-                last = current;
+            let current_part = Some((import.cluster, import.day));
+            if previous_part != current_part {
+                previous_part = current_part;
                 let cluster = self.clusters.get(import.cluster).cloned().unwrap_or_default();
                 let part = pb::Imported { cluster, day: import.day, ..Default::default() };
                 parts.push(part);
@@ -147,12 +154,12 @@ impl Imports {
     pub(super) fn read(parts: Vec<pb::Imported>) -> Result<Self, FormatError> {
         let mut imports = Self::default();
         for part in parts {
-            let cluster = imports.cluster(&part.cluster);
-            for at in 0..part.seconds.len() {
-                let Some(key) = read_key(&part, at) else {
+            let cluster = imports.intern_cluster(&part.cluster);
+            for position in 0..part.seconds.len() {
+                let Some(key) = read_key(&part, position) else {
                     return Err(FormatError::Invalid("an imported message without a valid id"));
                 };
-                let index = part.indexes.get(at).copied().unwrap_or_default();
+                let index = part.indexes.get(position).copied().unwrap_or_default();
                 imports.add(ImportRecord { index, day: part.day, cluster, key });
             }
         }
@@ -160,7 +167,7 @@ impl Imports {
     }
 
     /// Returns the position of a name in `clusters`, and adds the name if it is new.
-    fn cluster(&mut self, name: &str) -> usize {
+    fn intern_cluster(&mut self, name: &str) -> usize {
         let known = self.clusters.iter().position(|known| known == name);
         known.unwrap_or_else(|| {
             self.clusters.push(name.to_owned());
@@ -171,17 +178,17 @@ impl Imports {
     fn add(&mut self, import: ImportRecord) {
         self.days.insert((import.cluster, import.key), import.day);
         self.records.push_back(import);
-        self.newest = self.newest.max(import.day);
+        self.newest_day = self.newest_day.max(import.day);
         self.changes += 1;
     }
 }
 
 /// Reads one message id from the parallel lists of a part.
-fn read_key(part: &pb::Imported, at: usize) -> Option<Key> {
+fn read_key(part: &pb::Imported, position: usize) -> Option<Key> {
     Key::of(MessageId {
-        second: *part.seconds.get(at)?,
-        counter: *part.counters.get(at)?,
-        node: u16::try_from(*part.nodes.get(at)?).ok()?,
+        second: *part.seconds.get(position)?,
+        counter: *part.counters.get(position)?,
+        node: u16::try_from(*part.nodes.get(position)?).ok()?,
     })
 }
 
@@ -204,7 +211,7 @@ mod tests {
         let (former, at) = (former(number), UnixMs(day * DAY_MS + 5));
         let refused = imports.contains(&former, at);
         if !refused {
-            imports.take(index, &former, at);
+            imports.note_import(index, &former, at);
         }
         refused
     }

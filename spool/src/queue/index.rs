@@ -7,9 +7,12 @@
 //! a message or upload is the oldest entry that it needs. The *grace* is the time for which a new
 //! leader holds back the messages that its predecessor may still be delivering.
 //!
+//! A *loan* is a due message that the delivery code has taken, and the *backlog* consists of the
+//! due messages that it has not tried yet. A [`Turn`] tells first attempts from retries.
+//!
 //! Each message is stored once, encoded in a [`Slot`]. The due times, pins, holds and totals are
-//! derived from the slots, and [`Index::add`], [`Index::replace`] and [`Index::remove`] keep them in
-//! step. The rules for each kind of entry are in [`apply`].
+//! derived from the slots, and [`Index::add`], [`Index::replace`] and [`Index::remove`] keep them
+//! in step. The rules for each kind of entry are in [`apply`].
 
 mod apply;
 mod backlog;
@@ -73,7 +76,7 @@ pub(super) struct Index {
     uploads: BTreeMap<MessageId, PendingUpload>,
     /// Queued messages by turn and due time, except those in `grace` and `loans`.
     due: BTreeSet<Due>,
-    /// Messages that have an attempt without an outcome; the same as the flags in their slots.
+    /// Messages that have an attempt without an outcome. This mirrors the flag in their slots.
     begun: BTreeSet<Key>,
     grace: Grace,
     /// Messages that the deliverer has taken.
@@ -89,11 +92,12 @@ pub(super) struct Index {
     /// Total size of all messages.
     bytes: u64,
     /// Approximate size of the log entries that the messages need.
-    live: u64,
+    live_log_bytes: u64,
     /// Messages on hold.
     held: BTreeSet<Key>,
     /// The held messages again, by who may release them.
     holds: Holds,
+    /// The message counts for the summaries that operators see.
     totals: Totals,
     /// Highest id seen from each node.
     highest: BTreeMap<u16, MessageId>,
@@ -123,7 +127,7 @@ struct Grace {
     waiting: BTreeSet<Due>,
 }
 
-/// The last handover in the log.
+/// The last planned change of leader in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handover {
     pub(super) term: u64,
@@ -145,7 +149,7 @@ pub struct Summary {
     pub queued: usize,
     /// Number of messages on hold.
     pub held: usize,
-    /// Number of those that are not the spam of strangers.
+    /// Number of held messages, except spam from clients that have not logged in and may not relay.
     pub for_review: usize,
     /// Number of messages that are being received.
     pub uploads: usize,
@@ -173,7 +177,7 @@ pub(super) fn all(
 }
 
 impl Index {
-    /// Creates an empty queue with the ids of a checkpoint.
+    /// Creates an empty queue from a Raft checkpoint. `highest` has the highest id of each node.
     pub(super) fn restored(highest: Vec<MessageId>, imports: Imports) -> Self {
         let mut index = Self { imports, ..Self::default() };
         for id in highest {
@@ -211,23 +215,25 @@ impl Index {
             Some(pin) => applied.min(pin.checked_sub(1)?),
             None => applied,
         };
-        let start = self.history.start(upto)?;
+        let start = self.history.replay_start(upto)?;
+        // Refusals are forgotten only if the caller asks about the current state of the index.
         if Some(applied) >= self.applied {
-            self.history.forget(start);
+            self.history.forget_refusals_upto(start);
         }
         Some(start)
     }
 
     /// Approximate size of the entries after `purged` up to `upto`.
     pub(super) fn bytes_between(&mut self, purged: Option<u64>, upto: u64) -> u64 {
-        self.volume.between(purged, upto)
+        self.volume.bytes_between(purged, upto)
     }
 
     /// Approximate size of the entries after `index`.
     pub(super) fn bytes_behind(&self, index: Option<u64>) -> u64 {
-        self.volume.behind(index)
+        self.volume.bytes_after(index)
     }
 
+    /// Returns the highest message id that was seen from each node.
     pub(super) fn highest(&self) -> impl Iterator<Item = MessageId> + '_ {
         self.highest.values().copied()
     }
@@ -254,6 +260,7 @@ impl Index {
         Some(self.with_grace(&head, message))
     }
 
+    /// Returns whether a message has a recorded outcome, and whether an attempt is in progress.
     pub(super) fn tried(&self, id: MessageId) -> AttemptFlags {
         self.head(id).map(|head| head.tried).unwrap_or_default()
     }
@@ -311,7 +318,8 @@ impl Index {
         }
     }
 
-    /// See [`super::Replica::are_open`].
+    /// Whether a message is not held, and still has to be delivered to all of these addresses. Each
+    /// address comes with the number of the recipient that led to it.
     pub(super) fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool {
         let slot = Key::of(id).and_then(|key| self.messages.get(&key));
         let queued = slot.filter(|slot| slot.head().is_some_and(|head| !head.held));
@@ -327,6 +335,7 @@ impl Index {
         due.take(limit).map(|due| due.key().id()).collect()
     }
 
+    /// Returns the earliest time at which a message is due or leaves the grace.
     pub(super) fn next_due(&self) -> Option<UnixMs> {
         let mut next = if self.grace.waiting.is_empty() { None } else { Some(self.grace.until) };
         for turn in [Turn::First, Turn::Again] {
@@ -356,6 +365,7 @@ impl Index {
         self.begun.len()
     }
 
+    /// Returns the messages that wait for the grace to the list of due times.
     pub(super) fn end_grace(&mut self) {
         self.due.append(&mut self.grace.waiting);
     }
@@ -393,6 +403,7 @@ impl Index {
         *highest = id.max(*highest);
     }
 
+    /// Decodes only those fields of a message that the index itself needs.
     fn head(&self, id: MessageId) -> Option<Head> {
         self.messages.get(&Key::of(id)?)?.head()
     }
@@ -418,7 +429,7 @@ impl Index {
     /// Stores an encoded message, and enters it in everything that is derived from the messages.
     fn add(&mut self, key: Key, head: &Head, slot: Slot) {
         self.bytes += head.size;
-        self.live += slot.weight(head);
+        self.live_log_bytes += slot.log_bytes(head);
         self.schedule(key, head);
         self.holds.enter(key, head, &slot);
         self.totals.enter(key, &slot);
@@ -437,7 +448,7 @@ impl Index {
 
         self.bytes -= head.size;
         self.changed.note(key);
-        self.live -= slot.weight(&head);
+        self.live_log_bytes -= slot.log_bytes(&head);
         self.unschedule(key, &head);
         self.holds.leave(key, &head, &slot);
         self.totals.leave(key, &slot, &self.messages);
@@ -447,7 +458,7 @@ impl Index {
     }
 
     /// Marks a message as having an attempt in progress.
-    fn begin(&mut self, id: MessageId) {
+    fn mark_attempt_begun(&mut self, id: MessageId) {
         let Some(key) = Key::of(id) else { return };
         if let Some(slot) = self.messages.get_mut(&key) {
             slot.mark_begun(true);
@@ -473,7 +484,7 @@ impl Index {
         }
         if let Some(due) = head.due_entry(key) {
             self.backlog.enter(due);
-            if self.loans.has(key) {
+            if self.loans.is_lent(key) {
                 self.loans.due.insert(due);
                 self.backlog.note_tried(due);
             } else {
@@ -518,6 +529,7 @@ impl Index {
         }
 
         let Some(key) = Key::of(message.id) else { return false };
+        // Rescheduling makes the backlog forget that the message was tried, so that is restored.
         let was_tried = self.was_tried(message.id);
         self.unschedule(key, old);
         let head = Head::new(&message, old.pin, old.record, tried);
@@ -539,13 +551,13 @@ impl Index {
 
     /// Stores the new encoding of a message, and updates the sizes, totals and holds.
     fn replace_slot(&mut self, key: Key, old: &Head, new: &Head, slot: Slot) {
-        self.live += slot.weight(new);
+        self.live_log_bytes += slot.log_bytes(new);
         if let Some(stored) = self.messages.get(&key) {
             self.totals.leave(key, stored, &self.messages);
             self.totals.enter(key, &slot);
         }
         if let Some(stored) = self.messages.get_mut(&key) {
-            self.live -= stored.weight(old);
+            self.live_log_bytes -= stored.log_bytes(old);
             self.holds.leave(key, old, stored);
             self.holds.enter(key, new, &slot);
             *stored = slot;

@@ -49,11 +49,12 @@ pub(super) struct QueueMachine {
     partition: PartitionId,
     node: NodeId,
     clock: Arc<dyn Clock>,
+    /// How long a new leader delays the messages that its predecessor may still be delivering.
     takeover_grace: Duration,
     observer: Option<Arc<dyn Observer>>,
     ids: Arc<IdGenerator>,
     state: Mutex<State>,
-    local: Mutex<LocalCheckpoint>,
+    local_checkpoint: Mutex<LocalCheckpoint>,
     change: watch::Sender<QueueChange>,
     /// Counts the changes of leadership in all partitions of the node.
     elections: watch::Sender<u64>,
@@ -67,7 +68,8 @@ pub(super) struct State {
     pub(super) index: Index,
     /// The term in which this replica leads, if it does.
     pub(super) leading: Option<u64>,
-    /// Messages that the former leader may have been working on, until somebody takes them.
+    /// Messages that were due at an unplanned change of leader, so that the former leader may have
+    /// been working on them. Reading the list empties it.
     pub(super) inherited: Vec<MessageId>,
     /// The reason why this program is too old for an entry of the log.
     outdated: Option<String>,
@@ -121,7 +123,7 @@ impl QueueMachine {
             observer: None,
             ids,
             state: Mutex::default(),
-            local: Mutex::default(),
+            local_checkpoint: Mutex::default(),
             change: watch::Sender::default(),
             elections,
             upkeep: Notify::new(),
@@ -129,10 +131,10 @@ impl QueueMachine {
         }
     }
 
-    /// Offers a local checkpoint to the group, which is about to be opened. With `None`, only
-    /// tracks changes.
+    /// Offers a saved index, with the note that the group has stored beside it, to the group that
+    /// is about to be opened. With `None`, changes are only tracked for the next checkpoint.
     pub(super) fn offer(&self, checkpoint: Option<(Index, Bytes)>) {
-        *self.local() = match checkpoint {
+        *self.local_checkpoint() = match checkpoint {
             Some((index, note)) => LocalCheckpoint::Offered { index: Box::new(index), note },
             None => LocalCheckpoint::Tracking,
         };
@@ -140,11 +142,11 @@ impl QueueMachine {
 
     /// Whether the group has accepted the offered checkpoint.
     pub(super) fn has_recalled(&self) -> bool {
-        matches!(*self.local(), LocalCheckpoint::Accepted)
+        matches!(*self.local_checkpoint(), LocalCheckpoint::Accepted)
     }
 
-    fn local(&self) -> MutexGuard<'_, LocalCheckpoint> {
-        self.local.locked()
+    fn local_checkpoint(&self) -> MutexGuard<'_, LocalCheckpoint> {
+        self.local_checkpoint.locked()
     }
 
     /// Changes how long messages wait after an unplanned change of leader.
@@ -157,7 +159,7 @@ impl QueueMachine {
         Self { observer, ..self }
     }
 
-    /// Makes the observer write what it was told.
+    /// Makes the observer write out the changes that it has recorded.
     pub(super) fn write_observed(&self) {
         if let Some(observer) = &self.observer {
             observer.write();
@@ -214,7 +216,7 @@ impl QueueMachine {
         self.publish(state);
     }
 
-    /// Notifies watchers and updates the metrics.
+    /// Unlocks the state, notifies watchers and updates the metrics.
     fn publish(&self, state: MutexGuard<'_, State>) {
         let leading = state.leading.is_some();
         let summary = if leading { state.index.quick_summary() } else { Default::default() };
@@ -231,14 +233,14 @@ impl QueueMachine {
     /// Takes the queue over. Unless the former leader has handed it over, that node may still be
     /// delivering, so messages with an attempt in progress wait for the takeover grace.
     fn begin_leading(&self, state: &mut State, term: u64) {
-        // Messages that the deliverer has borrowed in an earlier term become available again.
+        // Messages that were taken for delivery in an earlier term become available again.
         state.index.end_loans();
-        let planned = state
+        let was_handed_over = state
             .index
             .handover()
             // Only in the very next term can no other node have led and delivered in between.
             .is_some_and(|handover| handover.to == self.node && handover.term + 1 == term);
-        if planned {
+        if was_handed_over {
             info!(partition = self.partition, term, "became leader after a handover");
         } else {
             let now = self.clock.now();
@@ -304,12 +306,12 @@ impl Machine for QueueMachine {
         // Only followers report to the observer. A leader has the same events in its mail log.
         let observer = self.observer.as_ref().filter(|_| self.leading().is_none());
         let observed = observer.and_then(|observer| {
-            let seen = MessageChange::of(&change)?;
-            Some((observer, observer.describe(self.partition, at.index, seen)))
+            let message_change = MessageChange::of(&change)?;
+            Some((observer, observer.describe(self.partition, at.index, message_change)))
         });
 
         let mut state = self.lock();
-        ids_of(&change).for_each(|id| self.ids.seen(id));
+        introduced_ids(&change).for_each(|id| self.ids.seen(id));
         let effects = match state.index.apply(at, bytes, change) {
             Ok(effects) => effects,
             Err(why) => {
@@ -335,16 +337,16 @@ impl Machine for QueueMachine {
         let mut state = self.lock();
         let upto = state.index.checkpoint(applied.index);
         // This is 0, unless a test has enabled the deliberate bug that purges one entry too many.
-        let late = u64::from(faults::active(Fault::TruncateEarly));
-        let upto = upto.map(|upto| upto.saturating_add(late).min(applied.index));
+        let extra_purged = u64::from(faults::active(Fault::TruncateEarly));
+        let upto = upto.map(|upto| upto.saturating_add(extra_purged).min(applied.index));
         let imports = upto.map(|upto| state.index.checkpoint_imports(upto)).unwrap_or_default();
         Checkpoint { upto, state: entry::checkpoint_state(state.index.highest(), imports) }
     }
 
     fn restore(&self, checkpoint: &Checkpoint) {
-        let read = entry::read_checkpoint_state(&checkpoint.state)
+        let decoded = entry::read_checkpoint_state(&checkpoint.state)
             .and_then(|(highest, imports)| Ok((highest, Imports::read(imports)?)));
-        let (highest, imports) = read.unwrap_or_else(|error| {
+        let (highest, imports) = decoded.unwrap_or_else(|error| {
             warn!(partition = self.partition, "ids of the checkpoint are lost: {error}");
             if let EntryError::Newer(why) = error {
                 self.lock().outdated = Some(why);
@@ -355,24 +357,24 @@ impl Machine for QueueMachine {
         highest.iter().for_each(|id| self.ids.seen(*id));
         let mut state = self.lock();
         state.index = Index::restored(highest, imports);
-        if !matches!(*self.local(), LocalCheckpoint::Off) {
+        if !matches!(*self.local_checkpoint(), LocalCheckpoint::Off) {
             state.index.track();
         }
         self.publish(state);
     }
 
     fn recall(&self, fits: &mut dyn FnMut(&Bytes) -> bool) -> bool {
-        let offered = std::mem::take(&mut *self.local());
+        let offered = std::mem::take(&mut *self.local_checkpoint());
         let LocalCheckpoint::Offered { mut index, note } = offered else {
-            *self.local() = offered;
+            *self.local_checkpoint() = offered;
             return false;
         };
         if !fits(&note) {
-            *self.local() = LocalCheckpoint::Tracking;
+            *self.local_checkpoint() = LocalCheckpoint::Tracking;
             return false;
         }
 
-        *self.local() = LocalCheckpoint::Accepted;
+        *self.local_checkpoint() = LocalCheckpoint::Accepted;
         index.highest().for_each(|id| self.ids.seen(id));
         index.mark_all_saved();
         let mut state = self.lock();
@@ -438,7 +440,7 @@ fn count_effects(effects: Effects) {
 }
 
 /// Ids that an entry introduces.
-fn ids_of(change: &Change) -> impl Iterator<Item = MessageId> {
+fn introduced_ids(change: &Change) -> impl Iterator<Item = MessageId> {
     let (subject, creates) = match change {
         Change::Chunk { id, .. }
         | Change::Accept { id, .. }

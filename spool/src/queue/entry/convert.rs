@@ -1,4 +1,4 @@
-//! Conversion between our types and the parts of entries.
+//! Converts between the queue's types and the protobuf messages that log entries contain.
 //!
 //! Each `write_` function builds a protobuf message of `queue.proto`, and the `read_` function of
 //! the same name reverses it. They are named after the stored types: an `Attempt` stores a
@@ -135,30 +135,31 @@ pub(in crate::queue) fn read_envelope(
     })
 }
 
-pub(super) fn write_delivered(result: &AddressOutcome) -> pb::Delivered {
-    let (verdict, next_due_ms) = match result.verdict {
+/// Encodes the outcome for one address. Fields that do not apply to its verdict are left unset.
+pub(super) fn write_delivered(outcome: &AddressOutcome) -> pb::Delivered {
+    let (verdict, next_due_ms) = match outcome.verdict {
         AddressStatus::Delivered => (pb::Verdict::Delivered, 0),
         AddressStatus::Failed => (pb::Verdict::Failed, 0),
         AddressStatus::Deferred { next_due } => (pb::Verdict::Deferred, next_due.0),
     };
-    let reason = match result.verdict {
+    let reason = match outcome.verdict {
         AddressStatus::Delivered => None,
-        AddressStatus::Failed => Some(write_reason_at(result.reason, None)),
+        AddressStatus::Failed => Some(write_reason_at(outcome.reason, None)),
         AddressStatus::Deferred { .. } => {
-            Some(write_reason_at(result.reason, result.obstacle.as_deref()))
+            Some(write_reason_at(outcome.reason, outcome.obstacle.as_deref()))
         }
     };
 
     pb::Delivered {
-        recipient: result.recipient,
-        address: result.address.clone(),
+        recipient: outcome.recipient,
+        address: outcome.address.clone(),
         verdict: verdict.into(),
         next_due_ms,
-        text: truncate_text(&result.text).to_owned(),
+        text: truncate_text(&outcome.text).to_owned(),
         reason,
-        host: result.host.clone(),
-        began_ms: if result.is_final() { None } else { result.began.map(|began| began.0) },
-        has_siblings: result.has_siblings && result.verdict != AddressStatus::Delivered,
+        host: outcome.host.clone(),
+        began_ms: if outcome.is_final() { None } else { outcome.began.map(|began| began.0) },
+        has_siblings: outcome.has_siblings && outcome.verdict != AddressStatus::Delivered,
     }
 }
 
@@ -187,7 +188,8 @@ fn read_wait(wait: pb::Wait) -> (String, Wait) {
     (address, Wait { due: UnixMs(due_ms), attempts, error, reason, obstacle })
 }
 
-/// Returns `None` for a message that is in the queue already.
+/// Encodes a message that a delivery attempt has created, such as a bounce. Returns `None` if it is
+/// in the queue already.
 pub(super) fn write_created(created: &Created) -> Option<pb::Created> {
     let mut stored = pb::Created { once: created.once, ..pb::Created::default() };
     match &created.body {
@@ -262,41 +264,43 @@ pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<AttemptOutcome, Forma
     })
 }
 
-pub(in crate::queue) fn write_attempt(attempt: &RecipientEntry) -> pb::Attempt {
-    let recipient = Some(write_recipient(attempt.recipient.clone()));
-    pb::Attempt { recipient, ..write_progress(attempt) }
+/// Encodes a recipient together with its delivery state.
+pub(in crate::queue) fn write_attempt(entry: &RecipientEntry) -> pb::Attempt {
+    let recipient = Some(write_recipient(entry.recipient.clone()));
+    pb::Attempt { recipient, ..write_progress(entry) }
 }
 
-/// Writes an attempt without its recipient.
-pub(in crate::queue) fn write_progress(attempt: &RecipientEntry) -> pb::Attempt {
-    let state = match attempt.state {
+/// Encodes only the delivery state of a recipient, and leaves the field `recipient` unset.
+pub(in crate::queue) fn write_progress(entry: &RecipientEntry) -> pb::Attempt {
+    let state = match entry.state {
         RecipientState::New => pb::RecipientState::New,
         RecipientState::Deferred => pb::RecipientState::Deferred,
         RecipientState::Delivered => pb::RecipientState::Delivered,
         RecipientState::Failed => pb::RecipientState::Failed,
     };
-    let has_error = !attempt.last_error.is_empty() || attempt.reason != Reason::Other;
-    let obstacle = attempt.obstacle.as_deref();
+    let has_error = !entry.last_error.is_empty() || entry.reason != Reason::Other;
+    let obstacle = entry.obstacle.as_deref();
 
     pb::Attempt {
         recipient: None,
         state: state.into(),
-        attempts: attempt.attempts,
-        last_error: attempt.last_error.clone(),
-        reason: if has_error { Some(write_reason_at(attempt.reason, obstacle)) } else { None },
-        next_due_ms: attempt.next_due.0,
-        done: attempt.done.iter().cloned().collect(),
-        failed: attempt.failed.iter().cloned().collect(),
-        waits: attempt.waits.iter().map(write_wait).collect(),
+        attempts: entry.attempts,
+        last_error: entry.last_error.clone(),
+        reason: if has_error { Some(write_reason_at(entry.reason, obstacle)) } else { None },
+        next_due_ms: entry.next_due.0,
+        done: entry.done.iter().cloned().collect(),
+        failed: entry.failed.iter().cloned().collect(),
+        waits: entry.waits.iter().map(write_wait).collect(),
         // Stored numbers count from 1, so that 0 can stand for none.
-        expansion: attempt.expansion.map_or(0, |number| number.saturating_add(1)),
+        expansion: entry.expansion.map_or(0, |number| number.saturating_add(1)),
     }
 }
 
-/// Reads attempts. One without a recipient has the envelope's recipient with the same number.
+/// Decodes recipients with their delivery states. If the field `recipient` is unset, it is taken
+/// from the same position in `envelope_recipients`.
 pub(in crate::queue) fn read_attempts(
     attempts: Vec<pb::Attempt>,
-    accepted: &[Recipient],
+    envelope_recipients: &[Recipient],
 ) -> Result<Vec<RecipientEntry>, FormatError> {
     let mut recipients = Vec::with_capacity(attempts.len());
     for (number, mut attempt) in attempts.into_iter().enumerate() {
@@ -311,7 +315,9 @@ pub(in crate::queue) fn read_attempts(
         };
         let recipient = attempt.recipient.map(read_recipient);
         recipients.push(RecipientEntry {
-            recipient: recipient.or_else(|| accepted.get(number).cloned()).unwrap_or_default(),
+            recipient: recipient
+                .or_else(|| envelope_recipients.get(number).cloned())
+                .unwrap_or_default(),
             state,
             attempts: attempt.attempts,
             obstacle: take_obstacle(&mut attempt.reason),
@@ -327,30 +333,30 @@ pub(in crate::queue) fn read_attempts(
     Ok(recipients)
 }
 
-pub(in crate::queue) fn write_expansion(from: &Expansion) -> pb::Expansion {
+pub(in crate::queue) fn write_expansion(expansion: &Expansion) -> pb::Expansion {
     pb::Expansion {
-        recipient: from.recipient,
-        address: from.address.clone(),
-        parents: from.parents.clone(),
-        errors_to: from.errors_to.clone(),
+        recipient: expansion.recipient,
+        address: expansion.address.clone(),
+        parents: expansion.parents.clone(),
+        errors_to: expansion.errors_to.clone(),
     }
 }
 
-pub(in crate::queue) fn read_expansion(from: pb::Expansion) -> Expansion {
-    let pb::Expansion { recipient, address, parents, errors_to } = from;
+pub(in crate::queue) fn read_expansion(expansion: pb::Expansion) -> Expansion {
+    let pb::Expansion { recipient, address, parents, errors_to } = expansion;
     Expansion { recipient, address, parents, errors_to }
 }
 
 pub(super) fn write_expand(expand: &Expand) -> pb::Expand {
-    let from = write_expansion(&expand.from);
+    let expansion = write_expansion(&expand.from);
     pb::Expand {
         message: Some(write_id(expand.message)),
-        recipient: from.recipient,
+        recipient: expansion.recipient,
         into: expand.into.iter().cloned().map(write_recipient).collect(),
         due_ms: expand.due.0,
-        address: from.address,
-        parents: from.parents,
-        errors_to: from.errors_to,
+        address: expansion.address,
+        parents: expansion.parents,
+        errors_to: expansion.errors_to,
         first: expand.first,
         partial: expand.partial,
     }
@@ -372,6 +378,7 @@ pub(super) fn read_expand(expand: pb::Expand) -> Result<Expand, FormatError> {
     })
 }
 
+/// Decodes the state of a message that was rewritten or imported.
 pub(in crate::queue) fn read_record(record: pb::Record) -> Result<Record, FormatError> {
     let recipients = read_attempts(record.recipients, &[])?;
     let state = if record.held { MessageState::Held } else { MessageState::Queued };

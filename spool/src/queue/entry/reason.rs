@@ -1,4 +1,7 @@
 //! Writes and reads the reason why an address was not delivered.
+//!
+//! A stored reason may include an [`Obstacle`]: the next hop at which the address waits, and
+//! whether the message, the mailbox or the hop is to blame.
 
 use ppsw_base::{Blame, HopKind, NextHop, Obstacle, Reason, Status, UnixMs};
 use ppsw_proto::queue::{self as pb, obstacle};
@@ -7,18 +10,18 @@ use ppsw_proto::queue::{self as pb, obstacle};
 #[must_use]
 pub fn write_reason(reason: Reason) -> pb::Reason {
     let status = reason.status().map_or(0, Status::to_number);
-    let written = pb::Reason { status, ..pb::Reason::default() };
+    let status_only = pb::Reason { status, ..pb::Reason::default() };
     match reason {
-        Reason::Other | Reason::Local { .. } => written,
-        Reason::Reply { code, .. } => pb::Reason { code: code.into(), ..written },
-        Reason::Suspended { rule } => pb::Reason { suspended_by: Some(rule), ..written },
-        Reason::Locked => pb::Reason { locked: true, ..written },
-        Reason::Unreached { .. } => pb::Reason { unreached: true, ..written },
-        Reason::Unanswered => pb::Reason { unanswered: true, ..written },
+        Reason::Other | Reason::Local { .. } => status_only,
+        Reason::Reply { code, .. } => pb::Reason { code: code.into(), ..status_only },
+        Reason::Suspended { rule } => pb::Reason { suspended_by: Some(rule), ..status_only },
+        Reason::Locked => pb::Reason { locked: true, ..status_only },
+        Reason::Unreached { .. } => pb::Reason { unreached: true, ..status_only },
+        Reason::Unanswered => pb::Reason { unanswered: true, ..status_only },
     }
 }
 
-/// Like [`write_reason`], with the next hop at which the address waits.
+/// Returns the stored form of a reason together with its obstacle, if there is one.
 #[must_use]
 pub fn write_reason_at(reason: Reason, obstacle: Option<&Obstacle>) -> pb::Reason {
     pb::Reason { obstacle: obstacle.map(write_obstacle), ..write_reason(reason) }
@@ -45,7 +48,8 @@ fn write_obstacle(obstacle: &Obstacle) -> pb::Obstacle {
     }
 }
 
-/// Takes the next hop out of a stored reason.
+/// Removes the obstacle from a stored reason and decodes it. Returns `None` if there is none, or if
+/// its status is invalid.
 pub fn take_obstacle(reason: &mut Option<pb::Reason>) -> Option<Box<Obstacle>> {
     let stored = reason.as_mut()?.obstacle.take()?;
     let kind = match stored.kind() {
@@ -82,6 +86,7 @@ pub fn read_reason(reason: Option<pb::Reason>, text: &str) -> Reason {
     }
 
     let Some(status) = Status::from_number(reason.status) else { return Reason::Other };
+    // The code is 0 unless the reason is the reply of a server.
     match u16::try_from(reason.code) {
         Ok(code @ 1..) => Reason::Reply { code, status },
         _ if reason.unreached => Reason::Unreached { status },

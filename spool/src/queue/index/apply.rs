@@ -7,6 +7,11 @@
 //! Every replica must reach the same decisions, including one that replays only the end of the log.
 //! So whenever a refusal depends on an earlier entry, the history is told, and no checkpoint will
 //! then fall between the two.
+//!
+//! A *rewrite* (a `Carry` entry) copies a message to the end of the log, so that its old entries
+//! can be purged. Its *record* holds the envelope and the delivery state. An *upload* holds the
+//! chunks that precede such an entry or an `Accept`. A *pin* is the oldest entry that a message
+//! needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,17 +44,14 @@ impl Index {
         self.pass(at.index, bytes);
         match change {
             Change::Chunk { id, number, bytes } => {
-                let upload = self.upload_for_chunk(at, id, number);
-                let result = upload.map(|upload| upload.chunks.insert(number, (at.index, bytes)));
+                let result = self.apply_chunk(at, id, number, bytes);
                 self.touch(at.index, id);
-                result.map(|_| Effects::default())
+                result.map(|()| Effects::default())
             }
             Change::RecordChunk { id, number, data } => {
-                let upload = self.upload_for_chunk(at, id, number);
-                let result =
-                    upload.map(|upload| upload.record_chunks.insert(number, (at.index, data)));
+                let result = self.apply_record_chunk(at, id, number, data);
                 self.touch(at.index, id);
-                result.map(|_| Effects::default())
+                result.map(|()| Effects::default())
             }
             Change::Accept { id, envelope, body } => {
                 let result = self.apply_accept(at.index, id, envelope, body);
@@ -65,8 +67,8 @@ impl Index {
                 let id = outcome.message;
                 let created = created_ids(&outcome);
                 let result = self.apply_outcome(at.index, outcome);
-                for made in created {
-                    self.touch(at.index, made);
+                for created_id in created {
+                    self.touch(at.index, created_id);
                 }
                 self.touch(at.index, id);
                 result
@@ -90,7 +92,7 @@ impl Index {
             }
             Change::Begin { ids } => {
                 for id in ids {
-                    self.begin(id);
+                    self.mark_attempt_begun(id);
                     self.touch(at.index, id);
                 }
                 Ok(Effects::default())
@@ -101,11 +103,37 @@ impl Index {
             | Change::Release { id, .. }
             | Change::Wake { id, .. }
             | Change::Edit { id, .. } => {
-                let result = self.revise(id, change);
+                let result = self.apply_revision(id, change);
                 self.touch(at.index, id);
                 result
             }
         }
+    }
+
+    /// Adds a chunk of the body to its upload. Only its log index and length are kept.
+    fn apply_chunk(
+        &mut self,
+        at: Position,
+        id: MessageId,
+        number: u32,
+        bytes: u64,
+    ) -> Result<(), Refusal> {
+        let upload = self.upload_for_chunk(at, id, number)?;
+        upload.chunks.insert(number, (at.index, bytes));
+        Ok(())
+    }
+
+    /// Adds a chunk of the record of a rewrite to its upload.
+    fn apply_record_chunk(
+        &mut self,
+        at: Position,
+        id: MessageId,
+        number: u32,
+        data: Bytes,
+    ) -> Result<(), Refusal> {
+        let upload = self.upload_for_chunk(at, id, number)?;
+        upload.record_chunks.insert(number, (at.index, data));
+        Ok(())
     }
 
     /// Returns the upload to which a chunk belongs. The first chunk begins it.
@@ -118,8 +146,8 @@ impl Index {
         if number >= CHUNKS_PER_MESSAGE_MAX {
             return Err(format!("chunk {number} of {id} is one too many"));
         }
-        if let Some(ended) = self.history.ended(id) {
-            self.history.refused(at.index, ended);
+        if let Some(aborted_at) = self.history.last_abort(id) {
+            self.history.note_refusal(at.index, aborted_at);
             return Err(format!("{id} was aborted before its chunk {number}"));
         }
         Ok(self.uploads.entry(id).or_insert_with(|| {
@@ -142,18 +170,23 @@ impl Index {
         }
 
         let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
-        self.insert(fresh(id, envelope, body, bytes), pin, index, AttemptFlags::default());
+        self.insert(
+            untried_message(id, envelope, body, bytes),
+            pin,
+            index,
+            AttemptFlags::default(),
+        );
         Ok(())
     }
 
     /// Refuses a message that is known or was aborted.
     fn check_new(&mut self, index: u64, id: MessageId) -> Result<(), Refusal> {
         if let Some(head) = self.head(id) {
-            self.history.refused(index, head.pin);
+            self.history.note_refusal(index, head.pin);
             return Err(format!("{id} is in the queue already"));
         }
-        if let Some(ended) = self.history.ended(id) {
-            self.history.refused(index, ended);
+        if let Some(aborted_at) = self.history.last_abort(id) {
+            self.history.note_refusal(index, aborted_at);
             return Err(format!("{id} was aborted before its acceptance"));
         }
         Ok(())
@@ -186,7 +219,7 @@ impl Index {
         let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
         let (message, tried) = message_from_record(id, record, body, bytes);
         self.insert(message, pin, index, tried);
-        self.imports.take(index, former, at);
+        self.imports.note_import(index, former, at);
         Ok(())
     }
 
@@ -220,16 +253,16 @@ impl Index {
         // Whatever becomes of the outcome, it ends the uploads of its messages.
         let uploads = self.take_created_uploads(&outcome);
 
-        let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
+        let (head, mut message) = self.open(id).ok_or_else(|| not_in_queue(id))?;
         check_outcome(&message, &outcome)?;
-        let new = self.new_messages(index, &message, &outcome, uploads)?;
+        let new_messages = self.new_messages(index, &message, &outcome, uploads)?;
         let mut effects = Effects::default();
-        for (created, body_pin) in new {
+        for (created, body_pin) in new_messages {
             if body_pin < index {
                 // A replay that began among the chunks would refuse this outcome.
-                self.history.refused(index, body_pin);
+                self.history.note_refusal(index, body_pin);
             }
-            self.history.made(index, created.id);
+            self.history.note_creation(index, created.id);
             self.insert(created, head.pin.min(body_pin), index, AttemptFlags::default());
             effects.accepted += 1;
         }
@@ -238,7 +271,8 @@ impl Index {
         let begun = head.tried.begun && outcome.partial;
         let tried = AttemptFlags { recorded: true, begun };
         let stays_in_grace = begun && self.is_in_grace(id, &head);
-        effects.completed += u64::from(self.replace(&head, message, tried));
+        let is_completed = self.replace(&head, message, tried);
+        effects.completed += u64::from(is_completed);
         if stays_in_grace {
             // The attempt of the former leader continues.
             self.add_to_grace(id);
@@ -267,9 +301,9 @@ impl Index {
         outcome: &AttemptOutcome,
         uploads: Vec<Option<PendingUpload>>,
     ) -> Result<Vec<(QueuedMessage, u64)>, Refusal> {
-        let mut new: Vec<(QueuedMessage, u64)> = Vec::new();
+        let mut new_messages: Vec<(QueuedMessage, u64)> = Vec::new();
         let is_repeated = !outcome.creates.is_empty() && !outcome.is_news_for(parent);
-        let mut ids = BTreeSet::new();
+        let mut seen_ids = BTreeSet::new();
         for (created, upload) in outcome.creates.iter().zip(uploads) {
             let id = created.id;
             if created.once && is_repeated {
@@ -277,22 +311,23 @@ impl Index {
             }
             // If the proposer timed out and records the same outcome again, that must not create a
             // second bounce.
-            let present = self.head(id).map(|head| head.pin);
-            if let Some(because) = present.or_else(|| self.history.created(id)) {
-                self.history.refused(index, because);
-            } else if !created.envelope.recipients.is_empty() && ids.insert(id) {
+            let existing_pin = self.head(id).map(|head| head.pin);
+            if let Some(because) = existing_pin.or_else(|| self.history.created_at(id)) {
+                self.history.note_refusal(index, because);
+            } else if !created.envelope.recipients.is_empty() && seen_ids.insert(id) {
                 let PlacedBody { body, bytes, pin } =
                     locate_body(index, id, created.into(), upload)?;
-                new.push((fresh(id, created.envelope.clone(), body, bytes), pin));
+                new_messages
+                    .push((untried_message(id, created.envelope.clone(), body, bytes), pin));
             }
         }
-        Ok(new)
+        Ok(new_messages)
     }
 
     /// Applies an expansion or an operator's change. The message must exist, and the recipient must
     /// be open.
-    fn revise(&mut self, id: MessageId, change: Change) -> Result<Effects, Refusal> {
-        let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
+    fn apply_revision(&mut self, id: MessageId, change: Change) -> Result<Effects, Refusal> {
+        let (head, mut message) = self.open(id).ok_or_else(|| not_in_queue(id))?;
         match change {
             Change::Hold { quarantine, .. } => {
                 message.state = MessageState::Held;
@@ -318,35 +353,36 @@ impl Index {
             }
             _ => {}
         }
-        let completed = u64::from(self.replace(&head, message, head.tried));
-        Ok(Effects { completed, ..Effects::default() })
+        let is_completed = self.replace(&head, message, head.tried);
+        Ok(Effects { completed: u64::from(is_completed), ..Effects::default() })
     }
 
     /// Refuses a rewrite at `index` unless its record, which was made after the entry at `made_at`,
     /// is known to be still up to date.
     fn check_carry(&mut self, index: u64, id: MessageId, made_at: u64) -> Result<(), Refusal> {
-        if made_at >= index || index - made_at > self.history.entries() {
+        if made_at >= index || index - made_at > self.history.window_len() {
             return Err(format!("the record of {id} as of {made_at} comes too late at {index}"));
         }
         if let Some(settled) = self.history.settled_after(made_at) {
-            self.history.refused(index, settled);
+            self.history.note_refusal(index, settled);
             return Err(format!("the record of {id} as of {made_at} comes behind a settle"));
         }
         if let Some(last) = self.history.last_touch_of_all(made_at) {
             // The handover has ended attempts that the record may contain as begun.
-            self.history.refused(index, last);
+            self.history.note_refusal(index, last);
             return Err(format!(
                 "the record of {id} as of {made_at} comes behind a hand-over or settle"
             ));
         }
-        if let Some(last) = self.history.last(id).filter(|last| *last > made_at) {
-            self.history.refused(index, last);
+        if let Some(last) = self.history.last_touch(id).filter(|last| *last > made_at) {
+            self.history.note_refusal(index, last);
             return Err(format!("{id} has changed at {last}, its record is as of {made_at}"));
         }
         Ok(())
     }
 
-    /// Replaces a message by its rewritten copy.
+    /// Replaces a message by its rewritten copy. If `rest` is set, the recipients and expansions of
+    /// the record are in earlier chunks.
     fn apply_carry(
         &mut self,
         index: u64,
@@ -359,21 +395,21 @@ impl Index {
         let upload = self.take_upload(id);
         self.check_carry(index, id, made_at)?;
 
-        let mut first = index;
+        let mut record_pin = index;
         if let Some(rest) = rest {
-            let found =
+            let joined =
                 upload.as_ref().and_then(|upload| join_record_chunks(&upload.record_chunks, rest));
-            let (bytes, at) =
-                found.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
+            let (bytes, first_chunk_index) =
+                joined.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
             record.complete(&bytes).map_err(|error| error.to_string())?;
-            first = at;
+            record_pin = first_chunk_index;
         }
         if !record.recipients.iter().any(RecipientEntry::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
         let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
         let (message, tried) = message_from_record(id, record, body, bytes);
-        self.reinsert(message, pin.min(first), index, tried);
+        self.reinsert(message, pin.min(record_pin), index, tried);
         Ok(())
     }
 
@@ -383,9 +419,10 @@ impl Index {
         let id = message.id;
         let grace_entry = self.grace_entry(id);
         let was_tried = self.was_tried(id);
-        let lent = Key::of(id).filter(|key| self.loans.suspend(*key));
+        // A loan is suspended during the removal, which would otherwise end it.
+        let suspended_loan = Key::of(id).filter(|key| self.loans.suspend(*key));
         self.remove(id);
-        if let Some(key) = lent {
+        if let Some(key) = suspended_loan {
             self.loans.resume(key);
         }
 
@@ -400,6 +437,7 @@ impl Index {
         }
     }
 
+    /// Applies a `Settle`, which declares that no later entry depends on those up to `upto`.
     fn apply_settle(&mut self, index: u64, upto: u64) -> Result<Effects, Refusal> {
         if upto >= index {
             return Err(format!("a settle at {index} cannot reach up to {upto}"));
@@ -435,14 +473,14 @@ fn join_record_chunks(
     chunks: &BTreeMap<u32, (u64, Bytes)>,
     rest: RecordChunks,
 ) -> Option<(Vec<u8>, u64)> {
-    let mut all = Vec::new();
+    let mut joined = Vec::new();
     let mut first = u64::MAX;
     for number in 0..rest.count {
         let (index, data) = chunks.get(&number)?;
-        all.extend_from_slice(data);
+        joined.extend_from_slice(data);
         first = first.min(*index);
     }
-    if crc32c::crc32c(&all) == rest.checksum { Some((all, first)) } else { None }
+    if crc32c::crc32c(&joined) == rest.checksum { Some((joined, first)) } else { None }
 }
 
 /// A new body that was found in the log.
@@ -469,23 +507,23 @@ fn locate_body(
 
     let chunks = upload.map(|upload| upload.chunks).unwrap_or_default();
     let mut indexes = Vec::new();
-    let mut found = 0_u64;
+    let mut chunk_bytes = 0_u64;
     for number in 0..count {
         let (at, length) = chunks.get(&number).ok_or_else(|| {
             format!("chunk {number} of {count} of {id} is not there: aborted, or never written")
         })?;
         indexes.push(*at);
-        found = found.saturating_add(*length);
+        chunk_bytes = chunk_bytes.saturating_add(*length);
     }
-    if found != bytes {
-        return Err(format!("{id} has {bytes} bytes by its entry, {found} in its chunks"));
+    if chunk_bytes != bytes {
+        return Err(format!("{id} has {bytes} bytes by its entry, {chunk_bytes} in its chunks"));
     }
     let pin = indexes.iter().copied().min().map_or(index, |first| first.min(index));
     Ok(PlacedBody { body: Body::Chunks { indexes }, bytes, pin })
 }
 
 /// Returns a message that has not been tried yet.
-pub(super) fn fresh(
+pub(super) fn untried_message(
     id: MessageId,
     envelope: Envelope,
     body: Body,
@@ -520,14 +558,14 @@ fn message_from_record(
     body_bytes: u64,
 ) -> (QueuedMessage, AttemptFlags) {
     let Record { envelope, state, recipients, expansions, warned, tried } = record;
-    let message = fresh(id, envelope, body, body_bytes);
+    let message = untried_message(id, envelope, body, body_bytes);
     (QueuedMessage { state, recipients, expansions, warned, ..message }, tried)
 }
 
 /// Adds the recipients of an expansion.
 fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusal> {
     let Expand { from, into, due, first, partial, .. } = expand;
-    let known = message.recipients.len();
+    let recipient_count = message.recipients.len();
     let Some(entry) = message.recipients.get_mut(from.recipient as usize) else {
         return Err(format!("{} has no recipient {}", message.id, from.recipient));
     };
@@ -543,8 +581,9 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
     if entry.done.contains(&key) {
         return Err(format!("<{}> of {} is expanded already", from.address, message.id));
     }
-    if known != first as usize {
-        return Err(format!("{} has {known} recipients, and not {first}", message.id));
+    // `first` is the count that the proposer saw, so an entry that is proposed twice applies once.
+    if recipient_count != first as usize {
+        return Err(format!("{} has {recipient_count} recipients, and not {first}", message.id));
     }
     if !partial {
         entry.done.insert(key);
@@ -558,22 +597,22 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         }
     };
     let expansion = u32::try_from(number).ok();
-    let attempts =
+    let new_recipients =
         into.into_iter().map(|to| RecipientEntry { expansion, ..RecipientEntry::untried(to, due) });
-    message.recipients.extend(attempts);
+    message.recipients.extend(new_recipients);
     Ok(())
 }
 
 /// Refuses an outcome that names unknown recipients, or that is recorded already.
 fn check_outcome(message: &QueuedMessage, outcome: &AttemptOutcome) -> Result<(), Refusal> {
-    let mut open = false;
+    let mut names_open_recipient = false;
     for number in outcome.named_recipients() {
         let entry = message.recipients.get(number as usize).ok_or_else(|| {
             format!("an outcome names recipient {number} of {}, which it has not", message.id)
         })?;
-        open |= entry.is_open();
+        names_open_recipient |= entry.is_open();
     }
-    if !open && outcome.named_recipients().next().is_some() {
+    if !names_open_recipient && outcome.named_recipients().next().is_some() {
         return Err(format!("this outcome of {} is recorded already", message.id));
     }
     Ok(())
@@ -583,6 +622,6 @@ fn created_ids(outcome: &AttemptOutcome) -> Vec<MessageId> {
     outcome.creates.iter().map(|created| created.id).collect()
 }
 
-fn unknown(id: MessageId) -> Refusal {
+fn not_in_queue(id: MessageId) -> Refusal {
     format!("{id} is not in the queue")
 }

@@ -26,13 +26,13 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Whether a message is due for its first attempt by the horizon.
-    fn reaches(&self, due: Due) -> bool {
+    fn is_within_horizon(&self, due: Due) -> bool {
         due <= Due::last_at(Turn::First, self.horizon)
     }
 
     /// Notes a message that has got a due time.
     pub(super) fn enter(&mut self, due: Due) {
-        if self.reaches(due) {
+        if self.is_within_horizon(due) {
             self.count += 1;
         }
     }
@@ -40,15 +40,16 @@ impl Backlog {
     /// Forgets a message that has lost its due time.
     pub(super) fn leave(&mut self, due: Due) {
         let was_tried = self.tried.remove(&due.key());
-        if !was_tried && self.reaches(due) {
+        if !was_tried && self.is_within_horizon(due) {
             self.count -= 1;
         }
     }
 
-    /// Notes that an attempt has begun for a message that has entered.
+    /// Stops counting a message because an attempt has begun. The message must have been passed to
+    /// [`Self::enter`] before.
     pub(super) fn note_tried(&mut self, due: Due) {
         let is_first_attempt = due < Due::first_of(Turn::Again);
-        if is_first_attempt && self.tried.insert(due.key()) && self.reaches(due) {
+        if is_first_attempt && self.tried.insert(due.key()) && self.is_within_horizon(due) {
             self.count -= 1;
         }
     }

@@ -2,6 +2,9 @@
 //!
 //! A class consists of the properties by which a summary can group messages. Messages that share
 //! all of them are counted together.
+//!
+//! A recipient is *open* until its delivery has ended. A *coarse* class merges many exact ones,
+//! which bounds the memory that the summaries need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +15,13 @@ use crate::queue::message::{MessageState, QueuedMessage, RecipientState};
 
 /// The number of groups into which [`Class::coarse`] divides senders, and likewise mailboxes. The
 /// health verdict needs to be able to tell five of each apart.
-const GROUPS: u32 = 8;
+const COARSE_GROUPS: u32 = 8;
 
 /// Messages that differ only in their ids, times, clients and the local parts of their recipients.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Class {
     pub sender: String,
-    /// Empty if the sender has not logged in.
+    /// The name with which the sender has logged in. It is empty if there was no login.
     pub user: String,
     pub is_from_own_sender: bool,
     pub is_held: bool,
@@ -34,28 +37,25 @@ pub struct Class {
 /// Open recipients of one message that are alike.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recipients {
-    /// As the client has written it.
+    /// The domain of their addresses, as the client has written it.
     pub domain: String,
     pub state: RecipientState,
     pub reason: Reason,
 }
 
 impl Class {
-    /// Returns the class of a message, and the latest time of its obstacles.
+    /// Returns the class of a message, and the latest time at which it arrived or met an obstacle.
     #[must_use]
     pub fn of(message: &QueuedMessage) -> (Self, UnixMs) {
         let mut recipients = BTreeMap::new();
         let mut obstacles = BTreeSet::new();
         let mut latest = message.envelope.received;
-        for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
-            let domain = AddrSpec::new(&attempt.recipient.address).domain();
-            let kind = Recipients {
-                domain: domain.to_owned(),
-                state: attempt.state,
-                reason: attempt.reason,
-            };
+        for entry in message.recipients.iter().filter(|entry| entry.is_open()) {
+            let domain = AddrSpec::new(&entry.recipient.address).domain();
+            let kind =
+                Recipients { domain: domain.to_owned(), state: entry.state, reason: entry.reason };
             *recipients.entry(kind).or_default() += 1;
-            for obstacle in attempt.obstacles() {
+            for obstacle in entry.obstacles() {
                 latest = latest.max(obstacle.at);
                 obstacles.insert(Obstacle { at: UnixMs(0), ..obstacle.clone() });
             }
@@ -78,9 +78,10 @@ impl Class {
     pub(super) fn coarse(&self) -> Self {
         let mut obstacles = BTreeSet::new();
         for obstacle in &self.obstacles {
-            obstacles.insert(Obstacle { mailbox: obstacle.mailbox % GROUPS, ..obstacle.clone() });
+            obstacles
+                .insert(Obstacle { mailbox: obstacle.mailbox % COARSE_GROUPS, ..obstacle.clone() });
         }
-        let sender_group = crc32c::crc32c(self.sender.as_bytes()) % GROUPS;
+        let sender_group = crc32c::crc32c(self.sender.as_bytes()) % COARSE_GROUPS;
         Self {
             sender: String::new(),
             sender_group: if self.sender.is_empty() { None } else { Some(sender_group) },

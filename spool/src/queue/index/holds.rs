@@ -37,7 +37,7 @@ pub fn quarantine_key(recipient: &Recipient) -> String {
 }
 
 /// Decodes a message only if it is held, so that other mail costs nothing.
-fn held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
+fn decode_if_held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
     if !head.held {
         return None;
     }
@@ -46,26 +46,29 @@ fn held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
 }
 
 /// The addresses in whose quarantine a message is. There are none unless it is held as spam.
-fn addresses(message: &QueuedMessage) -> impl Iterator<Item = String> {
-    let open = message.recipients.iter().filter(|it| it.is_open() && message.is_held_as_spam());
-    open.map(|attempt| quarantine_key(&attempt.recipient))
+fn quarantine_keys(message: &QueuedMessage) -> impl Iterator<Item = String> {
+    let open =
+        message.recipients.iter().filter(|entry| entry.is_open() && message.is_held_as_spam());
+    open.map(|entry| quarantine_key(&entry.recipient))
 }
 
 impl Holds {
+    /// Adds a message to the indexes, if it is held.
     pub(super) fn enter(&mut self, key: Key, head: &Head, slot: &Slot) {
-        let Some(message) = held(key, head, slot) else { return };
+        let Some(message) = decode_if_held(key, head, slot) else { return };
         if !(message.is_held_as_spam() && message.is_from_stranger()) {
             self.for_review.insert(key);
         }
-        for address in addresses(&message) {
+        for address in quarantine_keys(&message) {
             self.spam.entry(address).or_default().insert(key);
         }
     }
 
+    /// Removes a message from the indexes, if it is held.
     pub(super) fn leave(&mut self, key: Key, head: &Head, slot: &Slot) {
-        let Some(message) = held(key, head, slot) else { return };
+        let Some(message) = decode_if_held(key, head, slot) else { return };
         self.for_review.remove(&key);
-        for address in addresses(&message) {
+        for address in quarantine_keys(&message) {
             let Some(keys) = self.spam.get_mut(&address) else { continue };
             keys.remove(&key);
             if keys.is_empty() {
@@ -76,7 +79,7 @@ impl Holds {
 }
 
 impl Index {
-    /// Like [`Self::held`], without the spam of strangers.
+    /// Returns up to `limit` held messages after `after`, leaving out the spam of strangers.
     pub(in crate::queue) fn for_review(
         &self,
         after: Option<MessageId>,

@@ -1,5 +1,5 @@
-//! Message ids and due times in 16 bytes each. With a million messages, keys three times as long
-//! would need noticeably more memory.
+//! The sort keys of the queue index, packed into 16 bytes each. With a million messages, keys three
+//! times as long would need noticeably more memory.
 
 use ppsw_base::{MessageId, UnixMs};
 
@@ -18,11 +18,13 @@ const DUE_MAX: u64 = (1 << DUE_BITS) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::queue) struct Key(u128);
 
-/// A turn, a due time and a message id. Sorts in this order.
+/// A key in the delivery schedule. From the highest bit down, it holds the [`Turn`] (0 for a first
+/// attempt, 1 for a retry), the due time and the message id, so it sorts in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Due(u128);
 
-/// The number of a class and a message id. Sorts in this order.
+/// Records that a message belongs to a class of similar messages. The number of the class is in the
+/// bits above the message id, so the members of a class sort together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Member(u128);
 
@@ -69,12 +71,12 @@ impl Due {
         Self((turn << DUE_BITS | u128::from(due.0.min(DUE_MAX))) << ID_BITS | key.0)
     }
 
-    /// Lower than all entries of a turn.
+    /// Returns the lower bound for a range over the entries of a turn.
     pub(super) fn first_of(turn: Turn) -> Self {
         Self::new(turn, UnixMs(0), Key::MIN)
     }
 
-    /// Higher than all entries of a turn that are due at `now`.
+    /// Returns the upper bound for a range over the entries of a turn that are due at `now`.
     pub(super) fn last_at(turn: Turn, now: UnixMs) -> Self {
         Self::new(turn, now, Key::MAX)
     }

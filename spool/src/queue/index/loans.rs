@@ -1,4 +1,4 @@
-//! Lends due messages to the deliverer.
+//! Lends due messages to the deliverer, which is the code that makes delivery attempts.
 //!
 //! A lent message is taken off the list of due messages until it is given back. So the deliverer
 //! gets it only once, however long the delivery takes to start.
@@ -24,12 +24,13 @@ pub(super) struct Loans {
 }
 
 impl Loans {
-    pub(super) fn has(&self, key: Key) -> bool {
+    pub(super) fn is_lent(&self, key: Key) -> bool {
         self.lent.contains(&key)
     }
 
+    /// Notes that a message was rescheduled, if it is lent.
     pub(super) fn note_change(&mut self, key: Key) {
-        if self.has(key) {
+        if self.is_lent(key) {
             self.changed.insert(key);
         }
     }
@@ -44,6 +45,7 @@ impl Loans {
         self.lent.insert(key);
     }
 
+    /// Ends the loan of a message that has left the queue, and notes that as a change.
     pub(super) fn note_removal(&mut self, key: Key) {
         if self.lent.remove(&key) {
             self.changed.insert(key);
@@ -97,7 +99,8 @@ impl Index {
         }
     }
 
-    /// Forgets the changes of a message so far, and returns its turn if it is still in the queue.
+    /// Notes that the deliverer keeps a message and knows all its changes so far. Returns whether a
+    /// first attempt or a retry is next, or `None` if the message has left the queue.
     pub(in crate::queue) fn renew_loan(&mut self, id: MessageId) -> Option<Turn> {
         self.loans.changed.remove(&Key::of(id)?);
         self.head(id).map(|head| head.turn())
@@ -110,6 +113,7 @@ impl Index {
 
     /// Ends all loans, because the leader has changed.
     pub(in crate::queue) fn end_loans(&mut self) {
-        self.due.append(&mut std::mem::take(&mut self.loans).due);
+        let mut ended = std::mem::take(&mut self.loans);
+        self.due.append(&mut ended.due);
     }
 }

@@ -28,22 +28,22 @@ impl Index {
     /// Approximate size of the log entries that messages and uploads need.
     pub(in crate::queue) fn live(&self) -> u64 {
         let chunks = self.uploads.values().flat_map(|upload| upload.chunks.values());
-        let uploads: u64 = chunks.map(|(_, bytes)| bytes).sum();
-        self.live.saturating_add(uploads)
+        let upload_bytes: u64 = chunks.map(|(_, bytes)| bytes).sum();
+        self.live_log_bytes.saturating_add(upload_bytes)
     }
 
     /// The first index that a replay needs if all entries up to `applied` are applied, and the
     /// reason.
     pub(in crate::queue) fn first_pin(&mut self, applied: u64) -> (u64, Pin) {
-        let first = self.checkpoint(applied).map_or(0, |start| start.saturating_add(1));
-        let first_pin = if self.pins.first() == Some(first) {
-            self.holder_of(first)
-        } else if first <= applied {
+        let first_needed = self.checkpoint(applied).map_or(0, |start| start.saturating_add(1));
+        let reason = if self.pins.first() == Some(first_needed) {
+            self.holder_of(first_needed)
+        } else if first_needed <= applied {
             Pin::History
         } else {
             Pin::Nobody
         };
-        (first, first_pin)
+        (first_needed, reason)
     }
 
     /// Finds the upload or message whose oldest entry is at `pin`.
@@ -61,9 +61,9 @@ impl Index {
         Pin::History
     }
 
-    /// Checks the next `limit` messages after `after`. Returns those pinned up to `upto`, each
-    /// with its first index, and where to continue. Works in steps, because there may be a million
-    /// messages.
+    /// Scans the next `limit` messages after `after`, because there may be too many for one call.
+    /// Returns the pin and id of each one whose pin is at most `upto`, and the `after` for the next
+    /// call, which is `None` at the end of the queue.
     pub(in crate::queue) fn pinning(
         &self,
         upto: u64,
@@ -71,19 +71,19 @@ impl Index {
         limit: usize,
     ) -> (Vec<(u64, MessageId)>, Option<MessageId>) {
         let from = after.and_then(Key::of).map_or(Bound::Unbounded, Bound::Excluded);
-        let mut found = Vec::new();
+        let mut pinned = Vec::new();
         let mut last = None;
-        let mut seen = 0;
+        let mut scanned_count = 0;
         for (key, slot) in self.messages.range((from, Bound::Unbounded)).take(limit) {
             last = Some(key.id());
-            seen += 1;
+            scanned_count += 1;
             if let Some(head) = slot.head().filter(|head| head.pin <= upto) {
-                found.push((head.pin, key.id()));
+                pinned.push((head.pin, key.id()));
             }
         }
 
-        let continue_after = if seen == limit { last } else { None };
-        (found, continue_after)
+        let continue_after = if scanned_count == limit { last } else { None };
+        (pinned, continue_after)
     }
 
     /// The messages that have bytes in an entry.
@@ -117,7 +117,7 @@ impl Index {
     /// Returns the lowest index from `upto` on after which a replay may start. It must not start
     /// between a refused entry and the earlier entry that caused the refusal.
     pub(in crate::queue) fn reach(&self, upto: u64) -> u64 {
-        self.history.reach(upto)
+        self.history.next_allowed_start(upto)
     }
 
     /// The oldest entry on which the decision about later ones may depend.

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 pub(super) struct Pins {
     /// Blocks of 64 bits, by `index / 64`. Empty blocks are removed.
     blocks: BTreeMap<u64, u64>,
-    /// Number of pins beyond the first. A bounce has the same pin as the message that caused it.
-    more: BTreeMap<u64, u32>,
+    /// The number of pins beyond the first, by log index. For example, a bounce has the same pin as
+    /// the message that caused it.
+    extra_counts: BTreeMap<u64, u32>,
 }
 
 impl Pins {
@@ -20,15 +21,15 @@ impl Pins {
         if *block & bit(index) == 0 {
             *block |= bit(index);
         } else {
-            *self.more.entry(index).or_default() += 1;
+            *self.extra_counts.entry(index).or_default() += 1;
         }
     }
 
     pub(super) fn remove(&mut self, index: u64) {
-        if let Some(more) = self.more.get_mut(&index) {
-            *more -= 1;
-            if *more == 0 {
-                self.more.remove(&index);
+        if let Some(extra_pins) = self.extra_counts.get_mut(&index) {
+            *extra_pins -= 1;
+            if *extra_pins == 0 {
+                self.extra_counts.remove(&index);
             }
         } else if let Some(block) = self.blocks.get_mut(&(index / 64)) {
             *block &= !bit(index);
@@ -45,6 +46,7 @@ impl Pins {
     }
 }
 
+/// Returns the mask of an index within its block.
 const fn bit(index: u64) -> u64 {
     1 << (index % 64)
 }
@@ -72,6 +74,6 @@ mod tests {
         assert_eq!(pins.first(), Some(u64::MAX));
         pins.remove(u64::MAX);
         assert_eq!(pins.first(), None);
-        assert!(pins.blocks.is_empty() && pins.more.is_empty());
+        assert!(pins.blocks.is_empty() && pins.extra_counts.is_empty());
     }
 }

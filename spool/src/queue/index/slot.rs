@@ -36,9 +36,10 @@ const TRIED: u64 = 2;
 const WARNED: u64 = 4;
 const CHUNKED: u64 = 8;
 const BEGUN: u64 = 16;
-/// Older programs refuse a checkpoint with this flag and read the log instead.
+/// Marks a message with expansions. Older programs refuse a checkpoint with this flag and read the
+/// log instead.
 const EXPANDED: u64 = 32;
-const FLAGS: u64 = HELD | TRIED | WARNED | CHUNKED | BEGUN | EXPANDED;
+const KNOWN_FLAGS: u64 = HELD | TRIED | WARNED | CHUNKED | BEGUN | EXPANDED;
 
 /// Tag of `recipients` in a `Kept`.
 const KEPT_RECIPIENTS: u32 = 2;
@@ -61,7 +62,7 @@ pub(super) struct Head {
     /// Whether the message has expansions.
     expanded: bool,
     /// Due time of the next attempt, unless all recipients are finished.
-    next: Option<UnixMs>,
+    next_due: Option<UnixMs>,
     pub(super) size: u64,
     /// The oldest entry that a replay needs to restore this message.
     pub(super) pin: u64,
@@ -72,7 +73,7 @@ pub(super) struct Head {
 impl Head {
     /// Due time of the next attempt; `None` while the message is held.
     fn due(&self) -> Option<UnixMs> {
-        if self.held { None } else { self.next }
+        if self.held { None } else { self.next_due }
     }
 
     /// Entry in the list of due messages.
@@ -87,14 +88,14 @@ impl Head {
     /// Creates the head of a message. `pin` is the index of its oldest record, `record` that of its
     /// envelope.
     pub(super) fn new(message: &QueuedMessage, pin: u64, record: u64, tried: AttemptFlags) -> Self {
-        let open = message.recipients.iter().filter(|attempt| attempt.is_open());
+        let open = message.recipients.iter().filter(|entry| entry.is_open());
         Self {
             held: message.state == MessageState::Held,
             tried,
             warned: message.warned,
             chunked: matches!(message.body, Body::Chunks { .. }),
             expanded: !message.expansions.is_empty(),
-            next: open.map(|attempt| attempt.next_due).min(),
+            next_due: open.map(|entry| entry.next_due).min(),
             size: message.size,
             pin,
             record,
@@ -110,8 +111,8 @@ impl Head {
             | flag(self.warned, WARNED)
             | flag(self.chunked, CHUNKED)
             | flag(self.expanded, EXPANDED);
-        let next = self.next.map_or(0, |due| due.0.saturating_add(1));
-        [flags, next, self.size, self.pin, self.record.wrapping_sub(self.pin)]
+        let next_due = self.next_due.map_or(0, |due| due.0.saturating_add(1));
+        [flags, next_due, self.size, self.pin, self.record.wrapping_sub(self.pin)]
     }
 
     /// Decodes the numbers of [`Self::fields`], and advances `bytes` past them.
@@ -120,8 +121,8 @@ impl Head {
         let due = decode_varint(bytes).ok()?;
         let size = decode_varint(bytes).ok()?;
         let pin = decode_varint(bytes).ok()?;
-        let distance = decode_varint(bytes).ok()?;
-        if flags & !FLAGS != 0 {
+        let offset_from_pin = decode_varint(bytes).ok()?;
+        if flags & !KNOWN_FLAGS != 0 {
             return None;
         }
 
@@ -131,10 +132,10 @@ impl Head {
             warned: flags & WARNED != 0,
             chunked: flags & CHUNKED != 0,
             expanded: flags & EXPANDED != 0,
-            next: due.checked_sub(1).map(UnixMs),
+            next_due: due.checked_sub(1).map(UnixMs),
             size,
             pin,
-            record: pin.checked_add(distance)?,
+            record: pin.checked_add(offset_from_pin)?,
         })
     }
 }
@@ -143,8 +144,8 @@ const fn flag(is_set: bool, bit: u64) -> u64 {
     if is_set { bit } else { 0 }
 }
 
-/// The fields of a `pb::Attempt` that say what is left to do. Decoding only these skips the waits,
-/// of which there may be thousands.
+/// The fields of a `pb::Attempt` that say what is left to do. Decoding only these skips the retry
+/// state of the individual addresses, of which there may be thousands.
 #[derive(prost::Message)]
 struct Progress {
     #[prost(enumeration = "pb::RecipientState", tag = "2")]
@@ -173,14 +174,15 @@ impl Slot {
 
         // A recipient that is unchanged since the acceptance is stored only in the envelope.
         let accepted = &message.envelope.recipients;
-        let recipients = message.recipients.into_iter().enumerate().map(|(number, attempt)| {
-            let mut stored = write_progress(&attempt);
-            if accepted.get(number) != Some(&attempt.recipient) {
-                stored.recipient = Some(write_recipient(attempt.recipient));
+        let recipients = message.recipients.into_iter().enumerate().map(|(number, entry)| {
+            let mut stored = write_progress(&entry);
+            if accepted.get(number) != Some(&entry.recipient) {
+                stored.recipient = Some(write_recipient(entry.recipient));
             }
             stored
         });
         let recipients = recipients.collect();
+        // The added header fields stay in the log, and are read with the body.
         message.envelope.prepend = Bytes::new();
         let stored = pb::Kept {
             envelope: Some(write_envelope(message.envelope)),
@@ -211,7 +213,7 @@ impl Slot {
 
     /// Approximate size of the log entries that the message needs: its own bytes, and a record in
     /// which each recipient may appear twice.
-    pub(super) fn weight(&self, head: &Head) -> u64 {
+    pub(super) fn log_bytes(&self, head: &Head) -> u64 {
         let record = (2 * self.bytes.len()).saturating_add(ENTRY_OVERHEAD_BYTES);
         head.size.saturating_add(record as u64)
     }
@@ -237,15 +239,15 @@ impl Slot {
     /// number of the recipient that led to it. Decodes only these recipients, because this is
     /// called before each transaction, and a mailing list has very many.
     pub(super) fn are_open(&self, addresses: &[(u32, &str)]) -> bool {
-        let mut wanted: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
+        let mut addresses_by_recipient: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
         for (number, address) in addresses {
-            wanted.entry(*number).or_default().push(address);
+            addresses_by_recipient.entry(*number).or_default().push(address);
         }
 
         // Both sides are sorted by number, so one pass over the attempts is enough.
-        let mut attempts = self.attempts().enumerate();
-        for (number, addresses) in wanted {
-            let Some((_, bytes)) = attempts.find(|(at, _)| *at == number as usize) else {
+        let mut encoded_attempts = self.encoded_attempts().enumerate();
+        for (number, addresses) in addresses_by_recipient {
+            let Some((_, bytes)) = encoded_attempts.find(|(at, _)| *at == number as usize) else {
                 return false;
             };
             let Ok(progress) = Progress::decode(bytes) else { return false };
@@ -264,7 +266,7 @@ impl Slot {
         let mut finished = outcome.finished.iter();
         // This is the number of the current recipient, and after the loop the total.
         let mut count = 0;
-        for bytes in self.attempts() {
+        for bytes in self.encoded_attempts() {
             let Ok(progress) = Progress::decode(bytes) else { return false };
             if progress.is_open() && finished.next() != Some(&count) {
                 return false;
@@ -277,7 +279,7 @@ impl Slot {
     }
 
     /// Returns the encoded attempts, and skips all other fields.
-    fn attempts(&self) -> impl Iterator<Item = &[u8]> {
+    fn encoded_attempts(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &*self.bytes;
         if Head::read(&mut rest).is_none() {
             rest = &[];
@@ -295,7 +297,7 @@ impl Slot {
         })
     }
 
-    /// Decodes the message. Never `None`, as for [`Self::head`].
+    /// Decodes the whole message. This never returns `None`, because a slot holds valid bytes.
     pub(super) fn open(&self, id: MessageId) -> Option<(Head, QueuedMessage)> {
         let mut rest = &*self.bytes;
         let head = Head::read(&mut rest)?;
@@ -304,7 +306,8 @@ impl Slot {
         let recipients: Vec<RecipientEntry> =
             read_attempts(stored.recipients, &envelope.recipients).ok()?;
         let body = if head.chunked {
-            let indexes = stored.chunks.iter().map(|distance| head.pin.wrapping_add(*distance));
+            let indexes =
+                stored.chunks.iter().map(|offset_from_pin| head.pin.wrapping_add(*offset_from_pin));
             Body::Chunks { indexes: indexes.collect() }
         } else {
             Body::Inline { index: head.record }

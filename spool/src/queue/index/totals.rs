@@ -45,23 +45,25 @@ pub struct ClassTotal {
     /// Identifies the class in [`Totals::members`].
     number: u64,
     /// Its key in [`Totals::classes`].
-    name: Arc<Class>,
+    class_key: Arc<Class>,
 }
 
+/// The message counts of all classes, for the part of the queue up to the cursor.
 #[derive(Clone, Debug, Default)]
 pub(in crate::queue) struct Totals {
     /// The cursor: exactly the messages up to this one are counted. `None` if none is.
-    last: Option<Key>,
+    cursor: Option<Key>,
     classes: BTreeMap<Arc<Class>, ClassTotal>,
     /// The counted messages, sorted by class.
     members: BTreeSet<Member>,
-    next_number: u64,
+    /// The number that was given to the newest class.
+    last_class_number: u64,
 }
 
 impl Totals {
     /// Decodes a message if the cursor has reached it.
     fn open_if_counted(&self, key: Key, slot: &Slot) -> Option<QueuedMessage> {
-        if Some(key) > self.last {
+        if Some(key) > self.cursor {
             return None;
         }
         slot.open(key.id()).map(|(_, message)| message)
@@ -73,9 +75,9 @@ impl Totals {
         let (class, latest) = Class::of(&message);
         let class = Arc::new(class);
         let is_exact = self.classes.len() < EXACT_CLASSES_MAX || self.classes.contains_key(&class);
-        let name = if is_exact { Arc::clone(&class) } else { Arc::new(class.coarse()) };
-        let total = self.classes.entry(Arc::clone(&name)).or_insert_with(|| {
-            self.next_number += 1;
+        let class_key = if is_exact { Arc::clone(&class) } else { Arc::new(class.coarse()) };
+        let total = self.classes.entry(Arc::clone(&class_key)).or_insert_with(|| {
+            self.last_class_number += 1;
             ClassTotal {
                 class,
                 has_other_senders: false,
@@ -83,8 +85,8 @@ impl Totals {
                 first: message.id,
                 first_received: UnixMs(0),
                 latest,
-                number: self.next_number,
-                name,
+                number: self.last_class_number,
+                class_key,
             }
         });
 
@@ -99,10 +101,11 @@ impl Totals {
     }
 
     /// Returns the class in which a message was counted.
-    fn class_with(&self, key: Key, message: &QueuedMessage) -> Class {
+    fn counted_class_of(&self, key: Key, message: &QueuedMessage) -> Class {
         let (class, _) = Class::of(message);
         let exact = self.classes.get(&class);
-        let is_member = exact.is_some_and(|it| self.members.contains(&Member::new(it.number, key)));
+        let is_member =
+            exact.is_some_and(|total| self.members.contains(&Member::new(total.number, key)));
         if is_member { class } else { class.coarse() }
     }
 
@@ -110,7 +113,7 @@ impl Totals {
     /// of which may become the first of the class.
     pub(super) fn leave(&mut self, key: Key, slot: &Slot, others: &BTreeMap<Key, Slot>) {
         let Some(message) = self.open_if_counted(key, slot) else { return };
-        let class = self.class_with(key, &message);
+        let class = self.counted_class_of(key, &message);
         let Some(total) = self.classes.get_mut(&class) else { return };
         self.members.remove(&Member::new(total.number, key));
         total.messages -= 1;
@@ -138,16 +141,17 @@ impl Index {
     /// Counts up to `limit` further messages whose ids are not newer than `until`. Returns whether
     /// none is left.
     pub(in crate::queue) fn count(&mut self, until: UnixMs, limit: usize) -> bool {
-        let from = self.totals.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let from = self.totals.cursor.map_or(Bound::Unbounded, Bound::Excluded);
         let uncounted = self.messages.range((from, Bound::Unbounded));
-        let mut wanted = uncounted.take_while(|(key, _)| key.id().second <= until.0 / 1_000);
-        for (key, slot) in wanted.by_ref().take(limit) {
-            self.totals.last = Some(*key);
+        let mut old_enough = uncounted.take_while(|(key, _)| key.id().second <= until.0 / 1_000);
+        for (key, slot) in old_enough.by_ref().take(limit) {
+            self.totals.cursor = Some(*key);
             self.totals.enter(*key, slot);
         }
-        wanted.next().is_none()
+        old_enough.next().is_none()
     }
 
+    /// Removes and returns the totals, so that counting starts again from the first message.
     pub(in crate::queue) fn take_totals(&mut self) -> Totals {
         std::mem::take(&mut self.totals)
     }
@@ -158,7 +162,7 @@ impl Index {
         after: Option<&ClassTotal>,
         limit: usize,
     ) -> Vec<ClassTotal> {
-        let from = after.map_or(Bound::Unbounded, |total| Bound::Excluded(&*total.name));
+        let from = after.map_or(Bound::Unbounded, |total| Bound::Excluded(&*total.class_key));
         let later = self.totals.classes.range::<Class, _>((from, Bound::Unbounded));
         later.take(limit).map(|(_, total)| total.clone()).collect()
     }
@@ -183,7 +187,7 @@ mod tests {
     use super::*;
     use crate::queue::{
         entry::AttemptFlags,
-        index::{apply::fresh, slot::Head},
+        index::{apply::untried_message, slot::Head},
         message::Body,
     };
 
@@ -194,14 +198,14 @@ mod tests {
         let recipient = Recipient { address: "kim@example.org".to_owned(), ..Recipient::default() };
         let envelope =
             Envelope { sender: sender.to_owned(), recipients: vec![recipient], ..<_>::default() };
-        let message = fresh(id, envelope, Body::Inline { index: 1 }, 1);
+        let message = untried_message(id, envelope, Body::Inline { index: 1 }, 1);
         let head = Head::new(&message, 1, 1, AttemptFlags::default());
         (Key::of(id).unwrap(), Slot::new(&head, message))
     }
 
     #[test]
     fn sender_for_each_message_is_counted_in_a_bounded_number_of_classes() {
-        let mut totals = Totals { last: Some(Key::MAX), ..Totals::default() };
+        let mut totals = Totals { cursor: Some(Key::MAX), ..Totals::default() };
         let mut queue = BTreeMap::from_iter((0..FULL + 500).map(|n| stored(n, &format!("s{n}@x"))));
         queue.iter().for_each(|(key, slot)| totals.enter(*key, slot));
         let mixed = totals.classes.values().filter(|total| total.has_other_senders);

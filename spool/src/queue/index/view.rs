@@ -13,13 +13,22 @@ use crate::queue::{
 /// The state of a queue that must be equal on all replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct View {
-    messages: BTreeMap<MessageId, (QueuedMessage, bool)>,
+    messages: BTreeMap<MessageId, MessageView>,
+    /// The chunks of each message that is not yet accepted. The inner map leads from the number of
+    /// a chunk to its log index and its length.
     uploads: BTreeMap<MessageId, BTreeMap<u32, (u64, u64)>>,
     due: BTreeSet<(UnixMs, MessageId)>,
+    /// The messages that have a delivery attempt without an outcome.
     begun: BTreeSet<MessageId>,
-    bytes: u64,
-    held: usize,
-    imports: usize,
+    total_bytes: u64,
+    held_count: usize,
+    import_count: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct MessageView {
+    message: QueuedMessage,
+    has_recorded_outcome: bool,
 }
 
 impl View {
@@ -28,10 +37,11 @@ impl View {
         self.messages.len()
     }
 
-    /// Ignores the places of bodies and uploads.
+    /// Returns the view without storage locations: it drops the uploads and the log indexes of the
+    /// bodies. Views from before and after a message is moved within the log are then equal.
     pub(in crate::queue) fn but_places(mut self) -> Self {
         self.uploads.clear();
-        for (message, _) in self.messages.values_mut() {
+        for MessageView { message, .. } in self.messages.values_mut() {
             message.body = Body::Inline { index: 0 };
         }
         self
@@ -39,28 +49,30 @@ impl View {
 }
 
 impl Index {
-    pub(in crate::queue) fn with_history(entries: u64) -> Self {
-        Self { history: History::new(entries), ..Self::default() }
+    /// Creates an empty index whose [`History`] remembers the last `window_len` log entries.
+    pub(in crate::queue) fn with_history(window_len: u64) -> Self {
+        Self { history: History::new(window_len), ..Self::default() }
     }
 
-    /// Restores the short history, because a local checkpoint does not contain its length.
-    pub(in crate::queue) fn set_history(&mut self, entries: u64) {
-        self.history.set_entries(entries);
+    /// Sets how many log entries the [`History`] remembers. A test that has changed this number
+    /// must set it again after loading a local checkpoint, which does not store it.
+    pub(in crate::queue) fn set_history(&mut self, window_len: u64) {
+        self.history.set_window_len(window_len);
     }
 
     pub(in crate::queue) fn view(&self) -> View {
         let messages = self.messages.iter().map(|(key, slot)| {
             let (head, message) = slot.open(key.id()).unwrap();
-            (key.id(), (message, head.tried.recorded))
+            (key.id(), MessageView { message, has_recorded_outcome: head.tried.recorded })
         });
         View {
             messages: messages.collect(),
-            uploads: self.uploads.iter().map(|(id, part)| (*id, part.chunks.clone())).collect(),
+            uploads: self.uploads.iter().map(|(id, upload)| (*id, upload.chunks.clone())).collect(),
             due: self.due.iter().map(|due| (due.due(), due.key().id())).collect(),
             begun: self.begun.iter().map(|key| key.id()).collect(),
-            bytes: self.bytes,
-            held: self.held.len(),
-            imports: self.imports.len(),
+            total_bytes: self.bytes,
+            held_count: self.held.len(),
+            import_count: self.imports.len(),
         }
     }
 }

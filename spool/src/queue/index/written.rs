@@ -1,4 +1,5 @@
-//! Writes the index in pieces while it changes, and restores it from them.
+//! Encodes and decodes a *local checkpoint*: a saved copy of the queue index. The index keeps
+//! changing meanwhile, so it is written in pieces. Each update of the copy is a *round*.
 //!
 //! A round begins with all messages, or with those that have changed since the last round. If a
 //! message changes after it was written, it is written again. The last piece is taken together with
@@ -30,26 +31,27 @@ use crate::{
 const VERSION: u32 = 1;
 
 /// Marks a removed message. Stands in place of its length.
-const GONE: u32 = u32::MAX;
+const REMOVED_MARKER: u32 = u32::MAX;
 
 /// Messages to write in the next round.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changed {
     /// Whether changes are tracked, because a local checkpoint is being written.
-    tracked: bool,
+    is_tracking: bool,
     /// All messages have to be written, because none were, or because too many have changed.
-    all: bool,
+    needs_full_round: bool,
     keys: BTreeSet<Key>,
 }
 
 impl Changed {
+    /// Notes that a message was added, changed or removed, and so has to be written again.
     pub(super) fn note(&mut self, key: Key) {
-        if !self.tracked || self.all {
+        if !self.is_tracking || self.needs_full_round {
             return;
         }
         self.keys.insert(key);
         if self.keys.len() > CHANGED_MAX {
-            self.all = true;
+            self.needs_full_round = true;
             self.keys = BTreeSet::new();
         }
     }
@@ -90,7 +92,7 @@ fn take_message(piece: &mut &[u8]) -> Result<(Key, Option<Slot>), FormatError> {
     let key = Key::read(*key).ok_or(Invalid("a key that is not a message id"))?;
     let len = u32::from_le_bytes(*len);
     *piece = rest;
-    if len == GONE {
+    if len == REMOVED_MARKER {
         return Ok((key, None));
     }
 
@@ -108,10 +110,11 @@ fn encoded_len(slot: &Slot) -> u64 {
 fn put_message(piece: &mut Vec<u8>, key: Key, slot: Option<&Slot>) {
     piece.extend_from_slice(&key.write());
     // An entry, and so a message, is far shorter than 4 GiB.
-    let len = slot.map_or(GONE, |slot| u32::try_from(slot.bytes().len()).unwrap_or(GONE));
+    let len = slot
+        .map_or(REMOVED_MARKER, |slot| u32::try_from(slot.bytes().len()).unwrap_or(REMOVED_MARKER));
     piece.extend_from_slice(&len.to_le_bytes());
     if let Some(slot) = slot
-        && len != GONE
+        && len != REMOVED_MARKER
     {
         piece.extend_from_slice(slot.bytes());
     }
@@ -150,18 +153,19 @@ fn read_upload(stored: pb::Upload) -> Result<(MessageId, PendingUpload), FormatE
 impl Index {
     /// Starts to track changes. No message counts as written.
     pub(in crate::queue) fn track(&mut self) {
-        self.changed = Changed { tracked: true, all: true, keys: BTreeSet::new() };
+        self.changed = Changed { is_tracking: true, needs_full_round: true, keys: BTreeSet::new() };
     }
 
     /// Whether the next round must begin with all messages, because none were written or too many
     /// have changed.
     pub(in crate::queue) fn needs_full_round(&self) -> bool {
-        self.changed.all
+        self.changed.needs_full_round
     }
 
     /// Starts to track changes, with all messages written or about to be.
     pub(in crate::queue) fn mark_all_saved(&mut self) {
-        self.changed = Changed { tracked: true, all: false, keys: BTreeSet::new() };
+        self.changed =
+            Changed { is_tracking: true, needs_full_round: false, keys: BTreeSet::new() };
     }
 
     /// Number of messages that have changed.
@@ -169,7 +173,8 @@ impl Index {
         self.changed.keys.len()
     }
 
-    /// Returns the next messages after `after` and the key of the last one, if any are left.
+    /// Encodes the next messages after `after` as a piece. Returns it with the key of its last
+    /// message, or `None` if no message is left.
     pub(in crate::queue) fn piece(&self, after: Option<Key>) -> Option<(Vec<u8>, Key)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut piece = Vec::new();
@@ -185,7 +190,7 @@ impl Index {
         Some((piece, last?))
     }
 
-    /// Returns some of the changed messages. They count as written from now on.
+    /// Encodes some of the changed messages as a piece. They count as written from now on.
     pub(in crate::queue) fn changed_piece(&mut self) -> Vec<u8> {
         let mut piece = Vec::new();
         for _ in 0..LOCAL_PIECE_MESSAGES {
@@ -221,6 +226,7 @@ impl Index {
             history: Some(self.history.write()),
             marks,
             volume,
+            // The writer of the checkpoint fills in `group` and `same_imports`.
             group: Default::default(),
             imports: self.imports.write_all(),
             same_imports: false,
@@ -286,12 +292,12 @@ mod tests {
         let mut changed = Changed::default();
         changed.note(key(0));
         assert!(changed.keys.is_empty(), "nobody writes");
-        changed.tracked = true;
+        changed.is_tracking = true;
         (0..CHANGED_MAX as u64).for_each(|counter| changed.note(key(counter)));
         changed.note(key(0));
-        assert_eq!((changed.all, changed.keys.len()), (false, CHANGED_MAX));
+        assert_eq!((changed.needs_full_round, changed.keys.len()), (false, CHANGED_MAX));
         changed.note(key(CHANGED_MAX as u64));
         changed.note(key(1));
-        assert_eq!((changed.all, changed.keys.len()), (true, 0));
+        assert_eq!((changed.needs_full_round, changed.keys.len()), (true, 0));
     }
 }
