@@ -15,9 +15,11 @@ pub(crate) type Admin = AdminClient<Channel>;
 /// The global options that say where the cluster is. The files that they name are read only when a
 /// command needs the cluster.
 pub(crate) struct Target {
+    /// The `cluster.json` of a development cluster.
     pub(crate) cluster: Option<PathBuf>,
     pub(crate) address: Vec<String>,
     pub(crate) credentials: Option<PathBuf>,
+    /// Whether to use the read-only credentials that the cluster file names.
     pub(crate) viewer: bool,
 }
 
@@ -44,6 +46,7 @@ struct ClusterFile {
 
 #[derive(Deserialize)]
 struct ClusterNode {
+    /// The address of the node's control port.
     control: String,
 }
 
@@ -57,10 +60,10 @@ struct UserConfig {
 
 /// Whether the command line or the user's configuration file names a cluster.
 pub(crate) fn is_given(target: &Target) -> bool {
-    target.cluster.is_some() || !target.address.is_empty() || user_config().exists()
+    target.cluster.is_some() || !target.address.is_empty() || user_config_path().exists()
 }
 
-fn user_config() -> PathBuf {
+fn user_config_path() -> PathBuf {
     std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default().join(".config/ppswctl.toml")
 }
 
@@ -78,7 +81,7 @@ pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
         return Ok(Cluster { addresses: target.address.clone(), credentials });
     }
 
-    let path = user_config();
+    let path = user_config_path();
     let text = read(&path).map_err(|_| {
         Failure::Usage(format!(
             "no cluster given; use --cluster FILE, or --address HOST:PORT with --credentials DIR, or write {}",
@@ -100,29 +103,30 @@ fn read_cluster_file(path: &Path, target: &Target) -> Result<Cluster, Failure> {
         ))
     })?;
 
-    let from_file = if target.viewer {
+    let credentials_in_file = if target.viewer {
         file.viewer.ok_or_else(|| {
             Failure::Usage("--viewer: the cluster file names no viewer credentials".to_owned())
         })?
     } else {
         file.credentials
     };
-    let credentials = target.credentials.clone().unwrap_or_else(|| relative_to(path, from_file));
+    let credentials =
+        target.credentials.clone().unwrap_or_else(|| resolve_directory(path, credentials_in_file));
     let addresses = file.nodes.into_iter().map(|node| node.control).collect();
     Ok(Cluster { addresses, credentials })
 }
 
 /// Resolves a directory that a cluster file names. It is relative to the working directory if it
 /// exists there, and otherwise relative to the file.
-fn relative_to(file: &Path, name: PathBuf) -> PathBuf {
+fn resolve_directory(file: &Path, name: PathBuf) -> PathBuf {
     match file.parent() {
         Some(dir) if name.is_relative() && !name.exists() => dir.join(name),
         _ => name,
     }
 }
 
-/// Connects to the first node that answers. A node that is still waiting to start is used only if
-/// there is no other.
+/// Connects to the first node that answers. A node that is still waiting to start answers nothing
+/// but `status`, so it is used only if there is no other.
 pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
     let credentials = Credentials::load(&cluster.credentials).map_err(|error| {
         Failure::Usage(format!("{error}; use --credentials DIR to choose others"))
@@ -130,10 +134,10 @@ pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
 
     let mut reasons = Vec::new();
     let mut has_foreign_ca = false;
-    let mut waiting = None;
+    let mut waiting_node = None;
     for address in &cluster.addresses {
         match Operator::connect(address, &credentials).await {
-            Ok(operator) if operator.is_waiting().await => waiting = Some((address, operator)),
+            Ok(operator) if operator.is_waiting().await => waiting_node = Some((address, operator)),
             Ok(operator) => return Ok(operator.admin()),
             Err(error) => {
                 has_foreign_ca |= matches!(error, ConnectError::Foreign { .. });
@@ -141,7 +145,8 @@ pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
             }
         }
     }
-    if let Some((address, operator)) = waiting {
+    if let Some((address, operator)) = waiting_node {
+        // The address may be a host name that also resolves to other nodes.
         return Ok(running_node_at(address, &credentials).await.unwrap_or(operator).admin());
     }
 

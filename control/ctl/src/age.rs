@@ -29,7 +29,7 @@ pub(crate) enum Time {
 pub(crate) struct InvalidTime;
 
 /// Parses a past duration, or a time, which is in UTC unless it says otherwise.
-pub(crate) fn time(text: &str) -> Result<Time, InvalidTime> {
+pub(crate) fn parse_time(text: &str) -> Result<Time, InvalidTime> {
     if let Ok(ago) = duration(text) {
         return Ok(Time::Ago(ago));
     }
@@ -52,7 +52,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 }
 
 /// Parses an age: `2h` means older than two hours, `-2h` younger.
-pub(crate) fn age(text: &str) -> Result<Age, String> {
+pub(crate) fn parse_age(text: &str) -> Result<Age, String> {
     match text.strip_prefix('-') {
         Some(younger) => match duration(younger)? {
             time if time.as_millis() == 0 => {
@@ -64,20 +64,21 @@ pub(crate) fn age(text: &str) -> Result<Age, String> {
     }
 }
 
-/// RFC 3339 in UTC, always with milliseconds, so that lines sort as text.
+/// Formats a time as a JSON string in RFC 3339, or as `null` if it is out of range. The string is
+/// in UTC and always has milliseconds, so that lines sort as text.
 pub(crate) fn moment(unix_ms: u64) -> serde_json::Value {
     let time = i64::try_from(unix_ms).ok().map(jiff::Timestamp::from_millisecond);
     time.and_then(Result::ok).map(|time| format!("{time:.3}")).into()
 }
 
-/// The time of day in UTC, with milliseconds.
+/// Formats the time of day in UTC, as in `14:02:31.100`.
 pub(crate) fn clock(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000 % 86_400;
     let ms = unix_ms % 1000;
     format!("{:02}:{:02}:{:02}.{ms:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// The time of this machine.
+/// Returns this machine's time in milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
     use ppsw_base::{Clock, SystemClock};
     SystemClock.now().0
@@ -91,19 +92,20 @@ mod tests {
     fn durations_and_ages_are_parsed() {
         assert_eq!(duration("90"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        assert_eq!(age("-1d"), Ok(Age::Younger(Duration::from_secs(86_400))));
-        assert!(age("-0").unwrap_err().contains("greater than 0"));
-        assert!(age("").is_err() && age("-").is_err());
+        assert_eq!(parse_age("-1d"), Ok(Age::Younger(Duration::from_secs(86_400))));
+        assert!(parse_age("-0").unwrap_err().contains("greater than 0"));
+        assert!(parse_age("").is_err() && parse_age("-").is_err());
         for (text, expected) in [
             ("2h", Time::Ago(Duration::from_secs(7200))),
             ("1970-01-02", Time::At(86_400_000)),
             ("1970-01-02 00:01", Time::At(86_460_000)),
             ("1970-01-02T01:00:00+01:00", Time::At(86_400_000)),
         ] {
-            assert_eq!(time(text), Ok(expected), "{text}");
+            assert_eq!(parse_time(text), Ok(expected), "{text}");
         }
         assert!(
-            time("").is_err() && time("yesterday").unwrap_err().to_string().contains("2026-11-23")
+            parse_time("").is_err()
+                && parse_time("yesterday").unwrap_err().to_string().contains("2026-11-23")
         );
         assert!(duration("soon").unwrap_err().contains("30s"));
         assert_eq!(span(3_661_000), "1h01m");

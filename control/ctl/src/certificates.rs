@@ -14,7 +14,7 @@ use data_encoding::HEXLOWER;
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     report::Time,
-    state::certificates::{names, order_ms, waiting},
+    state::certificates::{names, order_ms, waiting as describe_wait},
 };
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
@@ -35,7 +35,7 @@ use crate::{
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// After this many polls, the certificate is shown as waiting.
-const POLLS: usize = 120;
+const POLLS_MAX: usize = 120;
 
 pub(crate) async fn run(
     admin: &mut Admin,
@@ -43,7 +43,7 @@ pub(crate) async fn run(
     as_json: bool,
 ) -> Result<(), Failure> {
     let is_removal = matches!(command, CertificatesCommand::Remove { .. });
-    let all = match command {
+    let certificates = match command {
         CertificatesCommand::Set { names, cert_file, key_file, force } => {
             let chain = read_pem(&cert_file)?;
             let key = read_pem(&key_file)?;
@@ -59,7 +59,8 @@ pub(crate) async fn run(
             removed.into_inner().certificates
         }
     };
-    let report = Certificates { all: all.iter().map(Certificate::new).collect(), is_removal };
+    let report =
+        Certificates { all: certificates.iter().map(Certificate::new).collect(), is_removal };
     crate::print(&report, as_json);
     Ok(())
 }
@@ -70,7 +71,7 @@ async fn place_order(
     order: CertificateOrder,
 ) -> Result<Vec<ServerCertificate>, Failure> {
     let wants_dns = order.challenge == Challenge::Dns;
-    let stored = admin.order_certificate(request(order)?).await?.into_inner().certificates;
+    let stored = admin.order_certificate(order_request(order)?).await?.into_inner().certificates;
 
     // An older node ignores `dns_challenge`, so check that the setting was stored.
     let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
@@ -91,7 +92,7 @@ async fn wait_until_checked(
     admin: &mut Admin,
     mut stored: Vec<ServerCertificate>,
 ) -> Result<Vec<ServerCertificate>, Failure> {
-    for _ in 0..POLLS {
+    for _ in 0..POLLS_MAX {
         let unchecked = stored
             .iter()
             .find(|certificate| certificate.next.is_some() && certificate.waits_for.is_empty());
@@ -105,7 +106,7 @@ async fn wait_until_checked(
     Ok(stored)
 }
 
-fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> {
+fn order_request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> {
     if !order.agree_tos {
         return Err(Failure::Usage("read the CA's terms, and add --agree-tos".to_owned()));
     }
@@ -146,12 +147,13 @@ fn format_time(unix_ms: u64) -> String {
     rfc3339(unix_ms).as_str().unwrap_or("now").to_owned()
 }
 
-fn state(certificate: &ServerCertificate) -> &'static str {
+fn state_name(certificate: &ServerCertificate) -> &'static str {
     let now_ms = SystemClock.now().0;
     match (&certificate.active, &certificate.acme) {
         (Some(active), _) if active.expires_ms <= now_ms => "expired",
         (_, Some(acme)) if !acme.error.is_empty() => "failed",
         _ if certificate.next.is_some() => "waiting",
+        // `attempts` counts the orders that were begun since the last success.
         (_, Some(acme)) if !acme.issued || acme.attempts > 0 => "ordering",
         _ => "active",
     }
@@ -178,6 +180,7 @@ fn tlsa(issued: &IssuedCertificate) -> String {
 #[serde(transparent)]
 struct Certificates<'a> {
     all: Vec<Certificate<'a>>,
+    /// Whether the command has just removed these certificates.
     #[serde(skip)]
     is_removal: bool,
 }
@@ -207,6 +210,7 @@ struct Certificate<'a> {
     tlsa: Option<String>,
     next_tlsa: Option<String>,
     waits_for: Option<&'a str>,
+    /// The URL of the ACME directory, if the cluster renews the certificate.
     directory: Option<&'a str>,
     next_order: Option<Time>,
     error: Option<&'a str>,
@@ -223,7 +227,7 @@ impl<'a> Certificate<'a> {
         Self {
             name: &stored.name,
             names: all_names(stored),
-            state: state(stored),
+            state: state_name(stored),
             expires: active.map(|active| Time(active.expires_ms)),
             tlsa: active.map(tlsa),
             next_tlsa: stored.next.as_ref().map(tlsa),
@@ -253,7 +257,7 @@ impl fmt::Display for Certificate<'_> {
             }
         }
         if self.waits_for.is_some() {
-            writeln!(f, "  {}", waiting(self.stored, SystemClock.now().0))?;
+            writeln!(f, "  {}", describe_wait(self.stored, SystemClock.now().0))?;
         }
         if let Some(order) = order_ms(self.stored) {
             writeln!(

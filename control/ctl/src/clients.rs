@@ -60,11 +60,11 @@ impl fmt::Display for Clients {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
-        let header = ["client network", "sender domain", "reputation"];
-        let numbers = ["accepted", "refused", "spam", "infected", "unknown users"];
-        table.set_header(header.into_iter().chain(numbers));
-        for number in header.len()..header.len() + numbers.len() {
-            if let Some(column) = table.column_mut(number) {
+        let text_columns = ["client network", "sender domain", "reputation"];
+        let count_columns = ["accepted", "refused", "spam", "infected", "unknown users"];
+        table.set_header(text_columns.into_iter().chain(count_columns));
+        for index in text_columns.len()..text_columns.len() + count_columns.len() {
+            if let Some(column) = table.column_mut(index) {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
@@ -109,11 +109,11 @@ struct Client {
 
 impl Client {
     fn new(client: &ClientRecord) -> Self {
-        let acts = client.acts.clone().unwrap_or_default();
-        let counts = acts.counts.unwrap_or_default();
+        let activity = client.acts.clone().unwrap_or_default();
+        let counts = activity.counts.unwrap_or_default();
         Self {
-            client: acts.network,
-            domain: acts.domain,
+            client: activity.network,
+            domain: activity.domain,
             reputation: client.reputation.clone(),
             accepted: counts.accepted,
             refused: counts.refused,

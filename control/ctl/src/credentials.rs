@@ -40,10 +40,10 @@ async fn create(
     out: &Path,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let new = NewCredential::new(out).map_err(usage_error)?;
-    let request = new.request(name, role, lifetime).map_err(usage_error)?;
+    let new_credential = NewCredential::new(out).map_err(usage_error)?;
+    let request = new_credential.request(name, role, lifetime).map_err(usage_error)?;
     let reply = admin.create_credential(request).await?.into_inner();
-    new.store(&reply.ca, reply.certificate).map_err(usage_error)?;
+    new_credential.store(&reply.ca, reply.certificate).map_err(usage_error)?;
 
     let credential = reply.credential.unwrap_or_default();
     let report = Created {
@@ -76,7 +76,7 @@ async fn revoke(
     Ok(())
 }
 
-pub(crate) async fn ca(
+pub(crate) async fn run_ca(
     admin: &mut Admin,
     command: CaCommand,
     as_json: bool,

@@ -27,9 +27,12 @@ pub(crate) async fn run(
     let keys = match command {
         DkimCommand::Add { key, key_file } => {
             let pem = key_file.map(|file| read(&file)).transpose()?.unwrap_or_default();
-            admin.add_dkim(request(key, pem, false)).await?
+            admin.add_dkim(add_request(key, pem)).await?
         }
-        DkimCommand::Rotate { key } => admin.add_dkim(request(key, String::new(), true)).await?,
+        DkimCommand::Rotate { key } => {
+            let request = AddDkimRequest { rotate: true, ..add_request(key, String::new()) };
+            admin.add_dkim(request).await?
+        }
         DkimCommand::List => admin.list_dkim(ListDkimRequest {}).await?,
         DkimCommand::Remove { domain, selector } => {
             let selector = selector.unwrap_or_default();
@@ -51,20 +54,20 @@ fn print_warnings(keys: &[DkimKey]) {
         if key.selector.contains("._domainkey") {
             note!(
                 "warning: the name {} has _domainkey twice: the selector is only the part before it",
-                record(key)
+                record_name(key)
             );
         }
         if let Some(bits) = short_rsa_bits(&key.value) {
             note!(
                 "warning: the key {} has only {bits} bits, and RFC 8301 recommends 2048: replace it with `ppswctl dkim rotate {}`",
-                record(key),
+                record_name(key),
                 key.domain
             );
         }
     }
 }
 
-/// Replaces the secret that marks return paths.
+/// Replaces the secret that signs return paths.
 pub(crate) async fn rotate_secret(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.rotate_secret(RotateSecretRequest {}).await?.into_inner();
     let secret = reply.secret.unwrap_or_default();
@@ -74,17 +77,23 @@ pub(crate) async fn rotate_secret(admin: &mut Admin, as_json: bool) -> Result<()
 }
 
 /// Builds the request for a new key. If `pem` is empty, the cluster generates the key.
-fn request(key: NewKey, pem: String, rotate: bool) -> AddDkimRequest {
+fn add_request(key: NewKey, pem: String) -> AddDkimRequest {
     let NewKey { domain, selector, ed25519 } = key;
-    AddDkimRequest { domain, selector: selector.unwrap_or_default(), ed25519, key: pem, rotate }
+    AddDkimRequest {
+        domain,
+        selector: selector.unwrap_or_default(),
+        ed25519,
+        key: pem,
+        rotate: false,
+    }
 }
 
 /// Name of the DNS record of a key.
-fn record(key: &DkimKey) -> String {
+fn record_name(key: &DkimKey) -> String {
     format!("{}._domainkey.{}", key.selector, key.domain)
 }
 
-fn state(key: &DkimKey) -> &'static str {
+fn state_name(key: &DkimKey) -> &'static str {
     match key {
         key if signs(key) => "signing",
         key if key.retired_ms > 0 => "retired",
@@ -92,7 +101,7 @@ fn state(key: &DkimKey) -> &'static str {
     }
 }
 
-fn explain(key: &Key<'_>) -> String {
+fn describe_state(key: &Key<'_>) -> String {
     match key.state {
         "signing" => format!("signing since {}", key.signing_since),
         "retired" => {
@@ -102,8 +111,9 @@ fn explain(key: &Key<'_>) -> String {
     }
 }
 
-/// Puts a record of several strings into parentheses, so that it can be broken into lines.
-fn strings(value: &str) -> String {
+/// Quotes the value of a TXT record for a zone file. A long value becomes several strings, which
+/// are put into parentheses so that the record can be broken into lines.
+fn format_txt_value(value: &str) -> String {
     let text = zone_text(value);
     if text.contains("\" \"") { format!("( {text} )") } else { text }
 }
@@ -128,9 +138,9 @@ impl<'a> Key<'a> {
             domain: &key.domain,
             selector: &key.selector,
             algorithm: &key.algorithm,
-            record: record(key),
+            record: record_name(key),
             value: &key.value,
-            state: state(key),
+            state: state_name(key),
             created: Time(key.created_ms),
             signing_since: Time(key.signing_ms),
             retired: Time(key.retired_ms),
@@ -145,8 +155,8 @@ struct Keys<'a>(Vec<Key<'a>>);
 impl fmt::Display for Keys<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for key in &self.0 {
-            writeln!(f, "{} {}, {}", key.domain, key.selector, explain(key))?;
-            writeln!(f, "{}. IN TXT {}\n", key.record, strings(key.value))?;
+            writeln!(f, "{} {}, {}", key.domain, key.selector, describe_state(key))?;
+            writeln!(f, "{}. IN TXT {}\n", key.record, format_txt_value(key.value))?;
         }
         if self.0.is_empty() {
             writeln!(f, "no keys: `ppswctl dkim add DOMAIN` creates one")?;
@@ -186,9 +196,9 @@ mod tests {
 
     #[test]
     fn long_records_have_several_strings() {
-        assert_eq!(strings("v=DKIM1"), "\"v=DKIM1\"");
+        assert_eq!(format_txt_value("v=DKIM1"), "\"v=DKIM1\"");
         let long = "x".repeat(300);
         let expected = format!("( \"{}\" \"{}\" )", "x".repeat(255), "x".repeat(45));
-        assert_eq!(strings(&long), expected);
+        assert_eq!(format_txt_value(&long), expected);
     }
 }

@@ -30,13 +30,13 @@ pub(crate) async fn run(
         }
         DnsCommand::Check { domain } => {
             let request = CheckDnsRequest { domain: domain.unwrap_or_default() };
-            show(&admin.check_dns(request).await?.into_inner().findings, as_json)
+            report_findings(&admin.check_dns(request).await?.into_inner().findings, as_json)
         }
     }
 }
 
 /// Prints the findings, and fails if any of them is an error.
-fn show(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
+fn report_findings(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
     crate::print(&Findings(findings.iter().map(Finding::new).collect()), as_json);
     match findings.iter().filter(|finding| finding.state() == State::Error).count() {
         0 => Ok(()),
@@ -68,9 +68,9 @@ struct Findings<'a>(Vec<Finding<'a>>);
 
 impl fmt::Display for Findings<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for of_domain in self.0.chunk_by(|row, next| row.domain == next.domain) {
-            writeln!(f, "{}", of_domain[0].domain)?;
-            for finding in of_domain {
+        for domain_findings in self.0.chunk_by(|row, next| row.domain == next.domain) {
+            writeln!(f, "{}", domain_findings[0].domain)?;
+            for finding in domain_findings {
                 writeln!(f, "  {:<8} {:<8} {}", finding.state, finding.check, finding.summary)?;
                 for line in &finding.records {
                     writeln!(f, "{:20}{line}", "")?;
@@ -137,9 +137,14 @@ impl fmt::Display for Sources<'_> {
     }
 }
 
+/// The totals of the reports about one source. DMARC reports count messages, and TLS reports count
+/// sessions.
 #[derive(Serialize)]
 struct Source<'a> {
+    /// The type of the reports: `dmarc` or `tls`.
     kind: &'a str,
+    /// For DMARC, the address that has sent mail in the domain's name. For TLS, the organization
+    /// that has sent mail to the domain.
     source: &'a str,
     passed: u64,
     failed: u64,

@@ -51,8 +51,9 @@ pub(crate) async fn set(
     let domain = canonical(&domain).into_owned();
     let (Some(url), Some(user), Some(password_file)) = (url, user, password_file) else {
         let files = [("aliases", options.aliases), ("managers", options.managers)];
-        let place = format!("domains/{domain}");
-        return tables::set(admin, &place, &files, options.reason, options.force, as_json).await;
+        let directory = format!("domains/{domain}");
+        return tables::set(admin, &directory, &files, options.reason, options.force, as_json)
+            .await;
     };
 
     let text = Zeroizing::new(read(&password_file)?);
@@ -91,7 +92,7 @@ pub(crate) async fn fetch(
         Some(Fetched::Live(live)) => FetchReport {
             domain,
             result: if live.changed { "changed" } else { "unchanged" },
-            live: Some(Live::new(live)),
+            live: Some(ActiveAliasFile::new(live)),
             problem: None,
         },
         Some(Fetched::NotModified(_)) => {
@@ -131,7 +132,7 @@ async fn query_domains(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo
     Ok(admin.list_domains(request).await?.into_inner().domains)
 }
 
-fn fetch_state(https: &HttpsSource<'_>) -> String {
+fn describe_fetch_state(https: &HttpsSource<'_>) -> String {
     match (&https.problem, https.last_success) {
         (Some(problem), _) => format!("{} since {}", problem.kind, format_time(problem.since)),
         (None, Time(0)) => "not fetched yet".to_owned(),
@@ -150,7 +151,7 @@ impl fmt::Display for Domains<'_> {
         for info in &self.0 {
             let aliases = if info.live { info.aliases.to_string() } else { "none".to_owned() };
             let (fetched, state) = match &info.https {
-                Some(https) => (format_time(https.last_fetch), fetch_state(https)),
+                Some(https) => (format_time(https.last_fetch), describe_fetch_state(https)),
                 None => ("-".to_owned(), String::new()),
             };
             table.add_row([
@@ -211,17 +212,21 @@ impl fmt::Display for Domain<'_> {
 struct HttpsSource<'a> {
     url: &'a str,
     user: &'a str,
+    /// Whether the server's certificate is checked against a CA file instead of the public CAs.
     own_ca: bool,
+    /// The operator who configured this source.
     by: &'a str,
+    /// When this source was configured.
     set: Time,
     last_fetch: Time,
     last_success: Time,
     last_change: Time,
     next_fetch: Time,
-    /// When the last notification was sent.
+    /// When the last notification about a problem was sent.
     told: Option<Time>,
+    /// When the last monthly report was sent, or was skipped because it was empty.
     last_report: Time,
-    live: Option<Live<'a>>,
+    live: Option<ActiveAliasFile<'a>>,
     problem: Option<FetchProblem<'a>>,
 }
 
@@ -239,7 +244,7 @@ impl<'a> HttpsSource<'a> {
             next_fetch: Time(https.next_due_ms),
             told: if https.told_fingerprint.is_empty() { None } else { Some(Time(https.told_ms)) },
             last_report: Time(https.reported_ms),
-            live: https.live.as_ref().map(Live::new),
+            live: https.live.as_ref().map(ActiveAliasFile::new),
             problem: https.problem.as_ref().map(FetchProblem::new),
         }
     }
@@ -274,7 +279,7 @@ impl fmt::Display for HttpsSource<'_> {
 
 /// The fetched alias file that is in use.
 #[derive(Serialize)]
-struct Live<'a> {
+struct ActiveAliasFile<'a> {
     aliases: u64,
     addresses: u64,
     changed: bool,
@@ -283,7 +288,7 @@ struct Live<'a> {
     last_modified: &'a str,
 }
 
-impl<'a> Live<'a> {
+impl<'a> ActiveAliasFile<'a> {
     fn new(live: &'a LiveFile) -> Self {
         Self {
             aliases: live.aliases,
@@ -312,6 +317,7 @@ impl<'a> FetchProblem<'a> {
 #[derive(Serialize)]
 struct SourceSet<'a> {
     domain: &'a str,
+    /// Whether the domain already had a web server as its source.
     replaced: bool,
     #[serde(skip)]
     url: &'a str,
@@ -346,7 +352,7 @@ impl fmt::Display for SourceUnset<'_> {
 struct FetchReport<'a> {
     domain: &'a str,
     result: &'static str,
-    live: Option<Live<'a>>,
+    live: Option<ActiveAliasFile<'a>>,
     problem: Option<FetchProblem<'a>>,
 }
 
@@ -437,6 +443,7 @@ impl fmt::Display for CheckReport<'_> {
     }
 }
 
+/// Formats a time, where 0 stands for "never".
 fn format_time(at: Time) -> String {
     rfc3339(at.0).as_str().unwrap_or("never").to_owned()
 }

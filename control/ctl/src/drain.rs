@@ -4,6 +4,8 @@
 //! nodes. It is then *idle*. Stopping it is *safe* if the cluster can also do without it, which
 //! [`Survival`] decides. The cluster does the work: these commands only request it, and poll the
 //! status to show the progress.
+//!
+//! A *witness* is a node that stores replicas and votes, but takes no mail and leads nothing.
 
 use std::{fmt, time::Duration};
 
@@ -26,7 +28,7 @@ pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 /// A drain fails once stopping the node has been unsafe for this long. That is longer than an
 /// election, and short enough not to hold up the shutdown of a whole cluster.
-const UNSAFE_MAX: Duration = Duration::from_secs(6);
+const UNSAFE_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// Prints the steps of a long command for one node, unless the output is JSON.
 pub(crate) struct StepPrinter<'a> {
@@ -82,50 +84,56 @@ pub(crate) async fn drain_and_wait(
     let mut admin = address::connect(cluster).await?;
     admin.drain(DrainRequest { node, force }).await?;
 
-    let mut shown = String::new();
-    let follow = async {
-        let mut last_safe = Instant::now();
+    let mut last_step = String::new();
+    let wait_until_drained = async {
+        let mut last_safe_at = Instant::now();
         loop {
             let Some(status) = poll_status(cluster).await else {
                 sleep(POLL).await;
                 continue;
             };
-            let Handover { is_idle, text } = handover(&status, node);
-            if text != shown {
+            let Handover { is_idle, text } = handover_state(&status, node);
+            if text != last_step {
                 printer.print(&text);
             }
-            shown = text;
+            last_step = text;
 
-            let is_unsafe_too_long = last_safe.elapsed() > UNSAFE_MAX;
+            let is_unsafe_too_long = last_safe_at.elapsed() > UNSAFE_TIME_MAX;
             match Survival::of(&status).may_stop(node) {
                 Ok(()) if is_idle => {
-                    let survival = Survival::without_drained(&status);
-                    if survival.any_site().is_some() {
-                        printer.print(&format!("while it is stopped, the cluster {survival}"));
-                    }
+                    print_remaining_tolerance(&status, printer);
                     return Ok(None);
                 }
                 // Some destination needs this node's address, and waiting would not change that.
                 Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return Ok(Some(why)),
-                Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe = Instant::now(),
-                // Give the cluster time to settle, even with `force`.
+                Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe_at = Instant::now(),
+                // An election or a failed probe may be over in a moment, so wait even with `force`.
                 Err(UnsafeStop::Unsettled(_)) if !is_unsafe_too_long => {}
                 Err(why) if force && is_idle => return Ok(Some(why)),
                 Err(why) if !force && is_unsafe_too_long => return Err(why),
+                // Keep waiting: with `force` until the node is idle, and without it for recovery.
                 Err(_) => {}
             }
             sleep(POLL).await;
         }
     };
 
-    match timeout(time_limit, follow).await {
+    match timeout(time_limit, wait_until_drained).await {
         Ok(Ok(unsafe_reason)) => Ok(unsafe_reason),
         Ok(Err(why)) => Err(Failure::Refused(format!(
             "node {node} must not be stopped: {why}. It stays out of service until you run `ppswctl undrain {node}`"
         ))),
         Err(_) => Err(Failure::TimedOut(format!(
-            "node {node} is not drained after {time_limit:?} ({shown}). The drain continues: repeat this command to follow it"
+            "node {node} is not drained after {time_limit:?} ({last_step}). The drain continues: repeat this command to follow it"
         ))),
+    }
+}
+
+/// Prints which failures the cluster survives without its drained nodes, if any node names a site.
+fn print_remaining_tolerance(status: &StatusReply, printer: &StepPrinter<'_>) {
+    let survival = Survival::without_drained(status);
+    if survival.any_site().is_some() {
+        printer.print(&format!("while it is stopped, the cluster {survival}"));
     }
 }
 
@@ -161,12 +169,12 @@ pub(crate) async fn undrain_and_wait(
 ) -> Result<(), Failure> {
     let mut admin = address::connect(cluster).await?;
     admin.undrain(UndrainRequest { node }).await?;
-    let waited = timeout(time_limit, async {
+    let wait_until_in_service = timeout(time_limit, async {
         while !is_in_service(cluster, node).await {
             sleep(POLL).await;
         }
     });
-    if waited.await.is_err() {
+    if wait_until_in_service.await.is_err() {
         return Err(Failure::TimedOut(format!(
             "node {node} is back in service, but does not lead its own partition after {time_limit:?}; see `ppswctl status`"
         )));
@@ -188,15 +196,16 @@ struct Handover {
     text: String,
 }
 
-/// A node that does not answer counts as idle once other nodes lead all partitions.
-fn handover(status: &StatusReply, node: u64) -> Handover {
-    let found = names::node_status(status, node);
-    let leads = status.partitions.iter().any(|partition| partition.leader == node);
-    match found.and_then(|node| node.report.as_ref()) {
+/// Reads the progress of a drain from the status. A node that does not answer counts as idle once
+/// other nodes lead all partitions.
+fn handover_state(status: &StatusReply, node: u64) -> Handover {
+    let node_status = names::node_status(status, node);
+    let is_leader = status.partitions.iter().any(|partition| partition.leader == node);
+    match node_status.and_then(|node| node.report.as_ref()) {
         Some(report) => {
             let progress = report.drain.clone().unwrap_or_default();
-            let is_idle = progress.phase() == Phase::Safe && !leads;
-            Handover { is_idle, text: describe(&progress) }
+            let is_idle = progress.phase() == Phase::Safe && !is_leader;
+            Handover { is_idle, text: describe_progress(&progress) }
         }
         None => {
             let leaderless = status.partitions.iter().find(|partition| partition.leader == 0);
@@ -206,7 +215,7 @@ fn handover(status: &StatusReply, node: u64) -> Handover {
                     format!("does not answer; partition {} has no leader", partition.id)
                 }
             };
-            Handover { is_idle: leaderless.is_none() && !leads, text }
+            Handover { is_idle: leaderless.is_none() && !is_leader, text }
         }
     }
 }
@@ -219,9 +228,9 @@ fn is_witness(status: &StatusReply, node: u64) -> bool {
 /// has to be up.
 async fn is_in_service(cluster: &Cluster, node: u64) -> bool {
     let Some(status) = poll_status(cluster).await else { return false };
-    let up = names::node_status(&status, node).is_some_and(|node| node.state == "up");
-    let leads = status.partitions.iter().any(|p| u64::from(p.id) == node && p.leader == node);
-    up && (leads || is_witness(&status, node))
+    let is_up = names::node_status(&status, node).is_some_and(|node| node.state == "up");
+    let is_leader = status.partitions.iter().any(|p| u64::from(p.id) == node && p.leader == node);
+    is_up && (is_leader || is_witness(&status, node))
 }
 
 fn describe_phase(progress: &DrainProgress) -> String {
@@ -259,7 +268,7 @@ fn describe_phase(progress: &DrainProgress) -> String {
 }
 
 /// Describes the phase of a drain, and whatever holds it up.
-fn describe(progress: &DrainProgress) -> String {
+fn describe_progress(progress: &DrainProgress) -> String {
     let mut text = describe_phase(progress);
     if progress.unanswered_count > 0 {
         let named = progress

@@ -41,7 +41,7 @@ pub(crate) async fn events(
 
     // In the request, `node: 0` selects all nodes, and `since_ms: 0` selects the `last` few events.
     let node = match &options.node {
-        Some(given) => status::find_node(&status::ask(&mut admin).await?, given)?,
+        Some(name_or_number) => status::find_node(&status::ask(&mut admin).await?, name_or_number)?,
         None => 0,
     };
     let now = SystemClock.now().0;
@@ -52,9 +52,9 @@ pub(crate) async fn events(
         last: PAST_EVENTS,
     };
 
-    let watch = async {
+    let follow_events = async {
         loop {
-            watch(&mut admin, &mut request, as_json).await?;
+            print_until_disconnected(&mut admin, &mut request, as_json).await?;
             if options.duration.is_zero() {
                 return Ok(());
             }
@@ -63,23 +63,24 @@ pub(crate) async fn events(
         }
     };
     if options.duration.is_zero() {
-        return watch.await;
+        return follow_events.await;
     }
-    timeout(options.duration, watch).await.unwrap_or(Ok(()))
+    // Reaching the time limit is the normal end of the command.
+    timeout(options.duration, follow_events).await.unwrap_or(Ok(()))
 }
 
 /// Prints events until the connection ends. Updates `request`, so that the next connection
 /// continues after the last event.
-async fn watch(
+async fn print_until_disconnected(
     admin: &mut Admin,
     request: &mut EventsRequest,
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut pages = admin.events(*request).await?.into_inner();
     while let Ok(Some(page)) = pages.message().await {
-        let newest = page.events.iter().map(|event| event.time_ms + 1).max();
-        request.since_ms = newest.unwrap_or(0).max(request.since_ms);
-        show(&page, as_json);
+        let after_newest_ms = page.events.iter().map(|event| event.time_ms + 1).max();
+        request.since_ms = after_newest_ms.unwrap_or(0).max(request.since_ms);
+        print_page(&page, as_json);
     }
     // If no event has been shown yet, the next connection shows no past ones either.
     request.last = 0;
@@ -88,18 +89,18 @@ async fn watch(
 
 async fn reconnect(cluster: &Cluster) -> Result<Admin, Failure> {
     note!("ppswctl: lost the connection to the node; reconnecting");
-    let mut result = Err(Failure::Unreachable("no node answered".to_owned()));
+    let mut connection = Err(Failure::Unreachable("no node answered".to_owned()));
     for _ in 0..RECONNECT_ATTEMPTS {
         sleep(RECONNECT_INTERVAL).await;
-        result = address::connect(cluster).await;
-        if result.is_ok() {
+        connection = address::connect(cluster).await;
+        if connection.is_ok() {
             break;
         }
     }
-    result
+    connection
 }
 
-fn show(page: &EventsPage, as_json: bool) {
+fn print_page(page: &EventsPage, as_json: bool) {
     if page.lost > 0 {
         crate::print(&Lost { node: page.node, lost: page.lost }, as_json);
     }
@@ -112,31 +113,31 @@ fn show(page: &EventsPage, as_json: bool) {
 }
 
 /// The fields of an event besides time, node and event, without empty ones.
-fn fields(event: &Event) -> Vec<(&'static str, Value)> {
+fn detail_fields(event: &Event) -> Vec<(&'static str, Value)> {
     let reasons =
         if event.reasons.is_empty() { None } else { Some(Value::from(event.reasons.clone())) };
     let all = [
-        ("name", text(&event.name)),
+        ("name", non_empty_value(&event.name)),
         ("partition", event.partition.map(Value::from)),
         ("term", event.term.map(Value::from)),
-        ("phase", text(&event.phase)),
+        ("phase", non_empty_value(&event.phase)),
         ("reasons", reasons),
         ("rule", event.rule.map(Value::from)),
-        ("personality", text(&event.personality)),
+        ("personality", non_empty_value(&event.personality)),
         ("percent", event.percent.map(Value::from)),
-        ("destination", text(&event.destination)),
-        ("verb", text(&event.verb)),
+        ("destination", non_empty_value(&event.destination)),
+        ("verb", non_empty_value(&event.verb)),
         ("version", event.version.map(Value::from)),
         ("generation", event.generation.map(Value::from)),
-        ("by", text(&event.by)),
-        ("reason", text(&event.reason)),
+        ("by", non_empty_value(&event.by)),
+        ("reason", non_empty_value(&event.reason)),
         ("until", event.until_ms.map(rfc3339)),
-        ("text", text(&event.text)),
+        ("text", non_empty_value(&event.text)),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-fn text(field: &str) -> Option<Value> {
+fn non_empty_value(field: &str) -> Option<Value> {
     non_empty(field).map(Value::from)
 }
 
@@ -153,6 +154,7 @@ impl fmt::Display for Lost {
     }
 }
 
+/// An event as one line of output. The text form is made from `source`, and JSON from the rest.
 #[derive(Serialize)]
 struct Line<'a> {
     time: Value,
@@ -173,7 +175,7 @@ impl<'a> Line<'a> {
             node: event.node,
             host_name: non_empty(&event.host_name),
             event: &event.event,
-            fields: fields(event).into_iter().collect(),
+            fields: detail_fields(event).into_iter().collect(),
             source: event,
         }
     }
@@ -193,7 +195,7 @@ fn format_event(event: &Event) -> String {
         name => format!(" ({name})"),
     };
     let mut line = format!("{} {node}{name} {}", clock(event.time_ms), event.event);
-    for (name, value) in fields(event) {
+    for (name, value) in detail_fields(event) {
         let value = match value {
             Value::String(text) if text.contains(' ') => format!("{text:?}"),
             Value::String(text) => text,

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{Failure, args::Session, unpushed::Explainer};
 
-/// Inputs that are read in advance.
+/// The most lines or message parts that wait for the session to consume them.
 const INPUTS_AHEAD: usize = 16;
 
 /// Size of the parts in which a message is sent.
@@ -43,6 +43,7 @@ pub(crate) async fn session(
         None => None,
     };
     let has_message = message.is_some();
+    // This is declared outside the `match`, because the offline stream of steps borrows it.
     let simulator;
     let mut steps = match explainer {
         Explainer::Node(mut admin, directory) => {
@@ -82,6 +83,8 @@ pub(crate) async fn session(
     Ok(())
 }
 
+/// Describes the connection to simulate. If `directory` lists the files of an uploaded policy, the
+/// node uses them instead of the active version.
 fn opening_request(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
     SessionOpen {
         client: options.client.to_string(),
@@ -101,7 +104,7 @@ fn open_file(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// Lines of standard input, and the message after DATA.
+/// Starts a thread that streams the lines of standard input, with `message` after each DATA.
 fn spawn_input_reader(message: Option<File>) -> ReceiverStream<Input> {
     let (sender, receiver) = mpsc::channel(INPUTS_AHEAD);
     // This needs its own thread, because a read from a terminal may outlast the session.
@@ -123,7 +126,7 @@ fn read_inputs(
         let line = line?;
         let is_data = line.trim().eq_ignore_ascii_case("DATA");
         send(Input::Line(line))?;
-        if let Some(file) = message.as_mut().filter(|_| is_data) {
+        if is_data && let Some(file) = &mut message {
             send_file(file, &send)?;
             is_message_sent = true;
         }
@@ -150,7 +153,8 @@ fn send_file(file: &mut File, send: &impl Fn(Input) -> io::Result<()>) -> io::Re
     }
 }
 
-/// The text leaves out the steps, because each was printed when it happened.
+/// The final report of a session. Its text form leaves out the steps, because each was printed when
+/// it happened.
 #[derive(Serialize)]
 struct Dialogue<'a>(Vec<Step<'a>>);
 
@@ -232,10 +236,12 @@ impl fmt::Display for Stage<'_> {
 
 #[derive(Serialize)]
 struct Rule<'a> {
+    /// The rule's line in `policy.kdl`, or 0 for a built-in rule.
     line: u32,
     text: &'a str,
     conditions: Vec<Condition<'a>>,
     effects: &'a [String],
+    /// The rule's decision. It is empty if the next rule is tried.
     verdict: &'a str,
 }
 
@@ -254,9 +260,12 @@ impl<'a> Rule<'a> {
 #[derive(Serialize)]
 struct Condition<'a> {
     text: &'a str,
+    /// The result of the condition: `yes`, `no` or `later`.
     answer: &'a str,
     why: &'a str,
+    /// The nested conditions, if this one is a group.
     conditions: Vec<Self>,
+    /// The rules that were tried, if this condition calls another ACL.
     rules: Vec<Rule<'a>>,
 }
 

@@ -10,6 +10,9 @@ use ppsw_proto::control::{GroupStatus, StatusReply};
 
 use crate::{Failure, address::Admin, status};
 
+/// Takes the place of a node number if a request went to all nodes.
+const ALL_NODES: u64 = 0;
+
 /// The leaders of all partitions before the request.
 pub(crate) struct LeadersBefore(StatusReply);
 
@@ -17,7 +20,7 @@ pub(crate) struct LeadersBefore(StatusReply);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Gaps {
     /// The only node that was asked, if it did not answer.
-    nodes: Vec<u64>,
+    silent_nodes: Vec<u64>,
     /// Partitions whose messages may be missing.
     pub(crate) partitions: Vec<u32>,
     /// The reasons, one for each partition.
@@ -31,11 +34,12 @@ impl LeadersBefore {
         Self(status)
     }
 
-    /// Returns what is missing. `node` is the only node that was asked, or 0 if all were. `silent`
-    /// lists the nodes that did not answer.
-    pub(crate) async fn gaps(&self, admin: &mut Admin, node: u64, silent: &[u64]) -> Gaps {
+    /// Fetches the status again, and returns the gaps in the answer. `asked_node` is the only node
+    /// that was asked, or [`ALL_NODES`]. `silent` lists the nodes that did not answer.
+    pub(crate) async fn gaps(&self, admin: &mut Admin, asked_node: u64, silent: &[u64]) -> Gaps {
         match status::ask(admin).await {
-            Ok(after) => missing(&self.0, &after, node, silent),
+            Ok(after) => find_gaps(&self.0, &after, asked_node, silent),
+            // Without a second status, no partition is known to be complete.
             Err(failure) => Gaps {
                 partitions: self.0.partitions.iter().map(|group| group.id).collect(),
                 reasons: vec![failure.to_string()],
@@ -47,31 +51,37 @@ impl LeadersBefore {
 
 /// Messages of a partition may be missing unless one node led it during the whole request, and
 /// answered. A leader that was elected meanwhile may have answered before its election.
-fn may_be_incomplete(group: &GroupStatus, before: &StatusReply, node: u64, silent: &[u64]) -> bool {
+fn may_be_incomplete(
+    group: &GroupStatus,
+    before: &StatusReply,
+    asked_node: u64,
+    silent: &[u64],
+) -> bool {
     if group.leader == 0 {
         return true;
     }
 
     let earlier = before.partitions.iter().find(|earlier| earlier.id == group.id);
     let earlier_leader = earlier.map_or(0, |earlier| earlier.leader);
-    let was_asked = node == 0 || node == group.leader || node == earlier_leader;
+    let was_asked =
+        asked_node == ALL_NODES || asked_node == group.leader || asked_node == earlier_leader;
     let has_same_leader =
         earlier.is_some_and(|earlier| earlier.leader == group.leader && earlier.term == group.term);
     was_asked && (silent.contains(&group.leader) || !has_same_leader)
 }
 
 /// Finds the gaps by comparing the cluster's status before and after a request.
-fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64]) -> Gaps {
-    let missing: Vec<&GroupStatus> = after
+fn find_gaps(before: &StatusReply, after: &StatusReply, asked_node: u64, silent: &[u64]) -> Gaps {
+    let incomplete: Vec<&GroupStatus> = after
         .partitions
         .iter()
-        .filter(|group| may_be_incomplete(group, before, node, silent))
+        .filter(|group| may_be_incomplete(group, before, asked_node, silent))
         .collect();
 
     // Explain the partitions without a leader first, then those whose leader is silent or new.
     let mut reasons = unknown_partitions(after);
-    let is_transient = reasons.is_empty() && !missing.is_empty();
-    reasons.extend(missing.iter().filter(|group| group.leader != 0).map(|group| {
+    let is_transient = reasons.is_empty() && !incomplete.is_empty();
+    reasons.extend(incomplete.iter().filter(|group| group.leader != 0).map(|group| {
         let GroupStatus { id, leader, .. } = group;
         if silent.contains(leader) {
             format!("partition {id} may lack messages: its leader, node {leader}, did not answer")
@@ -80,10 +90,10 @@ fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64])
         }
     }));
 
-    let nodes = if node == 0 { Vec::new() } else { silent.to_vec() };
+    let silent_nodes = if asked_node == ALL_NODES { Vec::new() } else { silent.to_vec() };
     Gaps {
-        nodes,
-        partitions: missing.iter().map(|group| group.id).collect(),
+        silent_nodes,
+        partitions: incomplete.iter().map(|group| group.id).collect(),
         reasons,
         is_transient,
     }
@@ -91,12 +101,12 @@ fn missing(before: &StatusReply, after: &StatusReply, node: u64, silent: &[u64])
 
 impl Gaps {
     pub(crate) fn is_empty(&self) -> bool {
-        self.nodes.is_empty() && self.reasons.is_empty()
+        self.silent_nodes.is_empty() && self.reasons.is_empty()
     }
 
     /// Warns on standard error that a change did not reach all messages.
     pub(crate) fn warn(&self) {
-        self.warn_of_nodes();
+        self.warn_of_silent_nodes();
         if !self.reasons.is_empty() {
             note!(
                 "ppswctl: {}\nTheir messages were left out: start nodes that are down, then repeat the command",
@@ -116,12 +126,12 @@ impl Gaps {
 
     /// Returns an error if messages may be missing in a list.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        self.warn_of_nodes();
+        self.warn_of_silent_nodes();
         Failure::if_unknown(&self.reasons)
     }
 
-    fn warn_of_nodes(&self) {
-        for node in &self.nodes {
+    fn warn_of_silent_nodes(&self) {
+        for node in &self.silent_nodes {
             note!("ppswctl: node {node} did not answer: the partitions that it leads are missing");
         }
     }
@@ -144,27 +154,35 @@ mod tests {
     #[test]
     fn partition_is_complete_only_if_one_leader_answered() {
         let gaps = |before: &[_], after: &[_], silent: &[u64]| {
-            let gaps = missing(&status(before), &status(after), 0, silent);
+            let gaps = find_gaps(&status(before), &status(after), 0, silent);
             assert_eq!(gaps.is_empty(), gaps.partitions.is_empty());
             assert_eq!(gaps.reasons.len(), gaps.partitions.len(), "{:?}", gaps.reasons);
             (gaps.partitions, gaps.is_transient)
         };
-        let well = [(1, 1, 5), (2, 3, 5)];
-        assert_eq!(gaps(&well, &well, &[2]), (vec![], false), "others lead everything");
-        assert_eq!(gaps(&well, &well, &[3]), (vec![2], true));
-        assert_eq!(gaps(&[(1, 1, 5), (2, 0, 5)], &well, &[]), (vec![2], true), "no leader before");
-        assert_eq!(gaps(&well, &[(1, 1, 5), (2, 0, 5)], &[]), (vec![2], false), "no leader now");
-        assert_eq!(gaps(&well, &[(1, 1, 5), (2, 3, 7)], &[]), (vec![2], true), "another meanwhile");
-        assert_eq!(gaps(&[(1, 1, 5)], &well, &[]), (vec![2], true), "it is new");
+        let healthy = [(1, 1, 5), (2, 3, 5)];
+        assert_eq!(gaps(&healthy, &healthy, &[2]), (vec![], false), "others lead everything");
+        assert_eq!(gaps(&healthy, &healthy, &[3]), (vec![2], true));
+        assert_eq!(
+            gaps(&[(1, 1, 5), (2, 0, 5)], &healthy, &[]),
+            (vec![2], true),
+            "no leader before"
+        );
+        assert_eq!(gaps(&healthy, &[(1, 1, 5), (2, 0, 5)], &[]), (vec![2], false), "no leader now");
+        assert_eq!(
+            gaps(&healthy, &[(1, 1, 5), (2, 3, 7)], &[]),
+            (vec![2], true),
+            "another meanwhile"
+        );
+        assert_eq!(gaps(&[(1, 1, 5)], &healthy, &[]), (vec![2], true), "it is new");
     }
 
     #[test]
     fn only_partitions_of_the_asked_node_and_unknown_ones_count() {
         let before = status(&[(1, 1, 5), (2, 2, 5), (3, 3, 5)]);
         let after = status(&[(1, 1, 5), (2, 1, 6), (3, 0, 5)]);
-        let of = |node| missing(&before, &after, node, &[]).partitions;
+        let of = |asked_node| find_gaps(&before, &after, asked_node, &[]).partitions;
         assert_eq!((of(0), of(1), of(2), of(4)), (vec![2, 3], vec![2, 3], vec![2, 3], vec![3]));
-        let gaps = missing(&before, &before, 4, &[4]);
+        let gaps = find_gaps(&before, &before, 4, &[4]);
         assert!(!gaps.is_empty() && gaps.check().is_ok(), "{gaps:?}");
     }
 }

@@ -1,4 +1,7 @@
-//! Shows what a new version does to existing mail, and the grace period that follows.
+//! Shows how a new version of the policy and its tables affects existing mail.
+//!
+//! A push may be followed by a *grace period*, in which the failures that the new version causes
+//! are only deferred. This gives the operator time to undo a mistake.
 
 use std::fmt;
 
@@ -30,7 +33,7 @@ impl<'a> Impact<'a> {
     }
 
     /// Formats two numbers as shares of the recipients that were checked.
-    fn share(&self, queued: u64, recent: u64) -> String {
+    fn format_shares(&self, queued: u64, recent: u64) -> String {
         format!(
             "{queued} of {} queued and {recent} of {} recently accepted recipients",
             self.queued.checked, self.recent.checked
@@ -42,7 +45,7 @@ impl fmt::Display for Impact<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { queued, recent, .. } = self;
         if queued.checked + recent.checked > 0 {
-            writeln!(f, "it newly refuses {}", self.share(queued.refused, recent.refused))?;
+            writeln!(f, "it newly refuses {}", self.format_shares(queued.refused, recent.refused))?;
         }
         for example in self.examples {
             writeln!(f, "  {example}")?;
@@ -51,7 +54,7 @@ impl fmt::Display for Impact<'_> {
             writeln!(
                 f,
                 "it changes the route of {}",
-                self.share(queued.rerouted, recent.rerouted)
+                self.format_shares(queued.rerouted, recent.rerouted)
             )?;
         }
         if queued.withheld > 0 {
@@ -107,10 +110,11 @@ const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The access that a rollback brings back.
+/// The passwords, rights and relay networks that a rollback brings back.
 #[derive(Serialize)]
 pub(crate) struct Revived<'a> {
     items: &'a [String],
+    /// The number of further items that are not listed.
     omitted: u64,
 }
 

@@ -1,4 +1,7 @@
-//! Converts the files for aliases and people with the reader that the managers' pages use.
+//! Converts files of aliases, members, moderators and managers into the text format of tables.
+//!
+//! The files may be plain text, CSV or Excel workbooks. [`ppsw_import`] parses them, as it does for
+//! uploads on the managers' web pages.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -22,14 +25,14 @@ pub(crate) struct Import {
 impl Import {
     /// Returns the content for the table at `path`. Only aliases and lists of people are converted.
     pub(crate) fn convert(&mut self, path: &str, file: Vec<u8>) -> Vec<u8> {
-        let read = match *path.split('/').collect::<Vec<_>>().as_slice() {
+        let parsed = match *path.split('/').collect::<Vec<_>>().as_slice() {
             ["domains", domain, "aliases"] => ppsw_import::aliases(&file, domain, Author::Operator),
             ["domains", _, "managers"] | ["lists", _, "members" | "moderators" | "managers"] => {
                 ppsw_import::people(&file, Author::Operator)
             }
             _ => return file,
         };
-        let table = read.unwrap_or_else(|error| {
+        let table = parsed.unwrap_or_else(|error| {
             self.errors.push(row_error(path, None, error.to_string()));
             ppsw_import::Table::default()
         });
@@ -41,6 +44,7 @@ impl Import {
         if is_same { file } else { text.into_bytes() }
     }
 
+    /// Records each of the parser's remarks about a row as an error or a warning.
     fn collect_remarks(&mut self, path: &str, table: &ppsw_import::Table) {
         let remarks = table.report.remarks();
         for remark in &remarks {
@@ -60,7 +64,8 @@ impl Import {
         }
     }
 
-    /// Reads the policy and the tables of a directory.
+    /// Reads the policy and the tables of a directory, and returns their contents by path. Invalid
+    /// rows do not make it fail, but are collected in `self.errors`.
     pub(crate) fn read_tree(
         &mut self,
         dir: &Path,
@@ -68,7 +73,7 @@ impl Import {
         files::read_tree_with(dir, &mut |path, file| self.convert(path, file))
     }
 
-    /// Reads a directory, and fails for any mistake in it.
+    /// Reads a directory with [`Self::read_tree`], prints the warnings, and fails on invalid rows.
     pub(crate) fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
         let mut import = Self::default();
         let files = import.read_tree(dir).map_err(|errors| {
@@ -78,7 +83,7 @@ impl Import {
         import.finish().map(|()| files)
     }
 
-    /// Scripts read standard output, so warnings go to standard error.
+    /// Prints the warnings on standard error, because scripts read standard output.
     pub(crate) fn print_warnings(&self) {
         self.warnings.iter().for_each(|warning| note!("ppswctl: warning: {warning}"));
     }

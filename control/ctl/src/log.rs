@@ -25,7 +25,7 @@ pub(crate) async fn log(admin: &mut Admin, as_json: bool) -> Result<(), Failure>
     Ok(())
 }
 
-fn length_table(nodes: &[Node<'_>]) -> Table {
+fn size_table(nodes: &[Node<'_>]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "segments", "size", "live", "rewrites above", "free"]);
@@ -42,7 +42,7 @@ fn length_table(nodes: &[Node<'_>]) -> Table {
     table
 }
 
-fn kept_table(nodes: &[Node<'_>]) -> Table {
+fn retention_table(nodes: &[Node<'_>]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "group", "segments kept", "size", "needed for"]);
@@ -50,7 +50,7 @@ fn kept_table(nodes: &[Node<'_>]) -> Table {
         for kept in &node.kept {
             table.add_row([
                 node.id.to_string(),
-                group(kept.group),
+                group_name(kept.group),
                 kept.segments.to_string(),
                 format_size(kept.bytes),
                 kept.needed_for.clone(),
@@ -82,7 +82,7 @@ fn needed_for(kept: &KeptLog) -> String {
     }
 }
 
-fn group(number: u32) -> String {
+fn group_name(number: u32) -> String {
     if number == 0 { "control".to_owned() } else { format!("partition {number}") }
 }
 
@@ -101,8 +101,8 @@ impl<'a> Logs<'a> {
 
 impl fmt::Display for Logs<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", length_table(&self.nodes))?;
-        writeln!(f, "{}", kept_table(&self.nodes))
+        writeln!(f, "{}", size_table(&self.nodes))?;
+        writeln!(f, "{}", retention_table(&self.nodes))
     }
 }
 
@@ -133,13 +133,15 @@ impl<'a> Node<'a> {
     }
 }
 
+/// The segments that one Raft group keeps from being deleted.
 #[derive(Serialize)]
 struct RetainedSegments<'a> {
     group: u32,
+    /// The index of the group's oldest entry.
     first_index: u64,
     segments: u64,
     bytes: u64,
-    reason: Need<'a>,
+    reason: RetentionReason<'a>,
     #[serde(skip)]
     needed_for: String,
 }
@@ -147,18 +149,18 @@ struct RetainedSegments<'a> {
 impl<'a> RetainedSegments<'a> {
     fn new(kept: &'a KeptLog) -> Self {
         let reason = match &kept.reason {
-            Some(Reason::Message(message)) => Need::Message {
+            Some(Reason::Message(message)) => RetentionReason::Message {
                 id: &message.id,
                 received: Time(message.received_ms),
                 age_seconds: message.age_ms / 1000,
             },
-            Some(Reason::Upload(id)) => Need::Upload { id },
-            Some(Reason::History(_)) => Need::History,
-            Some(Reason::Checkpoint(entries)) => Need::Checkpoint { entries: *entries },
+            Some(Reason::Upload(id)) => RetentionReason::Upload { id },
+            Some(Reason::History(_)) => RetentionReason::History,
+            Some(Reason::Checkpoint(entries)) => RetentionReason::Checkpoint { entries: *entries },
             Some(Reason::Voter(voter)) => {
-                Need::Voter { node: voter.node, silent_ms: voter.silent_ms }
+                RetentionReason::Voter { node: voter.node, silent_ms: voter.silent_ms }
             }
-            None => Need::Other,
+            None => RetentionReason::Other,
         };
         Self {
             group: kept.group,
@@ -174,7 +176,7 @@ impl<'a> RetainedSegments<'a> {
 /// The JSON form of the reason that [`needed_for`] puts into words.
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-enum Need<'a> {
+enum RetentionReason<'a> {
     Message { id: &'a str, received: Time, age_seconds: u64 },
     Upload { id: &'a str },
     History,

@@ -13,16 +13,17 @@ pub(crate) async fn get(
     admin: &mut Admin,
     table: &str,
     key: &str,
-    order: Option<&str>,
+    search_order: Option<&str>,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let search = order.unwrap_or_default().to_owned();
+    let search = search_order.unwrap_or_default().to_owned();
     let request = pb::GetRequest { table: table.to_owned(), key: key.to_owned(), search };
     let reply = admin.get(request).await?.into_inner();
-    if order.is_some() && reply.tried.is_empty() {
+    // An older node ignores `search`, and so reports no lookups.
+    if search_order.is_some() && reply.tried.is_empty() {
         return Err(Failure::Refused("this node is too old for --search; upgrade it".to_owned()));
     }
-    crate::print(&Lookup::new(&reply, order.is_some()), as_json);
+    crate::print(&Lookup::new(&reply, search_order.is_some()), as_json);
     if !reply.found.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
@@ -38,8 +39,10 @@ pub(crate) async fn get(
 struct Lookup<'a> {
     version: u64,
     generation: u64,
+    /// The number of entries in the whole table.
     entries: u64,
     found: Vec<Match<'a>>,
+    /// With `--search`, the lookups in the order in which they were made, each as `TABLE: KEY`.
     #[serde(skip_serializing_if = "Option::is_none")]
     tried: Option<&'a [String]>,
 }
@@ -70,6 +73,7 @@ impl fmt::Display for Lookup<'_> {
 
 #[derive(Serialize)]
 struct Match<'a> {
+    /// The kind of match: `exact`, `wildcard`, `network`, `pattern` or `line`.
     how: &'a str,
     key: &'a str,
     value: &'a str,

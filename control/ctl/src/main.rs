@@ -86,7 +86,9 @@ use crate::{
     },
 };
 
-/// Why a command failed. Each kind has its own exit code.
+/// Why a command failed. The kind determines the exit code.
+///
+/// A partition of the queue is *unknown* if no node that answers leads it with a majority.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     /// The cluster refused the command, or failed to carry it out.
@@ -157,8 +159,9 @@ impl From<tonic::Status> for Failure {
 
 /// Returns the name of the command, such as `queue hold`.
 fn command_name(matches: &ArgMatches) -> String {
-    let below = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
-    below.map(|(name, _)| name).collect::<Vec<_>>().join(" ")
+    let subcommands =
+        std::iter::successors(matches.subcommand(), |(_, nested)| nested.subcommand());
+    subcommands.map(|(name, _)| name).collect::<Vec<_>>().join(" ")
 }
 
 fn main() -> ExitCode {
@@ -203,7 +206,7 @@ fn report_failure(failure: &Failure, matches: &ArgMatches, json: bool) -> ExitCo
 fn write_line(text: fmt::Arguments<'_>) {
     let text = terminal::without_overrides(&text.to_string());
     let mut out = io::stdout().lock();
-    exit_unless_written(writeln!(out, "{text}").and_then(|()| out.flush()));
+    exit_on_write_error(writeln!(out, "{text}").and_then(|()| out.flush()));
 }
 
 /// Prints the result of a command.
@@ -228,12 +231,12 @@ fn non_zero<T: PartialEq + From<u8>>(number: T) -> Option<T> {
 
 fn write_bytes(bytes: &[u8]) {
     let mut out = io::stdout().lock();
-    exit_unless_written(out.write_all(bytes).and_then(|()| out.flush()));
+    exit_on_write_error(out.write_all(bytes).and_then(|()| out.flush()));
 }
 
 /// Exits if the output could not be written. A closed pipe (`| head`) counts as success, and any
 /// other error, such as a full disk, as failure.
-fn exit_unless_written(result: io::Result<()>) {
+fn exit_on_write_error(result: io::Result<()>) {
     let Err(error) = result else { return };
     if error.kind() == io::ErrorKind::BrokenPipe {
         std::process::exit(0);
@@ -284,7 +287,7 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         Command::Ca { command } => {
             let mut admin = target.connect().await?;
-            credentials::ca(&mut admin, command, json).await?;
+            credentials::run_ca(&mut admin, command, json).await?;
         }
         Command::Queue { command } => {
             let mut admin = target.connect().await?;
@@ -528,12 +531,12 @@ async fn run_tables(
         }
         TablesCommand::Status => tables::status(admin, json).await?,
         TablesCommand::Set { table, file, reason, force } => {
-            let (place, name) = tables::place(&table);
-            tables::set(admin, place, &[(name, Some(file))], reason, force, json).await?;
+            let (directory, name) = tables::place(&table);
+            tables::set(admin, directory, &[(name, Some(file))], reason, force, json).await?;
         }
         TablesCommand::Reset { table, reason } => {
-            let (place, name) = tables::place(&table);
-            tables::reset(admin, place, &[name], reason, json).await?;
+            let (directory, name) = tables::place(&table);
+            tables::reset(admin, directory, &[name], reason, json).await?;
         }
         TablesCommand::Get { table, key, search } => {
             return look_up::get(admin, &table, &key, search.as_deref(), json).await;

@@ -6,7 +6,7 @@ use ppsw_proto::control::{Member, NodeStatus, StatusReply};
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(crate) node: u64,
-    /// Says which node it is, if others have the same name.
+    /// A remark for the operator that says which node was chosen, if several have the name.
     pub(crate) note: Option<String>,
 }
 
@@ -29,9 +29,9 @@ pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, NameError
         }
     }
 
-    let candidates = with_host_name(&members, given);
+    let candidates = members_with_host_name(&members, given);
     let Some(newest) = candidates.last() else {
-        return Err(NameError::Unknown { given: given.to_owned(), known: labels(&members) });
+        return Err(NameError::Unknown { given: given.to_owned(), known: join_labels(&members) });
     };
     let running: Vec<_> = candidates.iter().filter(|member| is_running(nodes, member)).collect();
     let names_differ =
@@ -39,7 +39,7 @@ pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, NameError
     if names_differ || running.len() > 1 {
         return Err(NameError::Ambiguous {
             given: given.to_owned(),
-            candidates: labels(&candidates),
+            candidates: join_labels(&candidates),
         });
     }
 
@@ -60,7 +60,7 @@ pub(crate) fn find(nodes: &[NodeStatus], given: &str) -> Result<Named, NameError
 }
 
 /// Returns the members with this host name or, if there are none, those with this first label.
-fn with_host_name<'a>(members: &[&'a Member], name: &str) -> Vec<&'a Member> {
+fn members_with_host_name<'a>(members: &[&'a Member], name: &str) -> Vec<&'a Member> {
     let mut exact = Vec::new();
     let mut by_first_label = Vec::new();
     for &member in members.iter().filter(|member| !member.host_name.is_empty()) {
@@ -83,11 +83,11 @@ pub(crate) fn node_status(status: &StatusReply, id: u64) -> Option<&NodeStatus> 
     status.nodes.iter().find(|node| node.member.as_ref().is_some_and(|member| member.id == id))
 }
 
-fn labels(members: &[&Member]) -> String {
+fn join_labels(members: &[&Member]) -> String {
     members.iter().copied().map(label).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns `node 2 (ppsw-2.example.edu)`, or `node 2` if its name says no more.
+/// Returns `node 2 (ppsw-2.example.edu)`, or `node 2` if it has only the default name `node-2`.
 pub(crate) fn label(member: &Member) -> String {
     match member.known_as() {
         name if name == member.name => format!("node {}", member.id),
@@ -95,7 +95,7 @@ pub(crate) fn label(member: &Member) -> String {
     }
 }
 
-/// Like [`label`], for a node that may have left.
+/// Returns the [`label`] of the node with this number, or `node N` if it is not a member.
 pub(crate) fn label_of(status: &StatusReply, node: u64) -> String {
     let member = node_status(status, node).and_then(|node| node.member.as_ref());
     member.map_or_else(|| format!("node {node}"), label)

@@ -56,25 +56,7 @@ pub(crate) async fn remove(
         if as_json { note!("ppswctl: {text}") } else { say!("{text}") }
     }
 
-    // Poll until the node is no longer a member, and print the progress whenever it changes.
-    let mut shown = String::new();
-    let waited = timeout(time_limit, async {
-        loop {
-            if let Some(status) = poll_status(cluster).await {
-                let Some(text) = remaining(&status, node) else { return status };
-                if text != shown && !as_json {
-                    say!("{name}: {text}");
-                }
-                shown = text;
-            }
-            sleep(POLL).await;
-        }
-    });
-    let Ok(status) = waited.await else {
-        return Err(Failure::TimedOut(format!(
-            "node {node} is not removed after {time_limit:?} ({shown}). The removal continues: repeat this command to follow it"
-        )));
-    };
+    let status = wait_until_removed(cluster, node, &name, time_limit, as_json).await?;
 
     // The node's home partition has the node's number, and lives on until it is empty.
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
@@ -89,6 +71,36 @@ pub(crate) async fn remove(
     };
     crate::print(&report, as_json);
     Ok(())
+}
+
+/// Polls until the node is no longer a member, and returns the cluster's status at that time.
+/// Unless the output is JSON, it prints the progress whenever that changes.
+async fn wait_until_removed(
+    cluster: &Cluster,
+    node: u64,
+    name: &str,
+    time_limit: Duration,
+    as_json: bool,
+) -> Result<StatusReply, Failure> {
+    let mut last_step = String::new();
+    let removal_finished = timeout(time_limit, async {
+        loop {
+            if let Some(status) = poll_status(cluster).await {
+                let Some(text) = describe_remaining_work(&status, node) else { return status };
+                if text != last_step && !as_json {
+                    say!("{name}: {text}");
+                }
+                last_step = text;
+            }
+            sleep(POLL).await;
+        }
+    });
+    let Ok(status) = removal_finished.await else {
+        return Err(Failure::TimedOut(format!(
+            "node {node} is not removed after {time_limit:?} ({last_step}). The removal continues: repeat this command to follow it"
+        )));
+    };
+    Ok(status)
 }
 
 /// Says from which replica a partition was rebuilt, and which messages may be missing.
@@ -113,10 +125,12 @@ fn describe_rebuild(rebuilt: &RebuiltPartition) -> String {
 struct Removed<'a> {
     node: u64,
     state: &'static str,
+    /// The number of messages left in the removed node's home partition.
     messages: u64,
     rebuilt: Vec<Rebuilt<'a>>,
     #[serde(skip)]
     name: &'a str,
+    /// The leader of the home partition, if that partition still exists.
     #[serde(skip)]
     leader: Option<u64>,
 }
@@ -182,16 +196,19 @@ pub(crate) async fn set_placement(
 }
 
 /// Describes what is left to do; `None` if the node is no longer a member.
-fn remaining(status: &StatusReply, node: u64) -> Option<String> {
-    let found = names::node_status(status, node)?;
-    let mut text = status::remaining_replicas(&found.groups);
-    if let Some(progress) = found.report.as_ref().and_then(|report| report.drain.as_ref())
+fn describe_remaining_work(status: &StatusReply, node: u64) -> Option<String> {
+    let node_status = names::node_status(status, node)?;
+    let mut text = status::remaining_replicas(&node_status.groups);
+    if let Some(progress) = node_status.report.as_ref().and_then(|report| report.drain.as_ref())
         && !progress.trouble.is_empty()
     {
         text.push_str(&format!("; problem: {}", progress.trouble));
     }
-    // Only a leader knows for sure who has a replica.
-    if let Some(unknown) = unknown_partitions(status).first().filter(|_| found.groups.is_empty()) {
+    // Only a partition's leader knows for sure who has a replica. So even a node that seems to have
+    // none left must wait while a partition has no leader.
+    if let Some(unknown) = unknown_partitions(status).first()
+        && node_status.groups.is_empty()
+    {
         text.push_str(&format!("; waiting, because {unknown}"));
     }
     Some(text)

@@ -20,7 +20,7 @@ impl Default for ClientsCommand {
 }
 
 /// Default number of clients to show.
-const LIMIT: u32 = 50;
+const DEFAULT_LIMIT: u32 = 50;
 
 /// The clients to show.
 #[derive(Debug, Args)]
@@ -35,13 +35,13 @@ pub(crate) struct ClientFilter {
     #[arg(long, value_enum, default_value_t = Period::Day)]
     pub(crate) period: Period,
     /// Show at most this number.
-    #[arg(long, value_name = "NUMBER", default_value_t = LIMIT, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "NUMBER", default_value_t = DEFAULT_LIMIT, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) limit: u32,
 }
 
 impl Default for ClientFilter {
     fn default() -> Self {
-        Self { client: None, domain: None, period: Period::Day, limit: LIMIT }
+        Self { client: None, domain: None, period: Period::Day, limit: DEFAULT_LIMIT }
     }
 }
 

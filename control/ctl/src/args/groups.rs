@@ -2,6 +2,7 @@
 
 use clap::Command;
 
+/// The heading of each group and the names of its commands, in the order of the help text.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Watch the cluster and find mail", &["status", "top", "traffic", "events", "log", "trace"]),
     (
@@ -27,6 +28,7 @@ const ABOUT_HELP: &str = "Print this message, or the help of a command";
 /// Scripts find the commands in the indented lines after `Commands:`, so the headings and the gaps
 /// between the groups are indented too.
 pub(crate) fn with_grouped_help(program: Command) -> Command {
+    // A style is switched on by formatting it as `{style}`, and off by `{style:#}`.
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
     let names = program.get_subcommands().map(Command::get_name);

@@ -110,7 +110,7 @@ pub(crate) struct Filter {
     #[arg(long)]
     pub(crate) cause: Option<Cause>,
     /// Older than this (`2h`), or younger (`-5m`).
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = age::age)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = age::parse_age)]
     pub(crate) age: Option<age::Age>,
     /// In the partition that this node leads.
     #[arg(long, value_parser = NonEmpty::new())]

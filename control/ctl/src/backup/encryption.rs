@@ -20,10 +20,10 @@ use zeroize::Zeroizing;
 const FIRST_LINE: &str = "age-encryption.org/v1";
 
 /// The work factor of scrypt as a power of two: 256 MiB and about a second, as in age itself.
-pub(super) const WORK: u8 = 18;
+pub(super) const WORK_FACTOR: u8 = 18;
 
 /// Highest work factor that is read. It needs 4 GiB.
-const WORK_MAX: u8 = 22;
+const WORK_FACTOR_MAX: u8 = 22;
 
 const CHUNK_BYTES: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
@@ -46,9 +46,9 @@ pub(super) enum CryptError {
 /// Encrypts `plain` with a random file key. The header stores that key, wrapped with a key that
 /// scrypt derives from the passphrase with the work factor `work`.
 pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
-    let salt = random()?;
-    let file_key = Zeroizing::new(random()?);
-    let nonce = random()?;
+    let salt = random_bytes()?;
+    let file_key = Zeroizing::new(random_bytes()?);
+    let nonce = random_bytes()?;
     let mut wrapped = Vec::new();
     seal(&wrapping_key(passphrase, &salt, work)?, [0; NONCE_LEN], &*file_key, &mut wrapped)?;
 
@@ -60,10 +60,10 @@ pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8
 
     // Even an empty input gets one chunk, which marks the end of the file.
     let key = payload_key(&*file_key, &nonce)?;
-    let count = plain.len().div_ceil(CHUNK_BYTES).max(1);
-    for number in 0..count {
-        let chunk = &plain[number * CHUNK_BYTES..plain.len().min((number + 1) * CHUNK_BYTES)];
-        seal(&key, chunk_nonce(number, count), chunk, &mut file)?;
+    let chunk_count = plain.len().div_ceil(CHUNK_BYTES).max(1);
+    for index in 0..chunk_count {
+        let chunk = &plain[index * CHUNK_BYTES..plain.len().min((index + 1) * CHUNK_BYTES)];
+        seal(&key, chunk_nonce(index, chunk_count), chunk, &mut file)?;
     }
     Ok(file)
 }
@@ -89,24 +89,25 @@ pub(super) fn decrypt(passphrase: &str, file: &[u8]) -> Result<Vec<u8>, CryptErr
     let (nonce, chunks) = payload.split_at_checked(RANDOM_BYTES).ok_or(CryptError::Damaged)?;
     let key = payload_key(&file_key, nonce)?;
     let chunks = chunks.chunks(CHUNK_BYTES + TAG_BYTES);
-    let count = chunks.len();
+    let chunk_count = chunks.len();
     let mut plain = Vec::with_capacity(payload.len());
-    for (number, chunk) in chunks.enumerate() {
-        open(&key, chunk_nonce(number, count), chunk, &mut plain)?;
+    for (index, chunk) in chunks.enumerate() {
+        open(&key, chunk_nonce(index, chunk_count), chunk, &mut plain)?;
     }
-    if count == 0 { Err(CryptError::Damaged) } else { Ok(plain) }
+    // Even an empty input has one chunk, so a file without any was truncated.
+    if chunk_count == 0 { Err(CryptError::Damaged) } else { Ok(plain) }
 }
 
 /// Returns the salt and the work factor of the line `-> scrypt SALT WORK`.
 fn parse_stanza(line: &[u8]) -> Option<(Vec<u8>, u8)> {
     let arguments = line.strip_prefix(b"-> scrypt ")?;
     let (salt, work) = str::from_utf8(arguments).ok()?.split_once(' ')?;
-    let work = work.parse().ok().filter(|work| *work <= WORK_MAX)?;
+    let work = work.parse().ok().filter(|work| *work <= WORK_FACTOR_MAX)?;
     let salt = BASE64.decode(salt).ok()?;
     Some((salt, work))
 }
 
-fn random() -> Result<[u8; RANDOM_BYTES], CryptError> {
+fn random_bytes() -> Result<[u8; RANDOM_BYTES], CryptError> {
     let mut bytes = [0; RANDOM_BYTES];
     SystemRandom::new().fill(&mut bytes).map(|()| bytes).map_err(|_| CryptError::Random)
 }
@@ -132,12 +133,12 @@ fn payload_key(file_key: &[u8], nonce: &[u8]) -> Result<LessSafeKey, CryptError>
     Ok(LessSafeKey::new(key.into()))
 }
 
-/// Returns the nonce for chunk `number` of `count`. It is an 11-byte big-endian counter, followed
+/// Returns the nonce for the chunk at `index`. It is an 11-byte big-endian counter, followed
 /// by a byte that marks the last chunk, so that a truncated file is noticed.
-fn chunk_nonce(number: usize, count: usize) -> [u8; NONCE_LEN] {
+fn chunk_nonce(index: usize, chunk_count: usize) -> [u8; NONCE_LEN] {
     let mut nonce = [0; NONCE_LEN];
-    nonce[3..11].copy_from_slice(&(number as u64).to_be_bytes());
-    nonce[11] = u8::from(number + 1 == count);
+    nonce[3..11].copy_from_slice(&(index as u64).to_be_bytes());
+    nonce[11] = u8::from(index + 1 == chunk_count);
     nonce
 }
 
@@ -146,13 +147,13 @@ fn seal(
     key: &LessSafeKey,
     nonce: [u8; NONCE_LEN],
     plain: &[u8],
-    to: &mut Vec<u8>,
+    output: &mut Vec<u8>,
 ) -> Result<(), CryptError> {
-    let begin = to.len();
+    let begin = output.len();
     let nonce = Nonce::assume_unique_for_key(nonce);
-    to.extend_from_slice(plain);
-    let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut to[begin..]);
-    to.extend_from_slice(tag.map_err(|_| CryptError::Format)?.as_ref());
+    output.extend_from_slice(plain);
+    let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut output[begin..]);
+    output.extend_from_slice(tag.map_err(|_| CryptError::Format)?.as_ref());
     Ok(())
 }
 
@@ -161,14 +162,14 @@ fn open(
     key: &LessSafeKey,
     nonce: [u8; NONCE_LEN],
     sealed: &[u8],
-    to: &mut Vec<u8>,
+    output: &mut Vec<u8>,
 ) -> Result<(), CryptError> {
-    let begin = to.len();
+    let begin = output.len();
     let nonce = Nonce::assume_unique_for_key(nonce);
-    to.extend_from_slice(sealed);
-    let plain = key.open_in_place(nonce, Aad::empty(), &mut to[begin..]);
+    output.extend_from_slice(sealed);
+    let plain = key.open_in_place(nonce, Aad::empty(), &mut output[begin..]);
     let length = plain.map_err(|_| CryptError::Damaged)?.len();
-    to.truncate(begin + length);
+    output.truncate(begin + length);
     Ok(())
 }
 
@@ -183,7 +184,8 @@ mod tests {
             let file = encrypt("secret", 2, &plain).unwrap();
             assert_eq!(decrypt("secret", &file), Ok(plain));
             assert_eq!(decrypt("Secret", &file), Err(CryptError::Passphrase));
-            // Also at the end of a chunk.
+            // Damage the header, the nonce and the last bytes. With the longest input, one of the
+            // cuts falls exactly between two chunks.
             let ends = (0..170).chain(file.len().saturating_sub(20)..file.len());
             for at in ends.filter(|at| *at < file.len()) {
                 let mut changed = file.clone();

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, fmt, path::Path};
 use bytes::Bytes;
 use ppsw_control::{client, limits, report::Time, write_secret_file};
 use ppsw_policy::files;
-use ppsw_proto::control::{self as pb, activate_reply::Result as Done};
+use ppsw_proto::control::{self as pb, activate_reply::Result as RestoreOutcome};
 use prost::Message as _;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -24,7 +24,8 @@ use crate::{
 /// Largest file with a passphrase.
 const PASSPHRASE_BYTES_MAX: u64 = 4 << 10;
 
-/// Largest backup: a version, and as much again in changed tables.
+/// The size limit of a backup. It allows for the largest version of the policy and its tables, and
+/// as much again for tables that were changed without a push.
 const BACKUP_BYTES_MAX: u64 = 2 * limits::VERSION_BYTES_MAX;
 
 /// Downloads a backup, writes it to an encrypted file, and tells the cluster that it is stored.
@@ -33,12 +34,12 @@ pub(crate) async fn backup(
     to: &BackupFile,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let passphrase = passphrase(&to.passphrase_file)?;
+    let passphrase = read_passphrase(&to.passphrase_file)?;
     let plain = download(admin.backup(pb::BackupRequest {}).await?).await?;
     let name = to.file.display();
     let content = decode(plain.clone()).map_err(|error| Failure::Refused(error.to_string()))?;
 
-    let file = encryption::encrypt(&passphrase, encryption::WORK, &plain);
+    let file = encryption::encrypt(&passphrase, encryption::WORK_FACTOR, &plain);
     let file = file.map_err(|error| Failure::Refused(error.to_string()))?;
     write_secret_file(&to.file, &file)
         .map_err(|error| Failure::Usage(format!("cannot write the backup: {error}")))?;
@@ -47,7 +48,7 @@ pub(crate) async fn backup(
         let why = status.message();
         Failure::Unreachable(format!("{name} was written, but may be out of date: {why}"))
     })?;
-    show(&content, &format!("{name} was written."), as_json);
+    print_summary(&content, &format!("{name} was written."), as_json);
     Ok(())
 }
 
@@ -59,46 +60,47 @@ pub(crate) async fn restore(
 ) -> Result<(), Failure> {
     let content = read(&restore.from.file, &restore.from.passphrase_file)?;
     if restore.dry_run {
-        show(&content, "The file is intact. Nothing was changed.", as_json);
+        print_summary(&content, "The file is intact. Nothing was changed.", as_json);
         return Ok(());
     }
 
     let mut admin = target.connect().await?;
-    let mut result = "The backup was restored. It contains no credentials, so create any that are missing with `ppswctl credentials create`."
+    let mut closing_message = "The backup was restored. It contains no credentials, so create any that are missing with `ppswctl credentials create`."
         .to_owned();
     match client::restore(&mut admin, content.clone(), restore.replace).await? {
-        Done::Refused(refusal) => return Err(Failure::Refused(refusal.lines.join("\n"))),
-        Done::Activated(done) => {
-            for pb::LeftBehind { node, why, .. } in &done.behind {
-                result += &format!("\nnode {node} does not run it yet: {why}");
+        RestoreOutcome::Refused(refusal) => return Err(Failure::Refused(refusal.lines.join("\n"))),
+        RestoreOutcome::Activated(activation) => {
+            for pb::LeftBehind { node, why, .. } in &activation.behind {
+                closing_message += &format!("\nnode {node} does not run it yet: {why}");
             }
         }
-        Done::Unchanged(_) | Done::Unconfirmed(_) => {}
+        RestoreOutcome::Unchanged(_) | RestoreOutcome::Unconfirmed(_) => {}
     }
-    show(&content, &result, as_json);
+    print_summary(&content, &closing_message, as_json);
     Ok(())
 }
 
 /// Decrypts and decodes a backup.
 pub(crate) fn read(path: &Path, passphrase_file: &Path) -> Result<pb::BackupContent, Failure> {
-    let passphrase = passphrase(passphrase_file)?;
-    let file = files::read(path, BACKUP_BYTES_MAX).map_err(|error| invalid(path, error))?;
-    let plain = encryption::decrypt(&passphrase, &file).map_err(|error| invalid(path, error))?;
-    decode(plain.into()).map_err(|error| invalid(path, error))
+    let passphrase = read_passphrase(passphrase_file)?;
+    let file = files::read(path, BACKUP_BYTES_MAX).map_err(|error| invalid_file(path, error))?;
+    let plain =
+        encryption::decrypt(&passphrase, &file).map_err(|error| invalid_file(path, error))?;
+    decode(plain.into()).map_err(|error| invalid_file(path, error))
 }
 
-fn invalid(path: &Path, why: impl fmt::Display) -> Failure {
+fn invalid_file(path: &Path, why: impl fmt::Display) -> Failure {
     Failure::Usage(format!("{}: {why}", path.display()))
 }
 
 /// Reads the passphrase from the first line of a file.
-fn passphrase(path: &Path) -> Result<Zeroizing<String>, Failure> {
+fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let content = files::read(path, PASSPHRASE_BYTES_MAX);
-    let content = Zeroizing::new(content.map_err(|error| invalid(path, error))?);
+    let content = Zeroizing::new(content.map_err(|error| invalid_file(path, error))?);
     let line = str::from_utf8(&content).ok().and_then(|text| text.lines().next());
     let line = line.filter(|line| !line.trim().is_empty());
-    let line =
-        line.ok_or_else(|| invalid(path, "expected a passphrase on the first line, in UTF-8"))?;
+    let line = line
+        .ok_or_else(|| invalid_file(path, "expected a passphrase on the first line, in UTF-8"))?;
     Ok(Zeroizing::new(line.to_owned()))
 }
 
@@ -121,8 +123,8 @@ fn decode(plain: Bytes) -> Result<pb::BackupContent, DecodeError> {
     }
 }
 
-/// Prints the contents of a backup, without any secret.
-fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
+/// Prints the contents of a backup without any secret. The text ends with `closing_message`.
+fn print_summary(content: &pb::BackupContent, closing_message: &str, as_json: bool) {
     let secrets = content.secrets.clone().unwrap_or_default();
     let changed = content.files.iter().filter(|file| file.changed.is_some()).count();
     let pushed = content.files.len() - changed;
@@ -152,7 +154,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
         fetched_domains: domains,
         locked_users: locked,
         credentials: credentials.into_iter().collect(),
-        result,
+        closing_message,
     };
     crate::print(&report, as_json);
 }
@@ -171,7 +173,7 @@ struct Contents<'a> {
     locked_users: Vec<String>,
     credentials: Vec<String>,
     #[serde(skip)]
-    result: &'a str,
+    closing_message: &'a str,
 }
 
 impl fmt::Display for Contents<'_> {
@@ -197,6 +199,6 @@ impl fmt::Display for Contents<'_> {
         if self.pushed_files == 0 {
             writeln!(f, "No version has been pushed, so the backup has no policy and no tables.")?;
         }
-        writeln!(f, "{}", self.result)
+        writeln!(f, "{}", self.closing_message)
     }
 }

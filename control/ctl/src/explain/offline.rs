@@ -56,38 +56,41 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
     // The first call switches on the recording of explanations.
     dialogue.session.explanations();
     let banner = dialogue.session.connect().await;
-    let first = dialogue.step(String::new(), [banner]);
+    let first = dialogue.finish_step(String::new(), [banner]);
     let rest = stream::unfold(dialogue, |mut dialogue| async move {
-        dialogue.next().await.map(|step| (step, dialogue))
+        dialogue.next_step().await.map(|step| (step, dialogue))
     });
     Ok(stream::iter([first]).chain(rest))
 }
 
 impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
     /// Consumes inputs until there is a step to report. Returns `None` at the end of the session.
-    async fn next(&mut self) -> Option<SessionStep> {
+    async fn next_step(&mut self) -> Option<SessionStep> {
         while !self.is_closed {
             match (self.inputs.next().await?, &mut self.message) {
                 (Input::Line(line), None) => {
-                    // `last` is a second reply, which closes a session that has reached a limit.
-                    let (reply, last) = self.session.command(&line).await;
+                    // A second reply closes the session if it has reached a limit.
+                    let (reply, closing_reply) = self.session.command(&line).await;
                     if reply.code() == START_MAIL_INPUT {
                         self.message = Some(Vec::new());
                     }
-                    return Some(self.step(line, [reply].into_iter().chain(last)));
+                    return Some(self.finish_step(line, [reply].into_iter().chain(closing_reply)));
                 }
-                (Input::Line(line), Some(_)) if line == "." => return Some(self.end().await),
+                (Input::Line(line), Some(_)) if line == "." => {
+                    return Some(self.submit_message().await);
+                }
                 (Input::Line(line), Some(message)) => {
                     let unstuffed = line.strip_prefix('.').unwrap_or(&line);
-                    add(message, [unstuffed, "\n"].concat().as_bytes());
+                    append_with_crlf(message, [unstuffed, "\n"].concat().as_bytes());
                     return Some(SessionStep { command: line, ..SessionStep::default() });
                 }
                 (Input::Content(part), Some(message)) => {
-                    add(message, &part.data);
+                    append_with_crlf(message, &part.data);
                     if part.last {
-                        return Some(self.end().await);
+                        return Some(self.submit_message().await);
                     }
                 }
+                // Content arrives even if DATA was refused, and only a node needs `Open`.
                 (Input::Content(_) | Input::Open(_), _) => {}
             }
         }
@@ -95,14 +98,18 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
     }
 
     /// Submits the collected message, as the final dot does.
-    async fn end(&mut self) -> SessionStep {
+    async fn submit_message(&mut self) -> SessionStep {
         let bytes = self.message.take().unwrap_or_default();
         let replies = self.session.content(&Content { bytes, ..Content::default() }).await;
-        self.step(".".to_owned(), replies.each.into_iter().chain([replies.last]))
+        self.finish_step(".".to_owned(), replies.each.into_iter().chain([replies.last]))
     }
 
     /// Builds the step for a command and its replies, and notes whether they close the session.
-    fn step(&mut self, command: String, replies: impl IntoIterator<Item = Reply>) -> SessionStep {
+    fn finish_step(
+        &mut self,
+        command: String,
+        replies: impl IntoIterator<Item = Reply>,
+    ) -> SessionStep {
         let mut bytes = Vec::new();
         for reply in replies {
             reply.write(&mut bytes);
@@ -119,7 +126,7 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
 }
 
 /// Appends text to a message, with CRLF as line end.
-fn add(message: &mut Vec<u8>, text: &[u8]) {
+fn append_with_crlf(message: &mut Vec<u8>, text: &[u8]) {
     for byte in text.iter().take(MESSAGE_BYTES_MAX.saturating_sub(message.len())) {
         if *byte == b'\n' && message.last() != Some(&b'\r') {
             message.push(b'\r');

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use ppsw_base::levels::REHEARSAL_LEVEL;
 use ppsw_control::{state::require_level, unknown_partitions};
 use ppsw_proto::control::MailLogQuery;
-use ppsw_search::{Collected, End, Event, MessageHistory};
+use ppsw_search::{Collected, End as Outcome, Event, MessageHistory};
 use serde::Serialize;
 use tokio::time::sleep;
 use tonic::Code;
@@ -24,7 +24,7 @@ use crate::{
     non_empty, status,
 };
 
-/// Period without `--since`.
+/// The length of the period that is searched without `--since`.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// A node writes its mail log with a delay of some milliseconds.
@@ -36,9 +36,9 @@ pub(crate) async fn log(
     filter: LogFilter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let LogFilter { limit, accepted, rejected, .. } = filter;
-    let mut results = search(admin, query(filter, now_ms())).await.map_err(search_failure)?;
-    if rejected {
+    let LogFilter { limit, accepted: only_accepted, rejected: only_rejected, .. } = filter;
+    let mut results = search(admin, build_query(filter, now_ms())).await.map_err(search_failure)?;
+    if only_rejected {
         // Older nodes ignore this condition, and send accepted messages too.
         results.histories.clear();
     }
@@ -49,27 +49,31 @@ pub(crate) async fn log(
     if !results.rejections.is_empty() {
         entries.sort_by_key(Entry::time);
     }
-    let older = entries.drain(..entries.len().saturating_sub(limit as usize)).count();
+    let excess = entries.len().saturating_sub(limit as usize);
+    entries.drain(..excess);
 
-    if results.more || older > 0 {
+    if results.is_truncated || excess > 0 {
         note!(
             "ppswctl: older messages match, too, but only the newest {limit} are shown: use --limit, or more conditions"
         );
     }
     results.warn_of_gaps();
 
-    // The last events of a partition without a leader may be known only to nodes that are down.
     let status = status::ask(admin).await?;
-    if !accepted && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err() {
+    // The search for rejected mail was added at this feature level.
+    if !only_accepted
+        && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err()
+    {
         note!("ppswctl: rejected mail may be missing: only nodes of this version can find it");
     }
-    let unknown = unknown_partitions(&status);
-    for reason in &unknown {
+    // The last events of a partition without a leader may be known only to nodes that are down.
+    let gap_reasons = unknown_partitions(&status);
+    for reason in &gap_reasons {
         note!("ppswctl: messages may be missing or incomplete: {reason}");
     }
     if entries.is_empty() && !as_json {
-        let known = if unknown.is_empty() { "" } else { " in what is known" };
-        note!("ppswctl: no message matches{known}");
+        let caveat = if gap_reasons.is_empty() { "" } else { " in what is known" };
+        note!("ppswctl: no message matches{caveat}");
     }
 
     crate::print(&Messages(entries.iter().map(Entry::message).collect()), as_json);
@@ -110,10 +114,10 @@ impl<'a> Entry<'a> {
 
 /// Shows how a message ended that is no longer in the queue. Returns false if that is not known.
 pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool {
-    let mut ended = find_end(admin, id).await;
+    let mut ended = find_ended_message(admin, id).await;
     if ended.is_none() {
         sleep(LOG_WRITE_DELAY).await;
-        ended = find_end(admin, id).await;
+        ended = find_ended_message(admin, id).await;
     }
     let Some(history) = ended else { return false };
     let report = Ended { message: Message::new(&history), history: &history };
@@ -121,20 +125,20 @@ pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool
     true
 }
 
-async fn find_end(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
+async fn find_ended_message(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
     let query = MailLogQuery { ids: vec![id.to_owned()], ..MailLogQuery::default() };
     let results = search(admin, query).await.ok()?;
     results.histories.into_iter().find(MessageHistory::has_ended)
 }
 
-/// Messages, and what may be missing.
+/// The matches of a search, and the reasons why others may be missing.
 #[derive(Default)]
 struct SearchResults {
-    /// By time of reception.
+    /// The accepted messages, in the order of their reception.
     histories: Vec<MessageHistory>,
     rejections: Vec<Event>,
     /// Whether the limit has cut off older matches.
-    more: bool,
+    is_truncated: bool,
     problems: BTreeSet<String>,
     /// The nodes whose logs were not searched.
     silent: BTreeSet<u64>,
@@ -162,7 +166,7 @@ async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<SearchResults,
     let mut results = SearchResults::default();
     let mut collected = Collected::default();
     while let Some(page) = pages.message().await? {
-        results.more |= page.more;
+        results.is_truncated |= page.more;
         results.problems.extend(page.problems);
         results.silent.extend(page.silent);
         collected.add(&page.lines);
@@ -180,7 +184,7 @@ fn unix_ms(time: Time, now_ms: u64) -> u64 {
 }
 
 /// Builds the request for a filter. A time of 0 leaves that end of the period open.
-fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
+fn build_query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     let until_ms = filter.until.map_or(0, |until| unix_ms(until, now_ms));
     let end_ms = if until_ms == 0 { now_ms } else { until_ms };
     let since_ms = match filter.since {
@@ -213,14 +217,17 @@ impl fmt::Display for Messages<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for message in &self.0 {
             match message.entry {
-                Entry::Accepted(history) => text::write_story(f, history)?,
-                Entry::Rejected(event) => writeln!(f, "{}", rejected::lines(event).join("\n"))?,
+                Entry::Accepted(history) => text::write_history(f, history)?,
+                Entry::Rejected(event) => {
+                    writeln!(f, "{}", rejected::format_lines(event).join("\n"))?;
+                }
             }
         }
         Ok(())
     }
 }
 
+/// The report on a message that has left the queue.
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Ended<'a> {
@@ -242,6 +249,7 @@ struct Message<'a> {
     user: Option<&'a str>,
     client: Option<&'a str>,
     message_id: Option<&'a str>,
+    /// For a bounce or another report, the id of the message that it is about.
     about: Option<&'a str>,
     received: &'a str,
     recipients: Vec<Recipient<'a>>,
@@ -258,7 +266,7 @@ impl<'a> Message<'a> {
             led_to: recipient
                 .led_to
                 .iter()
-                .map(|(address, end)| DeliveryState::new(end, address))
+                .map(|(address, outcome)| DeliveryState::new(outcome, address))
                 .collect(),
         });
         Self {
@@ -294,13 +302,13 @@ struct DeliveryState<'a> {
 }
 
 impl<'a> DeliveryState<'a> {
-    fn new(end: &'a End, address: &'a str) -> Self {
+    fn new(outcome: &'a Outcome, address: &'a str) -> Self {
         Self {
             address,
-            state: end.state.name(),
-            time: non_empty(&end.time),
-            host: non_empty(&end.host),
-            reply: non_empty(&end.reply),
+            state: outcome.state.name(),
+            time: non_empty(&outcome.time),
+            host: non_empty(&outcome.host),
+            reply: non_empty(&outcome.reply),
         }
     }
 }
@@ -315,7 +323,7 @@ mod tests {
     fn parsed(line: &str) -> MailLogQuery {
         let args = Args::try_parse_from(["ppswctl", "log"].into_iter().chain(line.split(' ')));
         match args.unwrap().command {
-            Command::Log(filter) => query(filter, 1_000_000_000),
+            Command::Log(filter) => build_query(filter, 1_000_000_000),
             _ => panic!("{line}"),
         }
     }

@@ -12,7 +12,7 @@ use super::{DeliveryState, Entry, Message, Recipient, text::short_time};
 use crate::{non_empty, non_zero};
 
 /// Formats a refusal as lines that are safe to print on a terminal.
-pub(super) fn lines(event: &Event) -> Vec<String> {
+pub(super) fn format_lines(event: &Event) -> Vec<String> {
     let sender = event.sender.as_ref().map(|sender| format!(" <{sender}>")).unwrap_or_default();
     let heading = format!("not accepted{sender}");
 

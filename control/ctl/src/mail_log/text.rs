@@ -13,7 +13,7 @@ use ppsw_search::{
 const LINES_MAX: usize = 30;
 
 /// Writes one line per event. The lines name their nodes only if several nodes were involved.
-pub(super) fn write_story(f: &mut fmt::Formatter<'_>, history: &MessageHistory) -> fmt::Result {
+pub(super) fn write_history(f: &mut fmt::Formatter<'_>, history: &MessageHistory) -> fmt::Result {
     writeln!(f, "{} <{}>", history.id, clean(&history.sender))?;
     let nodes: BTreeSet<u64> = history.events.iter().map(|event| event.node).collect();
     let mut lines = timeline(history, LIST_TRANSPORT).into_iter().map(|(event, text)| {
@@ -27,9 +27,9 @@ pub(super) fn write_story(f: &mut fmt::Formatter<'_>, history: &MessageHistory) 
     for line in lines.by_ref().take(LINES_MAX) {
         writeln!(f, "{line}")?;
     }
-    let more = lines.count();
-    if more > 0 {
-        writeln!(f, "  and {more} more events; --json shows the end of each recipient")?;
+    let omitted = lines.count();
+    if omitted > 0 {
+        writeln!(f, "  and {omitted} more events; --json shows the end of each recipient")?;
     }
     Ok(())
 }
@@ -41,7 +41,7 @@ pub(super) fn write_end(f: &mut fmt::Formatter<'_>, history: &MessageHistory) ->
     writeln!(f, "  received   {}", history.received)?;
     for recipient in &history.recipients {
         let end = &recipient.end;
-        let what = match end.state {
+        let outcome = match end.state {
             State::Delivered => "delivered to",
             State::Replaced => "accepted for",
             _ => "bounced for",
@@ -50,7 +50,7 @@ pub(super) fn write_end(f: &mut fmt::Formatter<'_>, history: &MessageHistory) ->
         writeln!(
             f,
             "  {}",
-            clean(&format!("{what} {} at {}{answer}", recipient.address, end.time))
+            clean(&format!("{outcome} {} at {}{answer}", recipient.address, end.time))
         )?;
     }
     Ok(())
