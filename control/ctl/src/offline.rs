@@ -21,16 +21,16 @@ pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
     // Report a usage error (exit code 2), because exit code 1 means that results differ.
     let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
     Configuration::from_files(&files)
-        .map_err(|reports| invalid(dir, reports.iter().map(Problem::of_report)))
+        .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))
 }
 
 /// Returns the DNS records in the test cases of a directory, if it has any.
 pub(crate) fn zone(dir: &Path) -> Result<Arc<Zone>, Failure> {
     let path = dir.join(TESTS);
-    Ok(Arc::new(if path.exists() { cases(&path)?.zone } else { Zone::default() }))
+    Ok(Arc::new(if path.exists() { read_cases(&path)?.zone } else { Zone::default() }))
 }
 
-fn cases(path: &Path) -> Result<Cases, Failure> {
+fn read_cases(path: &Path) -> Result<Cases, Failure> {
     let name = path.display().to_string();
     let bytes = files::read(path, FILE_BYTES_MAX).map_err(|error| {
         Failure::Usage(format!(
@@ -40,11 +40,11 @@ fn cases(path: &Path) -> Result<Cases, Failure> {
     let text = files::text(&bytes)
         .map_err(|error| Failure::Usage(format!("{name}:{}: {}", error.line, error.what)))?;
     Cases::parse(&name, &text).map_err(|errors| {
-        invalid(path, errors.into_iter().map(|error| Problem::of_report(&error.into())))
+        usage_error(path, errors.into_iter().map(|error| Problem::of_report(&error.into())))
     })
 }
 
-fn invalid(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure {
+fn usage_error(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure {
     let reports: Vec<String> = problems.map(|problem| problem.report).collect();
     let count = counted(reports.len(), "error");
     Failure::Usage(format!("{count} in {}:\n{}", path.display(), reports.join("\n")))
@@ -54,7 +54,7 @@ fn invalid(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure {
 pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode, Failure> {
     let configuration = configuration(&options.dir)?;
     let path = options.file.clone().unwrap_or_else(|| options.dir.join(TESTS));
-    let Cases { zone, cases } = cases(&path)?;
+    let Cases { zone, cases } = read_cases(&path)?;
     if cases.is_empty() {
         return Err(Failure::Usage(format!("{}: expected at least one test", path.display())));
     }

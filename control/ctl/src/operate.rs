@@ -24,7 +24,7 @@ pub(crate) async fn operate(
     selection: &Selection,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let (before, filter) = queue::prepare(admin, selection.filter.clone()).await?;
+    let (leaders_before, filter) = queue::prepare(admin, selection.filter.clone()).await?;
     let (wire_verb, to) = verb.to_proto();
     let mut request = OperateRequest {
         filter: Some(filter),
@@ -41,7 +41,7 @@ pub(crate) async fn operate(
     let needs_confirmation =
         verb.is_about_recipients() && !selection.yes && preview::is_interactive();
     if selection.dry_run || needs_confirmation {
-        check(&request, selection.dry_run)?;
+        validate_request(&request, selection.dry_run)?;
         let plan = Plan { verb: &verb, standing: selection.standing };
         let filter = request.filter.get_or_insert_default();
 
@@ -50,7 +50,7 @@ pub(crate) async fn operate(
         if !selection.dry_run && selection.standing.is_none() {
             preview::limit_to_present_matches(admin, filter).await;
         }
-        let preview = Preview::new(admin, &before, filter).await?;
+        let preview = Preview::new(admin, &leaders_before, filter).await?;
         if selection.dry_run {
             return Ok(preview.print(plan, as_json));
         }
@@ -64,7 +64,7 @@ pub(crate) async fn operate(
         standing::add(admin, request, duration, as_json).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    apply(admin, &verb, request, &before, as_json).await
+    apply(admin, &verb, request, &leaders_before, as_json).await
 }
 
 /// Runs the operation, and prints the result for each message. The exit code is 1 if a message was
@@ -73,12 +73,12 @@ async fn apply(
     admin: &mut Admin,
     verb: &Verb,
     request: OperateRequest,
-    before: &LeadersBefore,
+    leaders_before: &LeadersBefore,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
     let filter = request.filter.clone().unwrap_or_default();
     let mut missing = filter.ids;
-    let past = verb.past();
+    let past_participle = verb.past();
 
     let mut pages = admin.operate(request).await?.into_inner();
     let mut items = Vec::new();
@@ -99,16 +99,16 @@ async fn apply(
             if as_json {
                 items.push(item);
             } else {
-                crate::print(&Item::new(&item, past), false);
+                crate::print(&MessageResult::new(&item, past_participle), false);
             }
         }
     }
 
-    let gaps = before.gaps(admin, filter.node, &silent).await;
+    let gaps = leaders_before.gaps(admin, filter.node, &silent).await;
     gaps.warn();
     let report = OperationReport {
-        done: past,
-        messages: items.iter().map(|item| Item::new(item, past)).collect(),
+        done: past_participle,
+        messages: items.iter().map(|item| MessageResult::new(item, past_participle)).collect(),
         missing: &missing,
         silent: &silent,
         missing_partitions: &gaps.partitions,
@@ -124,7 +124,7 @@ async fn apply(
 
 /// Finds the errors that the cluster would report, before the user is asked to confirm. A dry run
 /// needs no `--reason`.
-fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
+fn validate_request(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
     let mut request = request.clone();
     if dry_run && request.reason.is_empty() {
         request.reason = "a dry run".to_owned();
@@ -139,7 +139,7 @@ fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
 struct OperationReport<'a> {
     /// The past participle of the verb, such as "held".
     done: &'static str,
-    messages: Vec<Item<'a>>,
+    messages: Vec<MessageResult<'a>>,
     /// The requested message ids that were not found.
     missing: &'a [String],
     /// The nodes that did not answer.
@@ -147,6 +147,7 @@ struct OperationReport<'a> {
     missing_partitions: &'a [u32],
     /// The number of deliveries that were too far along to be stopped.
     under_way: u64,
+    /// The parts of the queue that the answer does not cover.
     #[serde(skip)]
     gaps: &'a Gaps,
     #[serde(skip)]
@@ -161,40 +162,43 @@ impl fmt::Display for OperationReport<'_> {
             writeln!(f, "{}", self.gaps.not_found(id))?;
         }
         if self.under_way > 0 {
-            writeln!(f, "{}", standing::too_late_for(self.under_way))?;
+            writeln!(f, "{}", standing::describe_unstoppable(self.under_way))?;
         }
         writeln!(f, "{} {}, {} refused", counted(self.changed, "message"), self.done, self.refused)
     }
 }
 
 #[derive(Serialize)]
-struct Item<'a> {
+struct MessageResult<'a> {
     id: &'a str,
     node: u64,
     recipients: u32,
+    /// The reason why the message was not changed, or `None` if it was.
     refused: Option<&'a str>,
     #[serde(skip)]
-    past: &'static str,
+    past_participle: &'static str,
 }
 
-impl<'a> Item<'a> {
-    fn new(item: &'a Operated, past: &'static str) -> Self {
+impl<'a> MessageResult<'a> {
+    fn new(item: &'a Operated, past_participle: &'static str) -> Self {
         Self {
             id: &item.id,
             node: item.node,
             recipients: item.recipients,
             refused: non_empty(&item.refused),
-            past,
+            past_participle,
         }
     }
 }
 
-impl fmt::Display for Item<'_> {
+impl fmt::Display for MessageResult<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { id, past, .. } = self;
+        let Self { id, past_participle, .. } = self;
         match self.refused {
-            None => writeln!(f, "{id}: {past}, {}", counted(self.recipients, "recipient")),
-            Some(why) => writeln!(f, "{id}: not {past}: {why}"),
+            None => {
+                writeln!(f, "{id}: {past_participle}, {}", counted(self.recipients, "recipient"))
+            }
+            Some(why) => writeln!(f, "{id}: not {past_participle}: {why}"),
         }
     }
 }

@@ -22,19 +22,24 @@ pub(crate) fn man(dir: &Path, as_json: bool) -> Result<(), Failure> {
     let mut command = Args::command().name(NAME);
     command.build();
     let mut written = Vec::new();
-    page(&command, NAME, dir, &mut written)
+    write_pages(&command, NAME, dir, &mut written)
         .map_err(|error| Failure::Usage(format!("{}: {error}", dir.display())))?;
     crate::print(&Written { pages: written }, as_json);
     Ok(())
 }
 
 /// Writes the pages of a command and its subcommands, and adds their file names to `written`.
-fn page(command: &Command, name: &str, dir: &Path, written: &mut Vec<String>) -> io::Result<()> {
+fn write_pages(
+    command: &Command,
+    name: &str,
+    dir: &Path,
+    written: &mut Vec<String>,
+) -> io::Result<()> {
     for subcommand in command.get_subcommands() {
         if subcommand.get_name() == "help" || subcommand.is_hide_set() {
             continue;
         }
-        page(subcommand, &format!("{name}-{}", subcommand.get_name()), dir, written)?;
+        write_pages(subcommand, &format!("{name}-{}", subcommand.get_name()), dir, written)?;
     }
 
     // The name on the page includes the parent commands.

@@ -33,19 +33,22 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     }
 
     // Also report the rows that could not be converted, and the faulty entries that still load.
-    let mut faults = import.errors;
-    faults.extend(files.iter().flat_map(faults_of));
+    let mut table_errors = import.errors;
+    table_errors.extend(files.iter().flat_map(faults_of));
     if as_json {
-        let errors = problems.iter().map(problem).chain(faults.iter().map(fault));
+        let errors = problems
+            .iter()
+            .map(problem_to_json)
+            .chain(table_errors.iter().map(table_error_to_json));
         say!("{}", serde_json::json!(Vec::from_iter(errors)));
     } else {
         for problem in &problems {
             note!("{}", problem.report);
         }
-        for fault in &faults {
-            note!("{fault}");
+        for error in &table_errors {
+            note!("{error}");
         }
-        match problems.len() + faults.len() {
+        match problems.len() + table_errors.len() {
             0 => {
                 say!("{}: good", dir.display());
                 if let Ok(configuration) = &loaded {
@@ -56,7 +59,11 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
             n => note!("ppswctl: {n} errors in {}", dir.display()),
         }
     }
-    if problems.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if problems.is_empty() && table_errors.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Writes a policy directory. It never replaces files, because somebody may have edited them.
@@ -64,6 +71,7 @@ pub(crate) fn write_directory(
     dir: &Path,
     contents: &BTreeMap<String, Vec<u8>>,
 ) -> Result<(), Failure> {
+    // Repeating a command succeeds if the directory already has what it would write.
     if contents.iter().all(|(name, content)| has_content(&dir.join(name), content)) {
         return Ok(());
     }
@@ -99,11 +107,11 @@ pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
 /// Names the users who cannot log in. This is no error, because sites lock users with words such as
 /// `x`, and one bad hash must not hold up all other changes.
 pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
-    let table = files.get_key_value(passwords::TABLE);
-    let table =
-        BTreeMap::from_iter(table.map(|(path, content)| (path.clone(), content.as_ref().to_vec())));
+    let entry = files.get_key_value(passwords::TABLE);
+    let password_files =
+        BTreeMap::from_iter(entry.map(|(path, content)| (path.clone(), content.as_ref().to_vec())));
     // A table that cannot be read is reported when the policy is loaded.
-    for fault in Tables::from_files(&table).iter().flat_map(passwords::faults) {
+    for fault in Tables::from_files(&password_files).iter().flat_map(passwords::faults) {
         note!("warning: {fault}");
     }
 }
@@ -148,7 +156,7 @@ async fn print_signing(configuration: &Configuration) {
 
 /// An error in the JSON output. Without `--json`, errors are printed on standard error instead.
 #[derive(Serialize)]
-struct Mistake<'a> {
+struct JsonError<'a> {
     file: Option<&'a str>,
     line: Option<usize>,
     column: Option<usize>,
@@ -157,8 +165,8 @@ struct Mistake<'a> {
 }
 
 /// Converts an error of the configuration for the JSON output.
-fn problem(problem: &Problem) -> Mistake<'_> {
-    Mistake {
+fn problem_to_json(problem: &Problem) -> JsonError<'_> {
+    JsonError {
         file: problem.file.as_deref(),
         line: problem.line,
         column: problem.column,
@@ -168,8 +176,8 @@ fn problem(problem: &Problem) -> Mistake<'_> {
 }
 
 /// Converts an error in a table for the JSON output.
-fn fault(fault: &TableError) -> Mistake<'_> {
-    Mistake {
+fn table_error_to_json(fault: &TableError) -> JsonError<'_> {
+    JsonError {
         file: Some(fault.file.as_str()),
         line: Some(fault.line),
         column: None,

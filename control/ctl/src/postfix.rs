@@ -24,15 +24,15 @@ use crate::{
 };
 
 /// The directory that contains `main.cf`.
-struct Folder {
+struct ConfigDirectory {
     path: PathBuf,
     /// The same path as a string, which [`Directory::path`] has to return by reference.
-    text: String,
+    path_text: String,
 }
 
-impl Directory for Folder {
+impl Directory for ConfigDirectory {
     fn path(&self) -> &str {
-        &self.text
+        &self.path_text
     }
 
     fn read(&self, path: &str) -> io::Result<Vec<u8>> {
@@ -65,9 +65,9 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
 
     let choices =
         Choices { no_local_mailboxes: *no_local_mailboxes, node_directory: &node_directory };
-    let folder = Folder { text: path.display().to_string(), path };
+    let directory = ConfigDirectory { path_text: path.display().to_string(), path };
     let imported =
-        ppsw_postfix::import(&folder, choices).await.map_err(|error| unusable(dir, error))?;
+        ppsw_postfix::import(&directory, choices).await.map_err(|error| unusable(dir, error))?;
 
     write_directory(out, &imported.files)?;
     for (name, content) in &imported.node_files {
@@ -114,11 +114,13 @@ fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     }
 }
 
+/// The printed result of an import.
 #[derive(Serialize)]
 struct Translation<'a> {
     complete: bool,
     files: Vec<&'a String>,
-    findings: Vec<Remark<'a>>,
+    findings: Vec<JsonFinding<'a>>,
+    /// The listeners, files and servers that each node needs.
     needs: &'a [String],
     #[serde(skip)]
     imported: &'a Imported,
@@ -133,7 +135,7 @@ impl<'a> Translation<'a> {
         Self {
             complete: imported.is_complete(),
             files: imported.files.keys().collect(),
-            findings: imported.findings.iter().map(Remark::new).collect(),
+            findings: imported.findings.iter().map(JsonFinding::new).collect(),
             needs: &imported.needs,
             imported,
             out,
@@ -160,8 +162,9 @@ impl fmt::Display for Translation<'_> {
                 node_files_dir.display()
             )?;
         }
-        let open = imported.findings.iter().filter(|one| one.severity == Severity::Attention);
-        let verdict = match open.count() {
+        let unresolved =
+            imported.findings.iter().filter(|finding| finding.severity == Severity::Attention);
+        let verdict = match unresolved.count() {
             0 => "The policy is complete.".to_owned(),
             1 => format!("1 finding needs attention; see {REPORT}."),
             count => format!("{count} findings need attention; see {REPORT}."),
@@ -171,7 +174,7 @@ impl fmt::Display for Translation<'_> {
 }
 
 #[derive(Serialize)]
-struct Remark<'a> {
+struct JsonFinding<'a> {
     severity: &'static str,
     file: &'a str,
     line: Option<usize>,
@@ -179,7 +182,7 @@ struct Remark<'a> {
     advice: &'a str,
 }
 
-impl<'a> Remark<'a> {
+impl<'a> JsonFinding<'a> {
     fn new(finding: &'a Finding) -> Self {
         Self {
             severity: match finding.severity {

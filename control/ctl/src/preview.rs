@@ -1,8 +1,9 @@
 //! Counts the messages that a command would change, and asks the user to confirm.
 //!
 //! Mail keeps arriving while the user reads the question, and the command must leave that alone.
-//! So the leaders remember what matches now ([`limit_to_present_matches`]), and the filter's ages
-//! are shifted by the time that the answer took ([`Preview::exclude_newer`]).
+//! So the leaders of the queue's partitions remember what matches now
+//! ([`limit_to_present_matches`]), and the filter's ages are shifted by the time that the answer
+//! took ([`Preview::exclude_newer`]).
 
 use std::{
     collections::HashSet,
@@ -37,7 +38,7 @@ pub(crate) fn is_interactive() -> bool {
 /// Prints a text, and fails unless the user wants to continue.
 pub(crate) async fn ask(text: &str) -> Result<(), Failure> {
     let question = format!("{text}Continue? [y/N] ");
-    let answer = spawn_blocking(move || {
+    let prompt = spawn_blocking(move || {
         let mut out = io::stdout().lock();
         out.write_all(question.as_bytes())?;
         out.flush()?;
@@ -45,7 +46,8 @@ pub(crate) async fn ask(text: &str) -> Result<(), Failure> {
         io::stdin().read_line(&mut answer)?;
         io::Result::Ok(answer)
     });
-    let answer = answer.await.map_err(io::Error::other).flatten().unwrap_or_default();
+    // A failure to read the answer counts as "no".
+    let answer = prompt.await.map_err(io::Error::other).flatten().unwrap_or_default();
     if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         return Ok(());
     }
@@ -83,6 +85,7 @@ pub(crate) struct Preview {
     missing: Vec<String>,
     /// The nodes that did not answer.
     silent: Vec<u64>,
+    /// The parts of the queue that the count does not cover.
     gaps: Gaps,
 }
 
@@ -90,7 +93,7 @@ impl Preview {
     /// Counts the messages that match a filter.
     pub(crate) async fn new(
         admin: &mut Admin,
-        before: &LeadersBefore,
+        leaders_before: &LeadersBefore,
         filter: &QueueFilter,
     ) -> Result<Self, Failure> {
         let mut preview = Self {
@@ -113,7 +116,7 @@ impl Preview {
                 preview.add(&recipient_filter, item);
             }
         }
-        preview.gaps = before.gaps(admin, filter.node, &preview.silent).await;
+        preview.gaps = leaders_before.gaps(admin, filter.node, &preview.silent).await;
         preview.gaps.warn();
         Ok(preview)
     }
@@ -128,7 +131,7 @@ impl Preview {
         }
     }
 
-    /// `12 messages from 3 senders (15 recipients)`
+    /// Formats the counts, as in `12 messages from 3 senders (15 recipients)`.
     fn totals(&self) -> String {
         let senders = u64::try_from(self.senders.len()).unwrap_or(u64::MAX);
         format!(
@@ -139,8 +142,8 @@ impl Preview {
         )
     }
 
-    /// Describes the planned change. `will` is the auxiliary verb: "will", or "would" in a dry run.
-    fn sentence(&self, plan: Plan<'_>, will: &str) -> String {
+    /// Describes the planned change. The `auxiliary` verb is "will", or "would" in a dry run.
+    fn sentence(&self, plan: Plan<'_>, auxiliary: &str) -> String {
         let to = match plan.verb {
             Verb::Redirect { to } => format!(" to {to}"),
             _ => String::new(),
@@ -148,9 +151,9 @@ impl Preview {
         let past = plan.verb.past();
         let totals = self.totals();
         match plan.standing {
-            None => format!("{totals} {will} be {past}{to}."),
+            None => format!("{totals} {auxiliary} be {past}{to}."),
             Some(duration) => format!(
-                "For {}, each matching message {will} be {past}{to} when its delivery is due. \
+                "For {}, each matching message {auxiliary} be {past}{to} when its delivery is due. \
                  The queue now has {totals} that match.",
                 format_duration(duration)
             ),
@@ -175,11 +178,12 @@ impl Preview {
     /// Excludes messages that have arrived since the count.
     pub(crate) fn exclude_newer(&self, filter: &mut QueueFilter) {
         let elapsed = SystemClock.instant().saturating_duration_since(self.counted_at);
-        let elapsed = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        // A list of ids cannot match newer messages, so it needs no limit on the age.
         if filter.ids.is_empty() {
             let older = filter.older_than_ms.unwrap_or(0);
-            filter.older_than_ms = Some(older.saturating_add(elapsed));
-            filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(elapsed));
+            filter.older_than_ms = Some(older.saturating_add(elapsed_ms));
+            filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(elapsed_ms));
         }
     }
 }

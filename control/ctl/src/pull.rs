@@ -26,7 +26,7 @@ struct Version {
     number: Option<u64>,
     files: Vec<pb::BackupFile>,
     /// The tables that were set without a push.
-    separate: Vec<String>,
+    unpushed_tables: Vec<String>,
 }
 
 pub(crate) async fn pull(
@@ -55,10 +55,15 @@ pub(crate) async fn pull(
     created.map_err(|error| unwritable(dir, &error))?;
     write_directory(dir, &contents)?;
 
+    // Only the cluster writes the bookkeeping tables, so the report does not mention them.
     let report = Pulled {
         version: version.number,
         files: contents.into_keys().collect(),
-        set_separately: version.separate.into_iter().filter(|path| !is_bookkeeping(path)).collect(),
+        set_separately: version
+            .unpushed_tables
+            .into_iter()
+            .filter(|path| !is_bookkeeping(path))
+            .collect(),
         dir,
     };
     crate::print(&report, as_json);
@@ -73,19 +78,20 @@ async fn from_cluster(target: &Target, number: Option<NonZeroU64>) -> Result<Ver
     let encoded = download(admin.pull(pb::PullRequest { version }).await?).await?;
     let content = pb::BackupContent::decode(encoded)
         .map_err(|error| Failure::Refused(format!("the node's answer is damaged: {error}")))?;
-    let separate = versions.changes.into_iter().map(|change| change.path).collect();
-    Ok(Version { number: Some(version), files: content.files, separate })
+    let unpushed_tables = versions.changes.into_iter().map(|change| change.path).collect();
+    Ok(Version { number: Some(version), files: content.files, unpushed_tables })
 }
 
+/// Separates the pushed files of a backup from the tables that were changed without a push.
 fn from_backup(content: pb::BackupContent) -> Result<Version, Failure> {
     let mut files = content.files;
     let changed = files.extract_if(.., |file| file.changed.is_some());
-    let separate = changed.map(|file| file.path).collect();
+    let unpushed_tables = changed.map(|file| file.path).collect();
     if files.is_empty() {
         let why = "the backup has no policy, because none had been pushed";
         return Err(Failure::Refused(why.to_owned()));
     }
-    Ok(Version { number: None, files, separate })
+    Ok(Version { number: None, files, unpushed_tables })
 }
 
 #[derive(Serialize)]

@@ -32,8 +32,11 @@ use crate::{
     mail_log, non_empty, non_zero, status,
 };
 
-/// How often a request is made in all if partitions change their leaders while it runs.
-const TRIES: u32 = 3;
+/// The most attempts at a request. It is repeated if partitions change leaders while it runs.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The node number with which a filter selects all nodes.
+const ALL_NODES: u64 = 0;
 
 /// Prints the totals by domain, and the destinations to which delivery is slowed down.
 pub(crate) async fn summary(
@@ -41,14 +44,14 @@ pub(crate) async fn summary(
     filter: Filter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut tries = 0;
+    let mut attempts = 0;
     let (summary, gaps) = loop {
-        tries += 1;
+        attempts += 1;
         let (leaders, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
         let summary = admin.summarise(request(filter)).await?.into_inner();
         let gaps = leaders.gaps(admin, node, &summary.silent).await;
-        if !gaps.is_transient || tries == TRIES {
+        if !gaps.is_transient || attempts == ATTEMPTS_MAX {
             break (summary, gaps);
         }
     };
@@ -62,7 +65,7 @@ pub(crate) async fn summary(
 }
 
 /// Says how and why a destination is slowed down, and when its queue will be empty.
-fn slowed_lines(slowed: &Slowed) -> String {
+fn describe_slowdown(slowed: &Slowed) -> String {
     let Slowed(destination) = slowed;
     let queue = match (destination.waiting, slowed.empty_in()) {
         (0, _) => "Nothing is waiting".to_owned(),
@@ -140,6 +143,7 @@ impl fmt::Display for Summary<'_> {
     }
 }
 
+/// A destination to which delivery is slowed down, with its current limits.
 #[derive(Serialize)]
 struct Slowdown<'a> {
     destination: &'a str,
@@ -162,7 +166,7 @@ impl<'a> Slowdown<'a> {
             messages_per_hour: non_zero(destination.allowed_per_hour),
             waiting: destination.waiting,
             empty_in_seconds: slowed.empty_in().map(|time| time.as_secs()),
-            text: slowed_lines(slowed),
+            text: describe_slowdown(slowed),
         }
     }
 }
@@ -185,7 +189,7 @@ pub(crate) async fn groups(
     crate::print(&report, as_json);
     if !report.missing_partitions.is_empty() {
         // Prefer an error that says why they are missing. There is none if they are back already.
-        leaders.gaps(admin, 0, &[]).await.check()?;
+        leaders.gaps(admin, ALL_NODES, &[]).await.check()?;
     }
     let missing =
         report.missing_partitions.iter().map(|id| format!("partition {id} was not searched"));
@@ -194,7 +198,7 @@ pub(crate) async fn groups(
 
 pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Result<(), Failure> {
     let recipient = filter.recipient.clone();
-    let (items, gaps) = fetch(admin, filter).await?;
+    let (items, gaps) = fetch_messages(admin, filter).await?;
     let report = Listing { messages: items.iter().map(Message).collect(), recipient };
     crate::print(&report, as_json);
     gaps.check()
@@ -203,7 +207,7 @@ pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Re
 /// Prints one message. If it has left the queue, prints from the mail log how it ended.
 pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(), Failure> {
     let filter = Filter { ids: vec![id.to_owned()], ..Filter::default() };
-    let (items, gaps) = fetch(admin, filter).await?;
+    let (items, gaps) = fetch_messages(admin, filter).await?;
     let Some(item) = items.first() else {
         if mail_log::show_end(admin, id, as_json).await {
             return gaps.check();
@@ -340,10 +344,13 @@ pub(crate) async fn cat(admin: &mut Admin, id: String) -> Result<(), Failure> {
 }
 
 /// Lists messages, including unconfirmed ones.
-async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gaps), Failure> {
-    let mut tries = 0;
+async fn fetch_messages(
+    admin: &mut Admin,
+    filter: Filter,
+) -> Result<(Vec<QueueItem>, Gaps), Failure> {
+    let mut attempts = 0;
     loop {
-        tries += 1;
+        attempts += 1;
         let (leaders, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
         let mut pages = admin.queue(request(filter)).await?.into_inner();
@@ -354,7 +361,7 @@ async fn fetch(admin: &mut Admin, filter: Filter) -> Result<(Vec<QueueItem>, Gap
             items.extend(page.items);
         }
         let gaps = leaders.gaps(admin, node, &silent).await;
-        if gaps.is_transient && tries < TRIES {
+        if gaps.is_transient && attempts < ATTEMPTS_MAX {
             continue;
         }
 
@@ -384,8 +391,7 @@ pub(crate) async fn prepare(
     let status = status::ask(admin).await?;
     let node = match &filter.node {
         Some(given) => status::find_node(&status, given)?,
-        // The number 0 selects all nodes.
-        None => 0,
+        None => ALL_NODES,
     };
     let (older_than_ms, younger_than_ms) = match filter.age {
         Some(Age::Older(age)) => (non_zero(millis(age)), None),

@@ -22,7 +22,7 @@ use crate::{
     drain::{self, POLL, StepPrinter, poll_status},
     names, status,
 };
-use health::{first_problem, unconfigured};
+use health::{first_problem, unconfigured_nodes};
 
 /// After a restart, a problem that ends within this time is normal.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -73,14 +73,16 @@ pub(crate) async fn restart(
     let status = status::ask(&mut admin).await?;
     let nodes = select_nodes(&status, options)?;
 
-    let excused = unconfigured(&status);
-    for (done, node) in nodes.iter().enumerate() {
-        if let Err(failure) = restart_node(cluster, *node, options, &excused, as_json).await {
+    let already_unconfigured = unconfigured_nodes(&status);
+    for (restarted, node) in nodes.iter().enumerate() {
+        if let Err(failure) =
+            restart_node(cluster, *node, options, &already_unconfigured, as_json).await
+        {
             let status = poll_status(cluster).await;
-            let steps = recovery_steps(status.as_ref(), &nodes[done..], &options.exec);
-            let all = nodes.len();
+            let steps = recovery_steps(status.as_ref(), &nodes[restarted..], &options.exec);
+            let total = nodes.len();
             let text = format!(
-                "{failure}\nstopped at node {node}; {done} of {all} nodes restarted. {steps}"
+                "{failure}\nstopped at node {node}; {restarted} of {total} nodes restarted. {steps}"
             );
             return Err(match failure {
                 Failure::TimedOut(_) => Failure::TimedOut(text),
@@ -93,8 +95,8 @@ pub(crate) async fn restart(
     Ok(())
 }
 
-/// Lists what an operator has to do to continue. The first node in `left` is the one that failed.
-fn recovery_steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> String {
+/// Lists what an operator has to do to continue. The first remaining node is the one that failed.
+fn recovery_steps(status: Option<&StatusReply>, remaining_nodes: &[u64], exec: &str) -> String {
     let mut steps = vec!["fix the problem".to_owned()];
     let nodes = status.iter().flat_map(|status| &status.nodes);
     let drained = nodes.filter(|node| node.drain.is_some()).filter_map(|node| node.member.as_ref());
@@ -102,28 +104,31 @@ fn recovery_steps(status: Option<&StatusReply>, left: &[u64], exec: &str) -> Str
         format!("ppswctl undrain {}    # {} is still drained", member.id, names::label(member))
     }));
     if status.is_none()
-        && let Some(node) = left.first()
+        && let Some(node) = remaining_nodes.first()
     {
         steps.push(format!("ppswctl undrain {node}    # it may still be drained"));
     }
-    let left: Vec<String> = left.iter().map(u64::to_string).collect();
-    // Quoted for a shell.
+    let remaining_nodes: Vec<String> = remaining_nodes.iter().map(u64::to_string).collect();
+    // Escape the command for use between single quotes in a shell.
     let exec = exec.replace('\'', r"'\''");
-    steps.push(format!("ppswctl rolling-restart --nodes {} --exec '{exec}'", left.join(",")));
+    steps.push(format!(
+        "ppswctl rolling-restart --nodes {} --exec '{exec}'",
+        remaining_nodes.join(",")
+    ));
     let numbered = (1..).zip(steps).map(|(number, step)| format!("\n  {number}. {step}"));
     format!("To continue:{}", numbered.collect::<String>())
 }
 
-/// Drains, restarts and undrains one node. The `excused` nodes already lacked a policy or a
-/// personality before the first restart, so that does not count against the cluster's health.
+/// Drains, restarts and undrains one node. The nodes in `already_unconfigured` lacked part of their
+/// configuration before the first restart, so that does not count as a health problem.
 async fn restart_node(
     cluster: &Cluster,
     node: u64,
     options: &Options,
-    excused: &BTreeSet<u64>,
+    already_unconfigured: &BTreeSet<u64>,
     as_json: bool,
 ) -> Result<(), Failure> {
-    wait_until_healthy(cluster, excused, options.step_timeout, as_json).await?;
+    wait_until_healthy(cluster, already_unconfigured, options.step_timeout, as_json).await?;
     let status = poll_status(cluster).await;
     let status = status.ok_or_else(|| Failure::Unreachable("no node answered".to_owned()))?;
     let name = names::label_of(&status, node);
@@ -132,7 +137,8 @@ async fn restart_node(
     let old_start_ms = start_time_ms(node_status);
     let command = restart_command(&options.exec, node_status);
 
-    // Waiting would not help a cluster of two nodes, which must be upgraded all the same.
+    // A cluster with too few nodes can never spare one. It must still be upgraded, so the drain is
+    // forced.
     let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
     match drain::drain_and_wait(cluster, node, options.step_timeout, force, &printer).await? {
         Some(UnsafeStop::OnlyWay(why)) => note!("ppswctl: {why}"),
@@ -149,14 +155,14 @@ async fn restart_node(
     printer.print("restarted");
 
     drain::undrain_and_wait(cluster, node, options.step_timeout).await?;
-    wait_until_healthy(cluster, excused, options.step_timeout, as_json).await?;
+    wait_until_healthy(cluster, already_unconfigured, options.step_timeout, as_json).await?;
     printer.print("back in service");
     Ok(())
 }
 
 async fn run_shell(command: &str, time_limit: Duration) -> Result<(), Failure> {
-    let exit = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).status();
-    let exit = timeout(time_limit, exit).await.map_err(|_| {
+    let running = Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).status();
+    let exit = timeout(time_limit, running).await.map_err(|_| {
         Failure::TimedOut(format!("the command is still running after {time_limit:?}"))
     })?;
     match exit {
@@ -182,24 +188,24 @@ async fn wait_for_restart(cluster: &Cluster, node: u64, old_start_ms: u64) {
 /// Waits until the cluster can do without any one of its nodes. Says why, if it takes long.
 async fn wait_until_healthy(
     cluster: &Cluster,
-    excused: &BTreeSet<u64>,
+    already_unconfigured: &BTreeSet<u64>,
     time_limit: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut last_problem = "no node answered".to_owned();
     let healthy = async {
-        let mut since = Instant::now();
+        let mut problem_since = Instant::now();
         let mut is_reported = false;
         loop {
             if let Some(status) = poll_status(cluster).await {
-                let Some(problem) = first_problem(&status, excused) else { return };
+                let Some(problem) = first_problem(&status, already_unconfigured) else { return };
                 if problem != last_problem {
                     last_problem = problem;
-                    since = Instant::now();
+                    problem_since = Instant::now();
                     is_reported = false;
                 }
             }
-            if !is_reported && since.elapsed() >= REPORT_AFTER {
+            if !is_reported && problem_since.elapsed() >= REPORT_AFTER {
                 is_reported = true;
                 if !as_json {
                     say!("waiting: {last_problem}");

@@ -32,8 +32,8 @@ pub(crate) async fn route(
     query: &Route,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let mut worst = EXIT_DELIVERABLE;
-    let mut all = Vec::new();
+    let mut worst_exit_code = EXIT_DELIVERABLE;
+    let mut json_reports = Vec::new();
     let personality = if query.local { "local" } else { &query.personality };
     for address in &query.addresses {
         let request = RouteRequest {
@@ -54,20 +54,20 @@ pub(crate) async fn route(
             Explainer::Offline(simulator) => route_offline(simulator, &request).await?,
         };
         let code = reply.targets.iter().map(exit_code).max().unwrap_or(EXIT_UNROUTABLE);
-        worst = worst.max(code);
+        worst_exit_code = worst_exit_code.max(code);
 
         let report = Routing::new(&reply, address, query.short);
         // People see each address at once, but scripts get one array.
         if as_json {
-            all.push(json!(report));
+            json_reports.push(json!(report));
         } else {
             crate::print(&report, false);
         }
     }
     if as_json {
-        say!("{}", Value::from(all));
+        say!("{}", Value::from(json_reports));
     }
-    Ok(ExitCode::from(worst))
+    Ok(ExitCode::from(worst_exit_code))
 }
 
 /// Routes an address in the simulator, and returns the result in the form of a node's reply.
@@ -105,7 +105,8 @@ fn hide_assumed_address(reply: &mut RouteReply) {
     }
 }
 
-/// The exit code for one target. Copies do not count.
+/// Returns the exit code for one target. An additional copy that a router has made never counts as
+/// a failure.
 fn exit_code(target: &RouteTarget) -> u8 {
     match target.fate {
         _ if !target.copy.is_empty() => EXIT_DELIVERABLE,
@@ -246,16 +247,16 @@ impl<'a> Target<'a> {
 
 impl fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let from = match self.errors_to {
+        let errors_note = match self.errors_to {
             "" if !self.discards_errors => String::new(),
-            from => format!(", errors to <{from}>"),
+            address => format!(", errors to <{address}>"),
         };
         let copy = if self.copy.is_some() { " (a copy)" } else { "" };
         match &self.outcome {
             Some(TargetResult::Deliver { router, transport, hosts, command }) => {
                 writeln!(
                     f,
-                    "=> {}{copy}: router {router}, transport {transport}{from}",
+                    "=> {}{copy}: router {router}, transport {transport}{errors_note}",
                     self.address
                 )?;
                 for host in hosts {
@@ -267,10 +268,10 @@ impl fmt::Display for Target<'_> {
                 }
             }
             Some(TargetResult::Defer { reason }) => {
-                writeln!(f, "== {}{copy}: {reason}{from}", self.address)?
+                writeln!(f, "== {}{copy}: {reason}{errors_note}", self.address)?
             }
             Some(TargetResult::Fail { reason }) => {
-                writeln!(f, "** {}{copy}: {reason}{from}", self.address)?
+                writeln!(f, "** {}{copy}: {reason}{errors_note}", self.address)?
             }
             None => {}
         }
@@ -362,6 +363,7 @@ struct Tls<'a> {
     dane: &'a [String],
     dane_error: Option<&'a str>,
     mta_sts: Option<&'a str>,
+    /// The level of TLS that a delivery to the host requires, such as `optional` or `verified`.
     accepted: &'a str,
 }
 

@@ -14,12 +14,14 @@ use crate::{
     status::{self, SoftBounceRule},
 };
 
+/// Turns soft bounce on for the given duration, or off if there is none.
 pub(crate) async fn run(
     admin: &mut Admin,
     options: SoftBounce,
     as_json: bool,
 ) -> Result<(), Failure> {
-    // An older node would take the request for one about a destination.
+    // All nodes must support the feature, because an older one would mistake the request for one
+    // about the suspension of a destination.
     let settings = status::ask(admin).await?.settings.unwrap_or_default();
     require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
     let rule = match options.duration {

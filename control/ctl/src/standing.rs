@@ -33,6 +33,7 @@ pub(crate) async fn add(
     Ok(())
 }
 
+/// Adds a rule that stops deliveries to the matching destinations for `duration`.
 pub(crate) async fn suspend(
     admin: &mut Admin,
     destination: &Pattern,
@@ -55,7 +56,8 @@ pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure
     Ok(())
 }
 
-/// Sheds load by turning away a percentage of a personality's sessions.
+/// Sheds load by turning away a percentage of the sessions of a personality, which is one of the
+/// mail services that the policy defines, such as `mx`.
 pub(crate) async fn shed(
     admin: &mut Admin,
     personality: String,
@@ -110,7 +112,7 @@ pub(crate) async fn cancel(
 /// Prints a rule that stops deliveries, and warns of those that it may not have stopped.
 fn print_new_rule(rule: StandingRule, as_json: bool) {
     if rule.under_way > 0 {
-        note!("ppswctl: {}", too_late_for(rule.under_way.into()));
+        note!("ppswctl: {}", describe_unstoppable(rule.under_way.into()));
     }
     for partition in &rule.unconfirmed_partitions {
         note!(
@@ -121,7 +123,7 @@ fn print_new_rule(rule: StandingRule, as_json: bool) {
 }
 
 /// Describes the deliveries that a command could not stop.
-pub(crate) fn too_late_for(under_way: u64) -> String {
+pub(crate) fn describe_unstoppable(under_way: u64) -> String {
     let transactions = counted(under_way, "transaction");
     format!("{transactions} had already sent the whole message, and could not be stopped")
 }
@@ -152,6 +154,7 @@ impl fmt::Display for Rules<'_> {
     }
 }
 
+/// The printed form of a standing rule. Fields that do not apply to its kind are `None`.
 #[derive(Serialize)]
 struct Rule<'a> {
     id: u64,
@@ -164,6 +167,7 @@ struct Rule<'a> {
     domain: Option<String>,
     user: Option<String>,
     client: Option<String>,
+    /// The address to which the rule redirects mail.
     to: Option<&'a str>,
     since: Time,
     until: Time,
@@ -203,6 +207,7 @@ fn describe_verb(rule: &StandingRule) -> String {
     let verb = match rule.order.as_ref().map(OperateRequest::verb) {
         None if rule.shed.is_some() => "shed",
         None if rule.soft_bounce => "soft-bounce",
+        // A push of a policy creates this rule, which defers the failures that it causes.
         None if rule.grace.is_some() => "push-grace",
         None => "suspend",
         Some(QueueVerb::Hold) => "hold",

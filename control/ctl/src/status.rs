@@ -26,7 +26,7 @@ use crate::{
     Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, non_empty, non_zero,
 };
 
-/// A smaller offset may be an error of the measurement.
+/// A node's clock offset is shown only above this value, because less may be a measuring error.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
 
 /// Prints the cluster's status, and then fails if the state of any partition is unknown.
@@ -68,7 +68,8 @@ fn open_relays(status: &StatusReply) -> BTreeSet<&str> {
     reports.flat_map(|report| &report.open_relays).map(String::as_str).collect()
 }
 
-/// Only the control group knows for sure which nodes and partitions there are.
+/// Warns that the output may be out of date if the control group has no leader. Only that group
+/// knows for sure which nodes and partitions there are.
 fn warn_if_control_is_leaderless(status: &StatusReply) {
     if let Some(why) = status.control.as_ref().and_then(|control| no_leader(control, status)) {
         note!(
@@ -86,15 +87,15 @@ pub(crate) async fn ask(admin: &mut Admin) -> Result<StatusReply, Failure> {
 /// Names the busiest user, sender and client. `None` if there was no mail.
 pub(crate) fn busiest(busy: &BusySenders) -> Option<String> {
     let kinds = [("user", &busy.users), ("sender", &busy.senders), ("client", &busy.clients)];
-    let first = kinds.into_iter().filter_map(|(kind, senders)| {
+    let descriptions = kinds.into_iter().filter_map(|(kind, senders)| {
         let BusySender { name, recipients } = senders.first()?;
         Some(format!("{kind} {} {recipients}", name.escape_debug()))
     });
-    let first: Vec<String> = first.collect();
-    if first.is_empty() {
+    let descriptions: Vec<String> = descriptions.collect();
+    if descriptions.is_empty() {
         return None;
     }
-    Some(format!("most recipients in the last hour: {}", first.join(", ")))
+    Some(format!("most recipients in the last hour: {}", descriptions.join(", ")))
 }
 
 /// The busiest senders, with all their recipients in the last hour.
@@ -143,6 +144,7 @@ pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failur
     Ok(named.node)
 }
 
+/// The settings that decide how many voters a partition has, and when they are replaced.
 #[derive(Serialize)]
 pub(crate) struct Placement {
     voters: u32,
@@ -178,6 +180,7 @@ struct Status<'a> {
     certificates: Vec<Certificate<'a>>,
     busy: Busy<'a>,
     soft_bounce: Option<SoftBounceRule<'a>>,
+    /// The period after a policy push in which the failures that it causes are only deferred.
     push_grace: Option<Grace>,
     open_relays: BTreeSet<&'a str>,
     #[serde(skip)]
@@ -348,6 +351,7 @@ struct Node<'a> {
     name: String,
     host_name: Option<String>,
     site: Option<String>,
+    /// Whether the node only stores and votes, without taking mail or leading a group.
     witness: bool,
     state: &'a str,
     control: String,
@@ -360,15 +364,20 @@ struct Node<'a> {
     may_stop: bool,
     /// Why the node must not be stopped now.
     needed: Option<String>,
+    /// The reasons why the node is not a full voter although it answers.
     defects: Vec<String>,
     faults: Option<Vec<NodeFault<'a>>>,
+    /// Whether the node leaves its work to the others because of a fault.
     stands_aside: Option<bool>,
+    /// The time at which it will take up its work again.
     returns_at: Option<Time>,
     feature_level: Option<u32>,
     /// The paths of old copies of its log that the node has kept.
     kept: Option<Vec<&'a str>>,
     damaged: Option<Vec<Damaged<'a>>>,
+    /// The reason why the node cannot finish starting, if its process has reported one.
     obstacle: Option<&'a str>,
+    /// This is set if the node has been silent for so long that others may take over its votes.
     away_since: Option<u64>,
     removing: Option<Removing<'a>>,
 }
@@ -411,11 +420,14 @@ impl<'a> Node<'a> {
     }
 }
 
+/// A damaged entry in a node's Raft log.
 #[derive(Serialize)]
 struct Damaged<'a> {
     group: u32,
     index: u64,
+    /// Whether no node has an intact copy of the entry.
     lost: bool,
+    /// The unreachable nodes, if the entry cannot be repaired without them.
     depends_on: &'a [u64],
     text: &'a str,
 }
@@ -427,6 +439,7 @@ impl<'a> Damaged<'a> {
     }
 }
 
+/// The share of sessions that an overloaded node refuses, and the load signal that causes this.
 #[derive(Serialize)]
 struct Shedding<'a> {
     signal: &'a str,
@@ -477,11 +490,13 @@ impl<'a> Removing<'a> {
 struct Group<'a> {
     id: u32,
     leader: Option<u64>,
+    /// Whether the group's state is unknown because it has no leader.
     unknown: bool,
     voters: &'a [u64],
     learners: &'a [u64],
     /// The old and the new voters during a membership change.
     joint: Vec<&'a [u64]>,
+    /// The nodes that should be the voters.
     wanted: &'a [u64],
     term: u64,
     messages: u64,
@@ -615,7 +630,7 @@ fn group_table(status: &StatusReply) -> Table {
     table
 }
 
-/// Voters and learners. During a membership change, the old and the new voters.
+/// Lists the voters and learners. During a membership change, it shows the old and new voters.
 fn format_voters(group: &GroupStatus) -> String {
     let sets: Vec<String> = group.joint.iter().map(|set| join_numbers(&set.nodes)).collect();
     let voters = match sets.as_slice() {

@@ -21,7 +21,7 @@ use ppsw_policy::{
 
 use super::{
     reason,
-    record::{Accepted, Body, End, Handling, Logged, Place, Record, Refused},
+    record::{Accepted, Body, DeliveryEnd, Handling, LogPosition, Logged, Record, Refused},
 };
 
 /// Approximate memory for messages whose last line has not come yet. Beyond it, the oldest are
@@ -32,7 +32,7 @@ const OPEN_BYTES_MAX: usize = 96 << 20;
 const MESSAGE_BYTES: usize = 1_000;
 const DELIVERY_BYTES: usize = 250;
 
-/// Recipients and deliveries of one message that are compared.
+/// The most recipients, and the most deliveries, that are compared for one message.
 const ADDRESSES_MAX: usize = 10_000;
 
 /// Counts the lines of the logs by what became of them.
@@ -44,7 +44,7 @@ pub(super) struct Tally {
     /// Lines of messages whose client or recipients are not in the logs.
     pub(super) incomplete: u64,
     pub(super) unreadable: u64,
-    pub(super) first_unreadable: Option<Place>,
+    pub(super) first_unreadable: Option<LogPosition>,
     /// Deliveries of all messages, including those that cannot be replayed.
     pub(super) deliveries: usize,
     /// The instances of Postfix whose lines were read.
@@ -64,6 +64,7 @@ struct Original {
 pub(super) struct OpenMessage {
     /// `None` until the client is known. It has recipients only if the log lists them.
     pub(super) envelope: Option<Envelope>,
+    /// The facts about the session that the log does not give.
     pub(super) unknown: Unknowns,
     pub(super) accepted: Accepted,
     /// The sender before rewriting.
@@ -71,17 +72,17 @@ pub(super) struct OpenMessage {
     /// The recipients before rewriting, keyed by their rewritten forms.
     pub(super) given_recipients: BTreeMap<String, String>,
     /// Set if the result was decided by something that cannot be replayed.
-    pub(super) unseen: Option<Unknown>,
+    pub(super) unreplayable_cause: Option<Unknown>,
     /// Some of its final addresses cannot be known.
-    pub(super) has_gaps: bool,
+    pub(super) has_unknown_addresses: bool,
     /// Set if this message is a copy that a local alias has caused.
     original: Option<Original>,
     /// The keys of such copies that are still open. A copy of a copy counts for the original.
     copies: BTreeSet<String>,
     /// The position of its first line.
-    place: Place,
+    place: LogPosition,
     /// Its key in [`Collector::by_age`].
-    number: u64,
+    sequence_number: u64,
     lines: u64,
     /// Its estimated memory.
     bytes: usize,
@@ -96,18 +97,18 @@ impl OpenMessage {
             || !self.accepted.deliveries.is_empty()
     }
 
-    /// Notes that Exim or ppswitch has rewritten an address. `place` says which one, as the log
+    /// Notes that Exim or ppswitch has rewritten an address. `field` says which one, as the log
     /// names it: `env-from` or `env-to`.
-    pub(super) fn rewritten(&mut self, place: &str, old: &str, new: &str, rule: u64) {
-        match place {
+    pub(super) fn record_rewrite(&mut self, field: &str, old: &str, new: &str, rule: u64) {
+        match field {
             // Rule 0 is the check of a signed return path.
-            _ if rule == 0 => self.unseen = Some(Unknown::Secret),
+            _ if rule == 0 => self.unreplayable_cause = Some(Unknown::Secret),
             "env-from" => {
                 self.given_sender = self.given_sender.take().or_else(|| Some(old.to_owned()))
             }
             "env-to" => {
-                let first = self.given_recipients.remove(old).unwrap_or_else(|| old.to_owned());
-                self.given_recipients.insert(new.to_owned(), first);
+                let given = self.given_recipients.remove(old).unwrap_or_else(|| old.to_owned());
+                self.given_recipients.insert(new.to_owned(), given);
             }
             _ => {}
         }
@@ -118,27 +119,30 @@ impl OpenMessage {
         let recipient = copy.original.unwrap_or_default().recipient;
         self.lines += copy.lines;
         self.bytes += copy.bytes;
-        self.has_gaps |= copy.has_gaps;
+        self.has_unknown_addresses |= copy.has_unknown_addresses;
+        // An unfinished copy may have more deliveries, so add one with an unknown address.
         if !copy.accepted.is_complete {
-            self.add(&recipient, None, End::Local);
+            self.add_attempt(&recipient, None, DeliveryEnd::Local);
         }
         for ((_, address), end) in copy.accepted.deliveries {
-            self.add(&recipient, address.as_deref(), end);
+            self.add_attempt(&recipient, address.as_deref(), end);
         }
     }
 
     /// Adds a delivery attempt. It replaces an earlier attempt unless it is less informative.
-    pub(super) fn add(&mut self, recipient: &str, address: Option<&str>, end: End) {
-        self.has_gaps |= address.is_none();
+    pub(super) fn add_attempt(&mut self, recipient: &str, address: Option<&str>, end: DeliveryEnd) {
+        self.has_unknown_addresses |= address.is_none();
         let deliveries = &mut self.accepted.deliveries;
         if deliveries.len() >= ADDRESSES_MAX {
-            self.has_gaps = true;
+            self.has_unknown_addresses = true;
             return;
         }
         let key = (recipient.to_owned(), address.map(str::to_owned));
-        let known = deliveries.entry(key).or_insert(End::Waiting);
-        if *known == End::Waiting || !matches!(end, End::Waiting | End::Failed) {
-            *known = end;
+        let recorded_end = deliveries.entry(key).or_insert(DeliveryEnd::Waiting);
+        if *recorded_end == DeliveryEnd::Waiting
+            || !matches!(end, DeliveryEnd::Waiting | DeliveryEnd::Failed)
+        {
+            *recorded_end = end;
         }
     }
 }
@@ -146,7 +150,8 @@ impl OpenMessage {
 /// Turns what the parsers find into records.
 pub(super) struct Collector<'a> {
     /// The line that is being read.
-    pub(super) place: Place,
+    pub(super) place: LogPosition,
+    /// The length of that line, from which the memory of its message is estimated.
     pub(super) line_bytes: usize,
     server: Option<IpAddr>,
     /// Receives each finished record.
@@ -165,7 +170,7 @@ impl<'a> Collector<'a> {
     /// `server` replaces the server addresses in the logs.
     pub(super) fn new(server: Option<IpAddr>, on_record: &'a mut dyn FnMut(Record)) -> Self {
         Self {
-            place: Place::default(),
+            place: LogPosition::default(),
             line_bytes: 0,
             server,
             on_record,
@@ -178,29 +183,29 @@ impl<'a> Collector<'a> {
     }
 
     /// Counts a line that says nothing about an envelope.
-    pub(super) fn unrelated(&mut self) {
+    pub(super) fn count_unrelated(&mut self) {
         self.tally.unrelated += 1;
     }
 
     /// Counts a line that its parser has not understood.
-    pub(super) fn unreadable(&mut self) {
+    pub(super) fn count_unreadable(&mut self) {
         self.tally.unreadable += 1;
         self.tally.first_unreadable.get_or_insert(self.place);
     }
 
     /// Counts a line that a parser keeps for a later message.
-    pub(super) fn used(&mut self) {
+    pub(super) fn count_used(&mut self) {
         self.tally.used += 1;
     }
 
     /// Adds a refusal that cannot be replayed.
-    pub(super) fn unseen(&mut self, fact: Unknown) {
-        self.used();
-        (self.on_record)(Record { place: self.place, body: Body::Unseen(fact) });
+    pub(super) fn record_unreplayable(&mut self, fact: Unknown) {
+        self.count_used();
+        (self.on_record)(Record { place: self.place, body: Body::Unreplayable(fact) });
     }
 
-    /// Adds a refusal before the content.
-    pub(super) fn refusal(
+    /// Records a command that was refused before the server saw the content of the message.
+    pub(super) fn record_refusal(
         &mut self,
         mut envelope: Envelope,
         unknown: Unknowns,
@@ -208,19 +213,20 @@ impl<'a> Collector<'a> {
         is_permanent: bool,
         text: &str,
     ) {
-        match reason::read(text, is_permanent, &mut envelope) {
-            Ok(suspects) => {
-                self.used();
-                let refused = Refused { stage, is_permanent, text: text.to_owned(), suspects };
+        match reason::infer_causes(text, is_permanent, &mut envelope) {
+            Ok(possible_causes) => {
+                self.count_used();
+                let refused =
+                    Refused { stage, is_permanent, text: text.to_owned(), possible_causes };
                 self.emit(self.place, Logged { envelope, unknown, result: Err(refused) });
             }
-            Err(fact) => self.unseen(fact),
+            Err(fact) => self.record_unreplayable(fact),
         }
     }
 
     /// Returns a message, opening it if necessary, and counts the current line for it. If memory is
     /// short, the oldest messages are closed first.
-    pub(super) fn message(&mut self, key: &str) -> &mut OpenMessage {
+    pub(super) fn count_message_line(&mut self, key: &str) -> &mut OpenMessage {
         while self.bytes > OPEN_BYTES_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
@@ -231,7 +237,7 @@ impl<'a> Collector<'a> {
             self.by_age.insert(self.opened_count, key.to_owned());
             Box::new(OpenMessage {
                 place: self.place,
-                number: self.opened_count,
+                sequence_number: self.opened_count,
                 ..OpenMessage::default()
             })
         });
@@ -242,8 +248,9 @@ impl<'a> Collector<'a> {
         open
     }
 
-    /// Like [`Self::message`], for the line that names the client. Servers reuse their ids.
-    pub(super) fn arrival(
+    /// Counts the line that names the client of a message, and returns the message. Servers reuse
+    /// their ids, so an earlier message with this key is closed first.
+    pub(super) fn record_arrival(
         &mut self,
         key: &str,
         envelope: Envelope,
@@ -252,22 +259,22 @@ impl<'a> Collector<'a> {
         if self.open.get(key).is_some_and(|open| open.is_in_use()) {
             self.close(key);
         }
-        let open = self.message(key);
+        let open = self.count_message_line(key);
         open.envelope = Some(envelope);
         open.unknown = unknown;
         open
     }
 
     /// Takes back the recipient that was added to a message last, because it was refused after all.
-    pub(super) fn withdraw(&mut self, key: &str, recipient: &str) {
+    pub(super) fn withdraw_recipient(&mut self, key: &str, recipient: &str) {
         if let Some(envelope) = self.open.get_mut(key).and_then(|open| open.envelope.as_mut()) {
             envelope.recipients.pop_if(|last| last == recipient);
         }
     }
 
     /// Counts the line that says that a message has left the queue.
-    pub(super) fn complete(&mut self, key: &str) {
-        let open = self.message(key);
+    pub(super) fn record_completion(&mut self, key: &str) {
+        let open = self.count_message_line(key);
         open.accepted.is_complete = true;
         if open.copies.is_empty() {
             self.close(key);
@@ -275,13 +282,14 @@ impl<'a> Collector<'a> {
     }
 
     /// Counts the line that says that the mail for a recipient continues as the message `copy`.
-    pub(super) fn forwarded(&mut self, key: &str, recipient: &str, copy: &str) {
-        let open = self.message(copy);
-        let is_new = open.envelope.is_none() && open.original.is_none() && open.copies.is_empty();
+    pub(super) fn record_forwarding(&mut self, key: &str, recipient: &str, copy: &str) {
+        let entry = self.count_message_line(copy);
+        let is_new =
+            entry.envelope.is_none() && entry.original.is_none() && entry.copies.is_empty();
         let Some(open) = self.open.get_mut(key) else { return };
         if !is_new || key == copy {
             // The id belongs to another message, so the final addresses remain unknown.
-            return open.add(recipient, None, End::Local);
+            return open.add_attempt(recipient, None, DeliveryEnd::Local);
         }
 
         let link = match &open.original {
@@ -298,7 +306,7 @@ impl<'a> Collector<'a> {
 
     fn remove(&mut self, key: &str) -> Option<Box<OpenMessage>> {
         let open = self.open.remove(key)?;
-        self.by_age.remove(&open.number);
+        self.by_age.remove(&open.sequence_number);
         self.bytes -= open.bytes;
         Some(open)
     }
@@ -306,6 +314,7 @@ impl<'a> Collector<'a> {
     /// Emits what is known about a message. A forwarded copy is merged into its original instead.
     pub(super) fn close(&mut self, key: &str) {
         let Some(mut open) = self.remove(key) else { return };
+        // A copy hands its deliveries to its original, which may have been waiting only for it.
         if let Some(Original { key: original_key, .. }) = open.original.clone()
             && let Some(original) = self.open.get_mut(&original_key)
         {
@@ -318,6 +327,7 @@ impl<'a> Collector<'a> {
             return;
         }
 
+        // An original that is closed early takes over whatever its open copies have so far.
         for key in std::mem::take(&mut open.copies) {
             if let Some(copy) = self.remove(&key) {
                 open.absorb(*copy);
@@ -330,11 +340,13 @@ impl<'a> Collector<'a> {
     /// sender or recipients, its lines are only counted as incomplete.
     fn emit_message(&mut self, open: OpenMessage) {
         self.tally.deliveries += open.accepted.deliveries.len();
-        let OpenMessage { envelope, unknown, mut accepted, place, lines, unseen, .. } = open;
-        let mut envelope = match (envelope, unseen) {
+        let OpenMessage {
+            envelope, unknown, mut accepted, place, lines, unreplayable_cause, ..
+        } = open;
+        let mut envelope = match (envelope, unreplayable_cause) {
             (Some(_), Some(fact)) => {
                 self.tally.used += lines;
-                return (self.on_record)(Record { place, body: Body::Unseen(fact) });
+                return (self.on_record)(Record { place, body: Body::Unreplayable(fact) });
             }
             (Some(envelope), _) if accepted.sender.is_some() => envelope,
             _ => {
@@ -363,7 +375,7 @@ impl<'a> Collector<'a> {
             return;
         }
 
-        accepted.is_complete &= !open.has_gaps;
+        accepted.is_complete &= !open.has_unknown_addresses;
         envelope.recipients = recipients.into_iter().take(ADDRESSES_MAX).collect();
         envelope.sender = open.given_sender.or_else(|| accepted.sender.clone()).unwrap_or_default();
         self.tally.used += lines;
@@ -378,10 +390,10 @@ impl<'a> Collector<'a> {
         self.tally
     }
 
-    fn emit(&mut self, place: Place, mut logged: Logged) {
+    fn emit(&mut self, place: LogPosition, mut logged: Logged) {
         let client = &mut logged.envelope.client;
         client.server = self.server.or(client.server);
-        (self.on_record)(Record { place, body: Body::Seen(Box::new(logged)) });
+        (self.on_record)(Record { place, body: Body::Replayable(Box::new(logged)) });
     }
 }
 

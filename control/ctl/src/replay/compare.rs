@@ -1,7 +1,7 @@
 //! Compares what became of an accepted message with what a policy would do.
 //!
 //! A recipient leads to one or more *final addresses*, for example through aliases. For each of
-//! them, the log gives an [`End`] and the policy gives a [`Target`].
+//! them, the log gives a [`DeliveryEnd`] and the policy gives a [`Target`].
 //!
 //! Only the first difference of each recipient is reported. The comparison goes in this order:
 //! whether the mail is refused, discarded or held; where each logged delivery would go; whether the
@@ -18,14 +18,14 @@ use ppsw_policy::{
     route::{Host, RouteResult, Target},
 };
 
-use super::record::{Accepted, End, Handling};
+use super::record::{Accepted, DeliveryEnd, Handling};
 
-/// Final addresses that an example names.
-const SHOWN_MAX: usize = 5;
+/// The most final addresses that an example in the report names.
+const SHOWN_ADDRESSES_MAX: usize = 5;
 
 /// The kinds of changes, beginning with those that lose mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum ChangeKind {
     Refused,
     Discarded,
     Undeliverable,
@@ -40,9 +40,9 @@ pub(super) enum Kind {
     OtherRefusal,
 }
 
-impl Kind {
+impl ChangeKind {
     /// Returns the name for scripts, and the words that follow "3 recipients".
-    pub(super) const fn words(self) -> (&'static str, &'static str) {
+    pub(super) const fn name_and_effect(self) -> (&'static str, &'static str) {
         match self {
             Self::Refused => ("refused", "would be refused instead of accepted"),
             Self::Discarded => ("discarded", "would be discarded"),
@@ -65,8 +65,8 @@ impl Kind {
 /// A change for one recipient.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
-    pub(super) kind: Kind,
-    /// The same text for all changes with one cause.
+    pub(super) kind: ChangeKind,
+    /// The cause in words. The report groups the changes by this text.
     pub(super) cause: String,
     pub(super) recipient: String,
     /// The outcome that the log shows, in words.
@@ -75,12 +75,12 @@ pub(super) struct Change {
     pub(super) now: String,
     /// Set if routing this address has caused the change. The caller then finds the responsible
     /// router, and names it in `cause`.
-    pub(super) routed: Option<String>,
+    pub(super) routed_address: Option<String>,
 }
 
 /// A delivery that the policy leaves to MX records.
 #[derive(Clone, Debug)]
-pub(super) struct ByMx {
+pub(super) struct MxDelivery {
     pub(super) domain: String,
     /// The host in the log.
     pub(super) host: String,
@@ -91,10 +91,10 @@ pub(super) struct ByMx {
 /// The differences between the log and the policy for one message.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// At most one for each recipient.
+    /// The changes, of which each recipient has at most one.
     pub(super) changes: Vec<Change>,
     /// Deliveries that are unchanged only if the MX records lead to the logged host.
-    pub(super) by_mx: Vec<ByMx>,
+    pub(super) by_mx: Vec<MxDelivery>,
 }
 
 impl Comparison {
@@ -104,37 +104,41 @@ impl Comparison {
 
     /// Measures how far the outcome is from the log. A refusal counts double, because it hides any
     /// differences in later stages.
-    pub(super) fn weight(&self) -> usize {
-        self.changes.iter().map(|change| if change.kind == Kind::Refused { 2 } else { 1 }).sum()
+    pub(super) fn distance(&self) -> usize {
+        self.changes
+            .iter()
+            .map(|change| if change.kind == ChangeKind::Refused { 2 } else { 1 })
+            .sum()
     }
 }
 
 /// How the policy departs from the log for one recipient.
 struct Difference {
-    kind: Kind,
+    kind: ChangeKind,
     /// `None` if a router is the cause, and it is not known yet which one.
     cause: Option<String>,
 }
 
 impl Difference {
-    const fn caused_by(kind: Kind, cause: String) -> Self {
+    const fn caused_by(kind: ChangeKind, cause: String) -> Self {
         Self { kind, cause: Some(cause) }
     }
 
-    const fn in_routing(kind: Kind) -> Self {
+    const fn in_routing(kind: ChangeKind) -> Self {
         Self { kind, cause: None }
     }
 }
 
 /// The logged deliveries of one recipient, each with its final address if the log names that.
-type Ends<'a> = Vec<(Option<&'a str>, &'a End)>;
+type LoggedDeliveries<'a> = Vec<(Option<&'a str>, &'a DeliveryEnd)>;
 
-/// Both sides of a message. Final addresses are compared for the message as a whole, because a
-/// server logs only one delivery to an address that several recipients lead to.
-struct Sides<'a> {
+/// The logged and the simulated result of a message. Final addresses are compared for the whole
+/// message, because a server logs only one delivery to an address that several recipients lead to.
+struct LogAndSimulation<'a> {
     logged: &'a Accepted,
     outcome: &'a SimulationResult,
     logged_addresses: BTreeSet<String>,
+    /// The simulated targets, keyed by the [`address_key`] of their final address.
     targets: BTreeMap<String, Vec<&'a Target>>,
 }
 
@@ -149,18 +153,23 @@ pub(super) fn compare(
     logged: &Accepted,
     outcome: &SimulationResult,
 ) -> Comparison {
-    let mut sides =
-        Sides { logged, outcome, logged_addresses: BTreeSet::new(), targets: BTreeMap::new() };
+    let mut sides = LogAndSimulation {
+        logged,
+        outcome,
+        logged_addresses: BTreeSet::new(),
+        targets: BTreeMap::new(),
+    };
     for target in outcome.targets() {
         sides.targets.entry(address_key(&target.address)).or_default().push(target);
     }
 
     let given: BTreeSet<String> =
         envelope.recipients.iter().map(|address| address_key(address)).collect();
-    let mut ends: BTreeMap<String, Ends<'_>> = BTreeMap::new();
+    let mut ends: BTreeMap<String, LoggedDeliveries<'_>> = BTreeMap::new();
     for ((recipient, address), end) in &logged.deliveries {
         sides.logged_addresses.extend(address.as_deref().map(address_key));
-        // Copies, and recipients that the server has rewritten, count for the first one.
+        // A delivery whose recipient is not in the envelope, such as a copy or a rewritten address,
+        // is attributed to the recipient that sorts first.
         let owner = given.get(&address_key(recipient)).or_else(|| given.first()).cloned();
         ends.entry(owner.unwrap_or_default()).or_default().push((address.as_deref(), end));
     }
@@ -171,17 +180,17 @@ pub(super) fn compare(
         let mut by_mx = Vec::new();
         let Some(Difference { kind, cause }) = sides.difference(recipient, ends, &mut by_mx) else {
             for delivery in by_mx {
-                comparison.by_mx.push(ByMx { recipient: address.clone(), ..delivery });
+                comparison.by_mx.push(MxDelivery { recipient: address.clone(), ..delivery });
             }
             continue;
         };
         comparison.changes.push(Change {
             kind,
-            routed: if cause.is_none() { Some(recipient.address.clone()) } else { None },
+            routed_address: if cause.is_none() { Some(recipient.address.clone()) } else { None },
             cause: cause.unwrap_or_else(|| "no router takes the address".to_owned()),
             recipient: address.clone(),
             was: describe_logged(logged, ends, kind),
-            now: if kind == Kind::Sender {
+            now: if kind == ChangeKind::Sender {
                 format!("from <{}>", outcome.sender)
             } else {
                 describe_simulated(recipient, outcome)
@@ -191,28 +200,38 @@ pub(super) fn compare(
     comparison
 }
 
-impl Sides<'_> {
+impl LogAndSimulation<'_> {
     /// Finds the first difference for a recipient, whose logged deliveries are `ends`.
     fn difference(
         &self,
         recipient: &Recipient,
-        ends: &[(Option<&str>, &End)],
-        by_mx: &mut Vec<ByMx>,
+        ends: &[(Option<&str>, &DeliveryEnd)],
+        by_mx: &mut Vec<MxDelivery>,
     ) -> Option<Difference> {
-        let was_dropped = self.logged.handling == Handling::Discarded
-            || (!ends.is_empty() && ends.iter().all(|(_, end)| **end == End::Discarded));
+        let was_discarded = self.logged.handling == Handling::Discarded
+            || (!ends.is_empty() && ends.iter().all(|(_, end)| **end == DeliveryEnd::Discarded));
         match (&recipient.fate, self.logged.handling, &recipient.held) {
-            (Fate::Refused(..), ..) => return Some(by_rule(Kind::Refused, recipient)),
-            _ if was_dropped && own_targets(recipient).all(is_discarded) => return None,
+            (Fate::Refused(..), ..) => {
+                return Some(difference_by_rule(ChangeKind::Refused, recipient));
+            }
+            _ if was_discarded && targets_without_copies(recipient).all(is_discarded) => {
+                return None;
+            }
             // Exim also lists the recipients that it has discarded.
             (Fate::Discarded, ..) if ends.is_empty() && !self.logged.deliveries.is_empty() => {
                 return None;
             }
-            (Fate::Discarded, ..) => return Some(by_rule(Kind::Discarded, recipient)),
-            (_, Handling::Discarded, _) => return Some(by_rule(Kind::Kept, recipient)),
-            (_, Handling::Held, None) => return Some(by_rule(Kind::Released, recipient)),
+            (Fate::Discarded, ..) => {
+                return Some(difference_by_rule(ChangeKind::Discarded, recipient));
+            }
+            (_, Handling::Discarded, _) => {
+                return Some(difference_by_rule(ChangeKind::Kept, recipient));
+            }
+            (_, Handling::Held, None) => {
+                return Some(difference_by_rule(ChangeKind::Released, recipient));
+            }
             (_, Handling::Queued, Some(reason)) => {
-                return Some(Difference::caused_by(Kind::Held, reason.clone()));
+                return Some(Difference::caused_by(ChangeKind::Held, reason.clone()));
             }
             _ => {}
         }
@@ -226,7 +245,7 @@ impl Sides<'_> {
         let added = self.outcome.added.iter().flat_map(Recipient::targets);
         let mut targets = recipient.targets().iter().chain(added);
         if self.logged.is_complete && targets.any(|target| self.is_new_target(target, ends)) {
-            return Some(Difference::in_routing(Kind::Addresses));
+            return Some(Difference::in_routing(ChangeKind::Addresses));
         }
 
         // Without deliveries, as for a held message, Postfix logs the sender only before rewriting.
@@ -235,7 +254,10 @@ impl Sides<'_> {
         }
         let sender = self.logged.sender.as_ref()?;
         if sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender) {
-            return Some(Difference::caused_by(Kind::Sender, "the rewriting rules".to_owned()));
+            return Some(Difference::caused_by(
+                ChangeKind::Sender,
+                "the rewriting rules".to_owned(),
+            ));
         }
         None
     }
@@ -245,14 +267,15 @@ impl Sides<'_> {
         &self,
         recipient: &Recipient,
         address: Option<&str>,
-        end: &End,
-        by_mx: &mut Vec<ByMx>,
+        end: &DeliveryEnd,
+        by_mx: &mut Vec<MxDelivery>,
     ) -> Option<Difference> {
         let Some(address) = address else {
             // The log does not say which of the final addresses it was, so any of them will do.
-            let is_routed = own_targets(recipient).any(|to| is_delivered(to) || is_discarded(to));
-            if *end == End::Local && !is_routed {
-                return Some(Difference::in_routing(Kind::Undeliverable));
+            let is_routed =
+                targets_without_copies(recipient).any(|to| is_delivered(to) || is_discarded(to));
+            if *end == DeliveryEnd::Local && !is_routed {
+                return Some(Difference::in_routing(ChangeKind::Undeliverable));
             }
             return None;
         };
@@ -263,12 +286,15 @@ impl Sides<'_> {
 
         // If several targets have this address, it is enough that one of them matches the log.
         let difference = end_difference(end, first, by_mx)?;
-        let all_differ = others.iter().all(|other| end_difference(end, other, by_mx).is_some());
-        if all_differ { Some(difference) } else { None }
+        for other in others {
+            // A match ends the search with `None`, and may add a delivery to `by_mx`.
+            end_difference(end, other, by_mx)?;
+        }
+        Some(difference)
     }
 
     /// Whether the policy leads to a final address that the log does not account for.
-    fn is_new_target(&self, target: &Target, ends: &[(Option<&str>, &End)]) -> bool {
+    fn is_new_target(&self, target: &Target, ends: &[(Option<&str>, &DeliveryEnd)]) -> bool {
         !self.logged_addresses.contains(&AddrSpec::new(&target.address).key())
             && !is_discarded(target)
             && (is_delivered(target) || !ends.iter().any(|(_, end)| is_lost(end)))
@@ -276,28 +302,28 @@ impl Sides<'_> {
 }
 
 /// Classifies a logged delivery to an address that the policy does not lead to.
-fn missing_target_difference(recipient: &Recipient, end: &End) -> Option<Difference> {
+fn missing_target_difference(recipient: &Recipient, end: &DeliveryEnd) -> Option<Difference> {
     // Servers differ in the address that they name for mail that goes nowhere.
-    if is_lost(end) && own_targets(recipient).any(|target| !is_delivered(target)) {
+    if is_lost(end) && targets_without_copies(recipient).any(|target| !is_delivered(target)) {
         return None;
     }
-    let kind = if own_targets(recipient).all(is_discarded) {
-        Kind::Discarded
-    } else if own_targets(recipient).any(is_delivered) {
-        Kind::Addresses
+    let kind = if targets_without_copies(recipient).all(is_discarded) {
+        ChangeKind::Discarded
+    } else if targets_without_copies(recipient).any(is_delivered) {
+        ChangeKind::Addresses
     } else {
-        Kind::Undeliverable
+        ChangeKind::Undeliverable
     };
     Some(Difference::in_routing(kind))
 }
 
 /// Returns a difference whose cause is the ACL rule that decided about the recipient.
-fn by_rule(kind: Kind, recipient: &Recipient) -> Difference {
+fn difference_by_rule(kind: ChangeKind, recipient: &Recipient) -> Difference {
     Difference::caused_by(kind, recipient.cause())
 }
 
 /// Returns the targets of a recipient without the copies that the policy adds.
-fn own_targets(recipient: &Recipient) -> impl Iterator<Item = &Target> {
+fn targets_without_copies(recipient: &Recipient) -> impl Iterator<Item = &Target> {
     recipient.targets().iter().filter(|target| target.copy.is_none())
 }
 
@@ -310,24 +336,29 @@ fn is_delivered(target: &Target) -> bool {
     matches!(target.result, RouteResult::Deliver(_)) && !is_discarded(target)
 }
 
-fn is_lost(end: &End) -> bool {
-    matches!(end, End::Discarded | End::Unroutable | End::Failed)
+fn is_lost(end: &DeliveryEnd) -> bool {
+    matches!(end, DeliveryEnd::Discarded | DeliveryEnd::Unroutable | DeliveryEnd::Failed)
 }
 
 /// Compares the logged end of a final address with its target. If the answer depends on MX records,
 /// the delivery is added to `by_mx` for a later check.
-fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<Difference> {
+fn end_difference(
+    end: &DeliveryEnd,
+    target: &Target,
+    by_mx: &mut Vec<MxDelivery>,
+) -> Option<Difference> {
     // First compare whether the mail is delivered at all, and then the next hop.
     let to = match (&target.result, end) {
-        (_, End::Discarded | End::Local) if is_discarded(target) => return None,
-        _ if is_discarded(target) => return Some(Difference::in_routing(Kind::Discarded)),
-        (_, End::Discarded) => return Some(Difference::in_routing(Kind::Kept)),
-        (RouteResult::Deliver(_), End::Unroutable) => {
-            return Some(Difference::in_routing(Kind::Deliverable));
+        (_, DeliveryEnd::Discarded | DeliveryEnd::Local) if is_discarded(target) => return None,
+        _ if is_discarded(target) => return Some(Difference::in_routing(ChangeKind::Discarded)),
+        (_, DeliveryEnd::Discarded) => return Some(Difference::in_routing(ChangeKind::Kept)),
+        (RouteResult::Deliver(_), DeliveryEnd::Unroutable) => {
+            return Some(Difference::in_routing(ChangeKind::Deliverable));
         }
         (RouteResult::Deliver(to), _) => to,
-        (RouteResult::Defer(_), End::Waiting) | (_, End::Unroutable | End::Failed) => return None,
-        _ => return Some(Difference::in_routing(Kind::Undeliverable)),
+        (RouteResult::Defer(_), DeliveryEnd::Waiting)
+        | (_, DeliveryEnd::Unroutable | DeliveryEnd::Failed) => return None,
+        _ => return Some(Difference::in_routing(ChangeKind::Undeliverable)),
     };
     if check_next_hop(end, target, &to.hosts, by_mx) {
         return None;
@@ -338,20 +369,28 @@ fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<D
     } else {
         describe(target)
     };
-    Some(Difference::caused_by(Kind::NextHop, format!("router {}: the mail {hosts}", to.router)))
+    Some(Difference::caused_by(
+        ChangeKind::NextHop,
+        format!("router {}: the mail {hosts}", to.router),
+    ))
 }
 
 /// Returns whether the `hosts` of a target agree with the log. A route by MX records passes for
 /// now, and is added to `by_mx`.
-fn check_next_hop(end: &End, target: &Target, hosts: &[Host], by_mx: &mut Vec<ByMx>) -> bool {
+fn check_next_hop(
+    end: &DeliveryEnd,
+    target: &Target,
+    hosts: &[Host],
+    by_mx: &mut Vec<MxDelivery>,
+) -> bool {
     match end {
-        End::Host { name, address, port } => {
+        DeliveryEnd::Host { name, address, port } => {
             let name = name.trim_end_matches('.').to_ascii_lowercase();
             let mut on_port = hosts.iter().filter(|host| port.is_none_or(|port| port == host.port));
             if on_port.clone().any(|host| is_same_host(host, &name, *address)) {
                 true
             } else if let Some(domain) = on_port.find_map(assumed_mx) {
-                by_mx.push(ByMx {
+                by_mx.push(MxDelivery {
                     domain: domain.to_owned(),
                     host: name,
                     host_address: *address,
@@ -364,7 +403,7 @@ fn check_next_hop(end: &End, target: &Target, hosts: &[Host], by_mx: &mut Vec<By
         }
         // Local mailboxes must have moved to another host. Any route will do, except the MX records
         // of their own domain, which lead back to us.
-        End::Local => !hosts.iter().any(|host| {
+        DeliveryEnd::Local => !hosts.iter().any(|host| {
             assumed_mx(host).is_some_and(|domain| {
                 domain.eq_ignore_ascii_case(AddrSpec::new(&target.address).domain())
             })
@@ -374,15 +413,20 @@ fn check_next_hop(end: &End, target: &Target, hosts: &[Host], by_mx: &mut Vec<By
 }
 
 /// Says what the log shows for a recipient.
-fn describe_logged(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
-    let each = ends.iter().map(|(address, end)| format!("{} {end}", address.unwrap_or("it")));
+fn describe_logged(
+    logged: &Accepted,
+    ends: &[(Option<&str>, &DeliveryEnd)],
+    kind: ChangeKind,
+) -> String {
+    let descriptions =
+        ends.iter().map(|(address, end)| format!("{} {end}", address.unwrap_or("it")));
     match logged.handling {
-        _ if kind == Kind::Sender => {
+        _ if kind == ChangeKind::Sender => {
             format!("from <{}>", logged.sender.as_deref().unwrap_or_default())
         }
         Handling::Held => "held".to_owned(),
         Handling::Discarded => "discarded".to_owned(),
-        Handling::Queued => join_deliveries(each),
+        Handling::Queued => join_deliveries(descriptions),
     }
 }
 
@@ -405,7 +449,7 @@ pub(super) fn describe_simulated(recipient: &Recipient, outcome: &SimulationResu
 
 /// Joins the first few deliveries, and counts the rest.
 fn join_deliveries(mut all: impl Iterator<Item = String>) -> String {
-    let shown = all.by_ref().take(SHOWN_MAX).collect::<Vec<_>>().join("; ");
+    let shown = all.by_ref().take(SHOWN_ADDRESSES_MAX).collect::<Vec<_>>().join("; ");
     match all.count() {
         _ if shown.is_empty() => "accepted".to_owned(),
         0 => shown,

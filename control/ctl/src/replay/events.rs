@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::{
     collector::Collector,
-    record::{End, Handling},
+    record::{DeliveryEnd, Handling},
 };
 
 /// The fields that a replay needs (docs/reference/logs.md).
@@ -43,8 +43,10 @@ struct Event {
     parents: Vec<String>,
     host: String,
     host_address: String,
+    /// The action of an `operator` event, such as `held`.
     verb: String,
     by: String,
+    /// The part of the message in which `rule` has rewritten the address `old` to `new`.
     place: String,
     old: String,
     new: String,
@@ -59,32 +61,35 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         ("", _) => return None,
         // ppswitch has generated this message itself, so there is no session to replay.
         ("arrival", _) if event.client.is_empty() || event.about.is_some() => {
-            collector.message(id);
+            collector.count_message_line(id);
         }
         ("arrival", _) => {
             let envelope = Envelope { recipients: event.recipients.clone(), ..event.envelope()? };
             let unknown = Unknowns::default().with(Unknown::Tls, event.certificate.is_some());
-            let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
+            let accepted = &mut collector.record_arrival(id, envelope, unknown).accepted;
             accepted.sender = Some(event.sender.clone());
             if event.discarded {
                 accepted.set_unexplained(Handling::Discarded);
                 collector.close(id);
             }
         }
-        ("rewriting", _) => {
-            collector.message(id).rewritten(&event.place, &event.old, &event.new, event.rule)
-        }
-        ("delivery" | "deferral" | "failure", _) => event.attempt(collector),
-        ("completion", _) => collector.complete(id),
+        ("rewriting", _) => collector.count_message_line(id).record_rewrite(
+            &event.place,
+            &event.old,
+            &event.new,
+            event.rule,
+        ),
+        ("delivery" | "deferral" | "failure", _) => event.record_attempt(collector),
+        ("completion", _) => collector.record_completion(id),
         ("operator", "held") if event.by == "policy" => {
-            collector.message(id).accepted.set_unexplained(Handling::Held);
+            collector.count_message_line(id).accepted.set_unexplained(Handling::Held);
         }
         // A policy cannot reproduce what an operator did by hand.
         ("operator", "redirected" | "dropped" | "bounced") => {
-            collector.message(id).unseen = Some(Unknown::Trouble)
+            collector.count_message_line(id).unreplayable_cause = Some(Unknown::Trouble)
         }
-        ("rejection", _) => return event.refusal(collector),
-        _ => collector.unrelated(),
+        ("rejection", _) => return event.record_rejection(collector),
+        _ => collector.count_unrelated(),
     }
     Some(())
 }
@@ -110,22 +115,24 @@ impl Event {
     }
 
     /// Records where a delivery attempt went.
-    fn attempt(&self, collector: &mut Collector<'_>) {
+    fn record_attempt(&self, collector: &mut Collector<'_>) {
         let end = match (self.host_address.parse::<SocketAddr>(), self.event.as_str()) {
-            (Ok(at), _) => {
-                End::Host { name: self.host.clone(), address: Some(at.ip()), port: Some(at.port()) }
-            }
-            (_, "delivery") => End::Local,
-            (_, "failure") => End::Failed,
-            _ => End::Waiting,
+            (Ok(peer), _) => DeliveryEnd::Host {
+                name: self.host.clone(),
+                address: Some(peer.ip()),
+                port: Some(peer.port()),
+            },
+            (_, "delivery") => DeliveryEnd::Local,
+            (_, "failure") => DeliveryEnd::Failed,
+            _ => DeliveryEnd::Waiting,
         };
         // If routing has replaced the address, its first parent is the original recipient.
         let recipient = self.parents.first().unwrap_or(&self.address);
-        collector.message(&self.id).add(recipient, Some(&self.address), end);
+        collector.count_message_line(&self.id).add_attempt(recipient, Some(&self.address), end);
     }
 
     /// Records a rejection. Only those up to RCPT can be replayed, because the log has no content.
-    fn refusal(&self, collector: &mut Collector<'_>) -> Option<()> {
+    fn record_rejection(&self, collector: &mut Collector<'_>) -> Option<()> {
         let stages = [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt];
         match stages.into_iter().find(|stage| stage.name() == self.stage) {
             Some(stage) => {
@@ -135,10 +142,10 @@ impl Event {
                     Unknowns::of(&[Unknown::Callout]).with(Unknown::Tls, self.tls.is_some());
                 // Soft bounce defers what the policy has refused permanently.
                 let is_permanent = self.permanent || self.soft_bounce;
-                collector.refusal(envelope, unknown, stage, is_permanent, &self.text);
+                collector.record_refusal(envelope, unknown, stage, is_permanent, &self.text);
             }
-            None if self.stage.ends_with("data") => collector.unseen(Unknown::Content),
-            None => collector.unrelated(),
+            None if self.stage.ends_with("data") => collector.record_unreplayable(Unknown::Content),
+            None => collector.count_unrelated(),
         }
         Some(())
     }

@@ -18,8 +18,8 @@ use ppsw_policy::{
 
 use super::{
     collector::Collector,
-    record::{End, Handling},
-    syntax::{Host, bracketed, split_unquoted},
+    record::{DeliveryEnd, Handling},
+    syntax::{Host, split_bracketed, split_unquoted},
 };
 
 /// The form of the time that begins a line. Each `0` stands for any digit.
@@ -29,7 +29,7 @@ const TIME_PATTERN: &str = "0000-00-00 00:00:00";
 const DISCARDED_KEY: &str = "discarded";
 
 /// Returns the rest of a line that begins with a time, and perhaps with a zone and a process id.
-pub(super) fn after_time(line: &str) -> Option<&str> {
+pub(super) fn strip_timestamp(line: &str) -> Option<&str> {
     let mut rest = line.get(TIME_PATTERN.len()..)?;
     for (byte, expected) in line.bytes().zip(TIME_PATTERN.bytes()) {
         let fits = if expected == b'0' { byte.is_ascii_digit() } else { byte == expected };
@@ -55,27 +55,27 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
     let (first, rest) = text.split_once(' ').unwrap_or((text, ""));
     match first {
         _ if first.starts_with("H=") => return parse_refusal(id, text, collector),
-        _ if id.is_empty() => collector.unrelated(),
+        _ if id.is_empty() => collector.count_unrelated(),
         "<=" => return parse_arrival(id, rest, collector),
         "=>" if rest.starts_with("blackhole (") => {
-            collector.message(id).accepted.set_unexplained(Handling::Discarded);
+            collector.count_message_line(id).accepted.set_unexplained(Handling::Discarded);
         }
         "=>" | "->" | ">>" | "*>" | "==" | "**" => {
             return parse_attempt(id, first, rest, collector);
         }
-        "Completed" => collector.complete(id),
+        "Completed" => collector.record_completion(id),
         _ if text.starts_with("held by policy") || text.starts_with("frozen by ACL") => {
-            collector.message(id).accepted.set_unexplained(Handling::Held);
+            collector.count_message_line(id).accepted.set_unexplained(Handling::Held);
         }
         // A policy cannot reproduce what an operator did by hand.
         "redirected" | "dropped" | "bounced" | "removed" | "cancelled" => {
-            collector.message(id).unseen = Some(Unknown::Trouble);
+            collector.count_message_line(id).unreplayable_cause = Some(Unknown::Trouble);
         }
         _ => match parse_rewriting(text) {
             Some(Rewriting { place, old, new, rule }) => {
-                collector.message(id).rewritten(place, old, new, rule)
+                collector.count_message_line(id).record_rewrite(place, old, new, rule)
             }
-            None => collector.unrelated(),
+            None => collector.count_unrelated(),
         },
     }
     Some(())
@@ -87,10 +87,11 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
         text.strip_suffix(" (discarded)").map_or((text, false), |text| (text, true));
     let mut words = split_words(text).peekable();
     let sender = words.next().map(|sender| if sender == "<>" { "" } else { sender })?;
+    // Skip the optional field that may stand between the sender and the host.
     words.next_if(|word| word.starts_with("R=") || word.starts_with("O="));
     if !words.peek()?.starts_with("H=") {
         // A bounce, or a message from the command line.
-        collector.message(id);
+        collector.count_message_line(id);
         return Some(());
     }
 
@@ -106,7 +107,7 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
     }
 
     let unknown = unknown_facts(&envelope);
-    let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
+    let accepted = &mut collector.record_arrival(id, envelope, unknown).accepted;
     accepted.sender = Some(sender.to_owned());
     if is_discarded {
         accepted.set_unexplained(Handling::Discarded);
@@ -118,63 +119,63 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
 /// Reads `H=… F=<…> rejected RCPT <…>: TEXT` and its relatives.
 fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
     // The phrase that comes first in the line ends the fields.
-    let found = [" temporarily rejected ", " rejected ", " RCPT <"]
+    let phrase_positions = [" temporarily rejected ", " rejected ", " RCPT <"]
         .iter()
-        .filter_map(|words| line.find(words).map(|at| (at, *words)));
-    let Some((at, verb)) = found.min() else {
-        collector.unrelated();
+        .filter_map(|words| line.find(words).map(|offset| (offset, *words)));
+    let Some((offset, phrase)) = phrase_positions.min() else {
+        collector.count_unrelated();
         return Some(());
     };
 
-    let mut words = split_words(&line[..at]);
+    let mut words = split_words(&line[..offset]);
     let mut envelope = parse_peer(&mut words)?;
     words.for_each(|word| apply_field(word, &mut envelope));
     let unknown = unknown_facts(&envelope).with(Unknown::Callout, true);
-    let what = &line[at + verb.len()..];
-    if verb == " RCPT <" {
-        return parse_discard(what, envelope, unknown, collector);
+    let details = &line[offset + phrase.len()..];
+    if phrase == " RCPT <" {
+        return parse_discard(details, envelope, unknown, collector);
     }
 
-    let is_permanent = verb == " rejected ";
-    record_refusal(id, what, is_permanent, envelope, unknown, collector);
+    let is_permanent = phrase == " rejected ";
+    record_refusal(id, details, is_permanent, envelope, unknown, collector);
     Some(())
 }
 
-/// Passes a refusal to `collector`. `what` follows the word "rejected", and names the command and
-/// the reason, as in `RCPT <a@example.org>: unknown user`.
+/// Passes a refusal to `collector`. `details` follows the word "rejected", and names the command
+/// and the reason, as in `RCPT <a@example.org>: unknown user`.
 fn record_refusal(
     id: &str,
-    what: &str,
+    details: &str,
     is_permanent: bool,
     mut envelope: Envelope,
     unknown: Unknowns,
     collector: &mut Collector<'_>,
 ) {
-    let (stage, text) = if let Some((recipient, text)) = bracketed(what, "RCPT ") {
+    let (stage, text) = if let Some((recipient, text)) = split_bracketed(details, "RCPT ") {
         envelope.recipients.push(recipient.to_owned());
         (Stage::Rcpt, text)
-    } else if let Some((sender, text)) = bracketed(what, "MAIL ") {
+    } else if let Some((sender, text)) = split_bracketed(details, "MAIL ") {
         sender.clone_into(&mut envelope.sender);
         (Stage::Mail, text)
-    } else if let Some(rest) = what.strip_prefix("EHLO or HELO ") {
+    } else if let Some(rest) = details.strip_prefix("EHLO or HELO ") {
         let (name, text) = rest.split_once(": ").unwrap_or((rest, ""));
         envelope.helo = Some(name.to_owned());
         (Stage::Helo, text)
-    } else if what.starts_with("connection") {
+    } else if details.starts_with("connection") {
         envelope.helo = None;
-        (Stage::Connect, what.split_once(": ").map_or("", |(_, text)| text))
+        (Stage::Connect, details.split_once(": ").map_or("", |(_, text)| text))
     } else {
         let is_message =
-            !id.is_empty() || what.starts_with("after DATA") || what.starts_with("DATA");
+            !id.is_empty() || details.starts_with("after DATA") || details.starts_with("DATA");
         if is_message {
-            collector.unseen(Unknown::Content)
+            collector.record_unreplayable(Unknown::Content)
         } else {
-            collector.unrelated()
+            collector.count_unrelated()
         }
         return;
     };
     let text = text.trim_start_matches([':', ' ']);
-    collector.refusal(envelope, unknown, stage, is_permanent, text);
+    collector.record_refusal(envelope, unknown, stage, is_permanent, text);
 }
 
 /// Reads the rest of `RCPT <ADDRESS>: discarded by …`, and records it as a message of its own.
@@ -186,13 +187,13 @@ fn parse_discard(
 ) -> Option<()> {
     let (recipient, why) = text.rsplit_once(">: ")?;
     if !why.starts_with("discarded by") {
-        collector.unrelated();
+        collector.count_unrelated();
         return Some(());
     }
 
     let sender = Some(envelope.sender.clone());
     envelope.recipients.push(recipient.to_owned());
-    let accepted = &mut collector.arrival(DISCARDED_KEY, envelope, unknown).accepted;
+    let accepted = &mut collector.record_arrival(DISCARDED_KEY, envelope, unknown).accepted;
     accepted.sender = sender;
     accepted.handling = Handling::Discarded;
     collector.close(DISCARDED_KEY);
@@ -210,7 +211,7 @@ fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>
     let mut transport = None;
     let mut host = None;
     while let Some(word) = words.next() {
-        if let Some((original, _)) = bracketed(word, "").filter(|_| transport.is_none()) {
+        if let Some((original, _)) = split_bracketed(word, "").filter(|_| transport.is_none()) {
             recipient = original;
         } else if let Some(name) = word.strip_prefix("T=") {
             transport = Some(name);
@@ -222,19 +223,19 @@ fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>
 
     let end = match host {
         Some(Host { name, address: address @ Some(_), port }) => {
-            End::Host { name: name.to_owned(), address, port }
+            DeliveryEnd::Host { name: name.to_owned(), address, port }
         }
-        _ if flag == "==" => End::Waiting,
-        _ if flag == "**" => End::Failed,
-        _ if address == ":blackhole:" => End::Discarded,
-        _ => End::Local,
+        _ if flag == "==" => DeliveryEnd::Waiting,
+        _ if flag == "**" => DeliveryEnd::Failed,
+        _ if address == ":blackhole:" => DeliveryEnd::Discarded,
+        _ => DeliveryEnd::Local,
     };
     // Local deliveries show a local part, a file or a command.
     let is_final = address.contains('@')
         && !address.starts_with(['/', '|'])
         && (transport.is_some() || flag == "**");
     let final_address = if is_final { Some(address) } else { None };
-    collector.message(id).add(recipient, final_address, end);
+    collector.count_message_line(id).add_attempt(recipient, final_address, end);
     Some(())
 }
 
@@ -290,7 +291,7 @@ fn apply_field(word: &str, envelope: &mut Envelope) {
         }
         Some(("S", size)) => envelope.size = size.parse().ok(),
         Some(("F", sender)) => {
-            let (sender, _) = bracketed(sender, "").unwrap_or_default();
+            let (sender, _) = split_bracketed(sender, "").unwrap_or_default();
             sender.clone_into(&mut envelope.sender);
         }
         _ => {}

@@ -32,31 +32,39 @@ pub(super) fn oldest_first(paths: &[PathBuf]) -> Vec<PathBuf> {
     sorted.sort_by_cached_key(|path| {
         let name = path.to_string_lossy();
         let name = name.strip_suffix(".gz").unwrap_or(&name);
-        let log =
+        let base_name =
             name.trim_end_matches(|c: char| c.is_ascii_digit() || matches!(c, '.' | '-' | '_'));
         // `mail.log.2` is older than `mail.log.1`, but `mail.log-20260102` is newer than
         // `mail.log-20260101`. Only the counters fit into a `u16`.
-        let suffix = name[log.len()..].trim_start_matches(['.', '-', '_']);
-        (log.to_owned(), suffix.is_empty(), Reverse(suffix.parse::<u16>().ok()), suffix.to_owned())
+        let suffix = name[base_name.len()..].trim_start_matches(['.', '-', '_']);
+        let is_current = suffix.is_empty();
+        let rotation_counter = suffix.parse::<u16>().ok();
+        (base_name.to_owned(), is_current, Reverse(rotation_counter), suffix.to_owned())
     });
     sorted.dedup();
     sorted
 }
 
 /// Passes on each line with its number. A line that is too long is `None`.
-pub(super) fn read(path: &Path, each: impl FnMut(u64, Option<&str>)) -> io::Result<()> {
-    if path == Path::new("-") { lines(io::stdin(), each) } else { lines(File::open(path)?, each) }
+pub(super) fn read(path: &Path, on_line: impl FnMut(u64, Option<&str>)) -> io::Result<()> {
+    if path == Path::new("-") {
+        read_lines(io::stdin(), on_line)
+    } else {
+        read_lines(File::open(path)?, on_line)
+    }
 }
 
-fn lines(file: impl Read, mut each: impl FnMut(u64, Option<&str>)) -> io::Result<()> {
+fn read_lines(file: impl Read, mut on_line: impl FnMut(u64, Option<&str>)) -> io::Result<()> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-    let start = file.fill_buf()?;
-    if let Some((_, program)) = OTHER_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
+    let first_bytes = file.fill_buf()?;
+    if let Some((_, program)) =
+        OTHER_FORMATS.iter().find(|(magic, _)| first_bytes.starts_with(magic))
+    {
         return Err(io::Error::other(format!(
             "expected text or gzip; use `{program} FILE | ppswctl policy replay DIR -`"
         )));
     }
-    let mut text: Box<dyn BufRead> = if start.starts_with(GZIP_MAGIC) {
+    let mut text: Box<dyn BufRead> = if first_bytes.starts_with(GZIP_MAGIC) {
         Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file)))
     } else {
         Box::new(file)
@@ -68,9 +76,9 @@ fn lines(file: impl Read, mut each: impl FnMut(u64, Option<&str>)) -> io::Result
         number += 1;
         if line.len() as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") {
             text.skip_until(b'\n')?;
-            each(number, None);
+            on_line(number, None);
         } else {
-            each(number, Some(&String::from_utf8_lossy(line.trim_ascii_end())));
+            on_line(number, Some(&String::from_utf8_lossy(line.trim_ascii_end())));
         }
         line.clear();
     }
@@ -105,10 +113,10 @@ mod tests {
         let packed = packed.finish().unwrap();
         for bytes in [text.as_bytes(), &packed] {
             let mut found = Vec::new();
-            lines(bytes, |number, line| found.push(format!("{number} {line:?}"))).unwrap();
+            read_lines(bytes, |number, line| found.push(format!("{number} {line:?}"))).unwrap();
             assert_eq!(found, ["1 Some(\"one\")", "2 None", "3 Some(\"three\")"]);
         }
-        assert!(lines(&packed[..packed.len() / 2], |_, _| {}).is_err());
-        assert!(lines(&b"BZh9"[..], |_, _| {}).unwrap_err().to_string().contains("bzcat"));
+        assert!(read_lines(&packed[..packed.len() / 2], |_, _| {}).is_err());
+        assert!(read_lines(&b"BZh9"[..], |_, _| {}).unwrap_err().to_string().contains("bzcat"));
     }
 }

@@ -13,22 +13,23 @@ use ppsw_policy::{
 };
 
 use super::{
-    compare::{self, Change, Comparison, Kind},
+    compare::{self, Change, ChangeKind, Comparison},
     reason,
     record::{Accepted, Body, Handling, Logged, Record, Refused},
 };
 
-/// Evaluations of one record. Each guess that makes a rule refuse needs one more.
+/// The most combinations of guesses that one search tries. Each guess that makes a rule refuse
+/// needs another evaluation.
 const EVALUATIONS_MAX: usize = 48;
 
 /// Most recipients of a message that are also evaluated one by one.
-const ALONE_MAX: usize = 20;
+const SEPARATE_RECIPIENTS_MAX: usize = 20;
 
-/// The size in a log includes the fields that the server has added.
-const ADDED_BYTES: u64 = 4_096;
+/// The allowance that is subtracted from a logged size for the headers that the server has added.
+const ADDED_HEADER_BYTES: u64 = 4_096;
 
 /// Stands for the sender if the client was refused before it gave one.
-const ANY_SENDER: &str = "sender@assumed.example";
+const PLACEHOLDER_SENDER: &str = "sender@assumed.example";
 
 /// Shortest reply of a rule by which its refusal is recognized in a log.
 const REPLY_BYTES_MIN: usize = 8;
@@ -56,7 +57,7 @@ pub(super) struct Judgement {
     /// The envelope, in words. Only set if the report may need it.
     pub(super) origin: String,
     pub(super) comparison: Comparison,
-    /// Nothing changes if this fact was as the log suggests.
+    /// A fact that the log omits and that may explain its result, so that no change is reported.
     pub(super) depends_on: Option<Unknown>,
 }
 
@@ -73,8 +74,8 @@ enum Replay {
 /// Runs a logged message or refusal through the simulator's policy, and compares the results.
 pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     let Logged { mut envelope, unknown, result } = match record.body {
-        Body::Seen(logged) => *logged,
-        Body::Unseen(fact) => {
+        Body::Replayable(logged) => *logged,
+        Body::Unreplayable(fact) => {
             return Judgement { recipients: 1, depends_on: Some(fact), ..Judgement::default() };
         }
     };
@@ -97,9 +98,9 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     };
 
     let origin = if comparison.is_empty() { String::new() } else { describe_origin(&envelope) };
-    let logged = result.iter().flat_map(|accepted| accepted.deliveries.keys());
+    let logged_deliveries = result.iter().flat_map(|accepted| accepted.deliveries.keys());
     let deliveries =
-        logged.filter(|(_, address)| address.is_some() && depends_on.is_none()).count();
+        logged_deliveries.filter(|(_, address)| address.is_some() && depends_on.is_none()).count();
     Judgement { recipients: envelope.recipients.len(), deliveries, origin, comparison, depends_on }
 }
 
@@ -111,20 +112,21 @@ async fn judge_message(
     logged: &Accepted,
 ) -> Replay {
     let guesses = simulator.guesses();
-    envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
+    envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_HEADER_BYTES));
     guesses.begin(unknown);
     let mut outcome = simulator.run(envelope).await;
-    if remove_all_copies(simulator, envelope, &outcome).await {
+    let needs_rerun = remove_all_copies(simulator, envelope, &outcome).await;
+    if needs_rerun {
         guesses.begin(unknown);
         outcome = simulator.run(envelope).await;
     }
-    let mut best = compare::compare(envelope, logged, &outcome);
-    if best.changes.is_empty() {
-        return Replay::Compared(best);
+    let mut closest = compare::compare(envelope, logged, &outcome);
+    if closest.changes.is_empty() {
+        return Replay::Compared(closest);
     }
 
     // Try other guesses, and remember the result that comes closest to the log.
-    let mut reached = guesses.facts_asked();
+    let mut closest_facts_asked = guesses.facts_asked();
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
             break;
@@ -134,31 +136,32 @@ async fn judge_message(
         if comparison.changes.is_empty() {
             return guesses.changed().pop().map_or(Replay::Unchanged, Replay::DependsOn);
         }
-        // If the same rules get further now, the earlier refusal was only due to a default.
-        let is_further = guesses.facts_asked() > reached
+        // Break a tie in favour of the run that got further through the same rules, and so asked
+        // for more facts. Another server address or service may select different rules.
+        let is_further = guesses.facts_asked() > closest_facts_asked
             && !guesses
                 .changed()
                 .iter()
                 .any(|fact| matches!(fact, Unknown::Server | Unknown::Service));
-        let is_tie = comparison.weight() == best.weight();
-        if comparison.weight() < best.weight() || (is_tie && is_further) {
-            best = comparison;
+        let is_tie = comparison.distance() == closest.distance();
+        if comparison.distance() < closest.distance() || (is_tie && is_further) {
+            closest = comparison;
             outcome = other;
-            reached = guesses.facts_asked();
+            closest_facts_asked = guesses.facts_asked();
         }
     }
 
-    if let Some(fact) = explaining_fact(&best.changes, envelope, logged, &outcome) {
+    if let Some(fact) = explaining_fact(&closest.changes, envelope, logged, &outcome) {
         return Replay::DependsOn(fact);
     }
-    name_routers(simulator, &outcome, &mut best.changes).await;
-    Replay::Compared(best)
+    name_routers(simulator, &outcome, &mut closest.changes).await;
+    Replay::Compared(closest)
 }
 
 /// Fills in the responsible router as the cause of each change that is due to routing.
 async fn name_routers(simulator: &Simulator, outcome: &SimulationResult, changes: &mut [Change]) {
     for change in changes {
-        if let Some(address) = change.routed.take()
+        if let Some(address) = change.routed_address.take()
             && let Some(router) = simulator.router_of(outcome, &address).await
         {
             change.cause = format!("policy.kdl:{}: router {}", router.place.line, router.name);
@@ -176,7 +179,10 @@ fn explaining_fact(
     // The message may have been held or discarded because of its content.
     let by_content =
         logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
-    if by_content && changes.iter().all(|change| matches!(change.kind, Kind::Released | Kind::Kept))
+    if by_content
+        && changes
+            .iter()
+            .all(|change| matches!(change.kind, ChangeKind::Released | ChangeKind::Kept))
     {
         return Some(Unknown::Content);
     }
@@ -184,7 +190,11 @@ fn explaining_fact(
     // Postfix logs a sender that SRS has replaced by an address of its own domain.
     let local = AddrSpec::new(&envelope.sender).local();
     let is_srs = ["SRS0=", "SRS1="].iter().any(|tag| local.starts_with(tag));
-    if is_srs && changes.iter().all(|change| matches!(change.kind, Kind::Refused | Kind::Sender)) {
+    if is_srs
+        && changes
+            .iter()
+            .all(|change| matches!(change.kind, ChangeKind::Refused | ChangeKind::Sender))
+    {
         return Some(Unknown::Envelope);
     }
     None
@@ -202,14 +212,15 @@ async fn remove_all_copies(
         .recipients
         .iter()
         .any(|recipient| matches!(recipient.fate, Fate::Refused(stage, _) if stage > Stage::Rcpt));
-    if !is_refused_late || !(2..=ALONE_MAX).contains(&envelope.recipients.len()) {
+    if !is_refused_late || !(2..=SEPARATE_RECIPIENTS_MAX).contains(&envelope.recipients.len()) {
         return had_copies;
     }
 
     // A refused message has no copies, but it may have been refused because of them.
     for recipient in envelope.recipients.clone() {
         let alone = Envelope { recipients: vec![recipient], ..envelope.clone() };
-        remove_copies(envelope, &with_best_content(simulator, &alone).await);
+        let outcome_alone = run_with_acceptable_content(simulator, &alone).await;
+        remove_copies(envelope, &outcome_alone);
     }
     true
 }
@@ -254,7 +265,7 @@ const fn is_same_class(code: u16, logged: &Refused) -> bool {
 /// the same client in a later stage.
 fn complete_envelope(envelope: &mut Envelope, refused_at: Stage, qualify_domain: &str) {
     if refused_at < Stage::Mail {
-        ANY_SENDER.clone_into(&mut envelope.sender);
+        PLACEHOLDER_SENDER.clone_into(&mut envelope.sender);
     }
     if envelope.recipients.is_empty() {
         envelope.recipients.push(format!("postmaster@{qualify_domain}"));
@@ -276,7 +287,7 @@ async fn judge_refusal(
 
     let guesses = simulator.guesses();
     guesses.begin(unknown);
-    let is_refused = match simulator.refusal(envelope).await {
+    let is_refused_by_default = match simulator.refusal(envelope).await {
         // This later refusal may be due to the invented addresses.
         Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
             return Replay::DependsOn(Unknown::Envelope);
@@ -292,15 +303,19 @@ async fn judge_refusal(
         let Some((_, reply)) = simulator.refusal(envelope).await else { continue };
         // Some guess makes nearly any policy refuse, so it counts only if the log points to it.
         let changed = guesses.changed();
-        let is_named = reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
-        let suspect = changed.iter().rev().find(|fact| logged.suspects.has(**fact));
-        // The default may have led to an earlier refusal than the real one.
-        let status = Enhanced::find(&logged.text);
-        let is_other_path = is_refused
+        let is_reply_in_log =
+            reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
+        let indicated_fact = changed.iter().rev().find(|fact| logged.possible_causes.has(**fact));
+        // The default guesses about the client may have hit another rule than the real client did.
+        // Accept this refusal instead, unless its status code contradicts the log.
+        let logged_status = Enhanced::find(&logged.text);
+        let is_explained_by_client = is_refused_by_default
             && changed.iter().all(|fact| CLIENT_FACTS.contains(fact))
-            && (status.is_none() || status == Enhanced::find(&reply.summary()));
-        if is_same_class(reply.code(), logged) && (is_named || suspect.is_some() || is_other_path) {
-            let fact = suspect.or_else(|| changed.last()).copied();
+            && (logged_status.is_none() || logged_status == Enhanced::find(&reply.summary()));
+        if is_same_class(reply.code(), logged)
+            && (is_reply_in_log || indicated_fact.is_some() || is_explained_by_client)
+        {
+            let fact = indicated_fact.or_else(|| changed.last()).copied();
             return fact.map_or(Replay::Unchanged, Replay::DependsOn);
         }
     }
@@ -310,14 +325,14 @@ async fn judge_refusal(
 
 /// Finds out what the policy does instead of a refusal that no guess has reproduced.
 async fn compare_refusal(simulator: &Simulator, envelope: &Envelope, logged: &Refused) -> Replay {
-    let outcome = with_best_content(simulator, envelope).await;
+    let outcome = run_with_acceptable_content(simulator, envelope).await;
     let Some(recipient) = outcome.recipients.first() else { return Replay::Unchanged };
     let (kind, cause) = match &recipient.fate {
         Fate::Refused(_, reply) if is_same_class(reply.code(), logged) => return Replay::Unchanged,
-        Fate::Refused(..) => (Kind::OtherRefusal, recipient.cause()),
+        Fate::Refused(..) => (ChangeKind::OtherRefusal, recipient.cause()),
         _ => {
-            let reason = reason::general(&logged.text, envelope);
-            (Kind::Admitted, format!("nothing refuses this any more: {reason}"))
+            let reason = reason::mask_addresses(&logged.text, envelope);
+            (ChangeKind::Admitted, format!("nothing refuses this any more: {reason}"))
         }
     };
     let verb = if logged.is_permanent { "rejected" } else { "deferred" };
@@ -329,13 +344,16 @@ async fn compare_refusal(simulator: &Simulator, envelope: &Envelope, logged: &Re
         recipient: address,
         was,
         now: compare::describe_simulated(recipient, &outcome),
-        routed: None,
+        routed_address: None,
     };
     Replay::Compared(Comparison { changes: vec![change], ..Comparison::default() })
 }
 
 /// Returns the outcome for a content that the rules accept, if there is any.
-async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> SimulationResult {
+async fn run_with_acceptable_content(
+    simulator: &Simulator,
+    envelope: &Envelope,
+) -> SimulationResult {
     simulator.guesses().begin(Unknowns::of(&[Unknown::Content]));
     let mut outcome = simulator.run(envelope).await;
     for _ in 1..EVALUATIONS_MAX {

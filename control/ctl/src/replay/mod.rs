@@ -39,8 +39,8 @@ use crate::{Failure, args::Replay, offline};
 /// The most worker threads that evaluate records. The single reader cannot keep more of them busy.
 const THREADS_MAX: usize = 8;
 
-/// Records that a thread takes at once.
-const BATCH: usize = 64;
+/// The number of records that a worker thread takes at once.
+const BATCH_RECORDS: usize = 64;
 
 /// Replays the logs, and prints the report. The exit code is 1 if anything would change.
 pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, Failure> {
@@ -48,12 +48,12 @@ pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, 
     let zone = offline::zone(&options.dir)?;
     let logs = files::oldest_first(&options.logs);
     let report = Report::new(&logs, options.examples.into());
-    let mut report = evaluate(&configuration, &zone, report, |each| {
-        let mut parser = Parser::new(Collector::new(options.server, each), &options.instance);
-        for (number, path) in logs.iter().enumerate() {
-            files::read(path, |line, text| parser.line((number, line), text)).map_err(|error| {
-                Failure::Usage(format!("cannot read {}: {error}", path.display()))
-            })?;
+    let mut report = evaluate(&configuration, &zone, report, |on_record| {
+        let mut parser = Parser::new(Collector::new(options.server, on_record), &options.instance);
+        for (file_index, path) in logs.iter().enumerate() {
+            files::read(path, |line, text| parser.line((file_index, line), text)).map_err(
+                |error| Failure::Usage(format!("cannot read {}: {error}", path.display())),
+            )?;
         }
         Ok(parser.finish())
     })?;
@@ -100,7 +100,7 @@ fn evaluate(
         // Sending fails only after a panic, which the end of the scope passes on.
         let tally = read(&mut |record| {
             batch.push(record);
-            if batch.len() >= BATCH {
+            if batch.len() >= BATCH_RECORDS {
                 let _ = sender.send(std::mem::take(&mut batch));
             }
         });

@@ -23,31 +23,31 @@ use ppsw_policy::{
 
 use super::{
     collector::{Collector, OpenMessage},
-    record::{End, Handling},
-    syntax::{Host, Syslog, bracketed},
+    record::{DeliveryEnd, Handling},
+    syntax::{Host, Syslog, split_bracketed},
 };
 
 /// The most sessions that are remembered. They would pile up if a log lacks the disconnections.
 const SESSIONS_MAX: u64 = 20_000;
 
-/// Recipients of a held or discarded message that a session remembers.
-const PENDING_MAX: usize = 100;
+/// The most earlier actions that a session keeps when another one is added.
+const PENDING_ACTIONS_MAX: usize = 100;
 
 /// Longest line from which a session keeps anything. Postfix cuts its lines at 2,000 bytes.
 const LINE_BYTES_MAX: usize = 4_096;
 
-/// The state between lines.
+/// The parser, with the state that it keeps between lines.
 pub(super) struct Postfix {
-    /// By host and process.
+    /// The current session of each smtpd process, keyed by host and process id.
     sessions: Cache<String, Arc<Mutex<Session>>>,
     /// Whether a submission service has logged under a name of its own. If so, all other lines are
     /// about port 25.
-    names_services: bool,
+    has_named_services: bool,
 }
 
 impl Default for Postfix {
     fn default() -> Self {
-        Self { sessions: lru_cache(SESSIONS_MAX), names_services: false }
+        Self { sessions: lru_cache(SESSIONS_MAX), has_named_services: false }
     }
 }
 
@@ -57,9 +57,9 @@ struct Session {
     helo: Option<String>,
     user: Option<String>,
     /// Actions that came before the message had an id.
-    pending: Vec<Action>,
+    pending_actions: Vec<Action>,
     /// The recipient that the previous line has added to a message with an id.
-    just_added: Option<String>,
+    last_added_recipient: Option<String>,
 }
 
 /// An action that holds or discards a message.
@@ -96,11 +96,11 @@ impl Postfix {
                 if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
                     self.sessions.invalidate(&session_key(line));
                 }
-                collector.unrelated();
+                collector.count_unrelated();
             }
-            _ if id.is_empty() => collector.unrelated(),
+            _ if id.is_empty() => collector.count_unrelated(),
             "postscreen" if first == "reject" => {
-                collector.unseen(if rest.contains("blocked using") {
+                collector.record_unreplayable(if rest.contains("blocked using") {
                     Unknown::DnsList
                 } else {
                     Unknown::History
@@ -110,9 +110,10 @@ impl Postfix {
             "cleanup" => match first {
                 "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
                 | "milter-discard" | "milter-hold" => {
-                    collector.message(&message_key(line, id)).unseen = Some(Unknown::Content)
+                    collector.count_message_line(&message_key(line, id)).unreplayable_cause =
+                        Some(Unknown::Content)
                 }
-                _ => collector.unrelated(),
+                _ => collector.count_unrelated(),
             },
             _ => return parse_queue_line(line, daemon, id, text, collector),
         }
@@ -126,8 +127,8 @@ impl Postfix {
             Some("submissions" | "smtps") => Some(Service::Submissions),
             _ => None,
         };
-        self.names_services |= service.is_some();
-        if self.names_services { service.or(Some(Service::Smtp)) } else { None }
+        self.has_named_services |= service.is_some();
+        if self.has_named_services { service.or(Some(Service::Smtp)) } else { None }
     }
 
     /// Reads a line of smtpd(8), which reports an arrival or the action of a restriction.
@@ -143,7 +144,7 @@ impl Postfix {
         let session = self.sessions.get_with(session_key(line), Arc::default);
         let session = &mut *session.locked();
         let key = message_key(line, id);
-        let just_added = session.just_added.take();
+        let last_added_recipient = session.last_added_recipient.take();
 
         if let Some(text) = text.strip_prefix("client=") {
             return session.parse_arrival(&key, text, service, collector);
@@ -156,18 +157,19 @@ impl Postfix {
             "discard" => Some(Handling::Discarded),
             "reject" => None,
             "milter-discard" | "milter-hold" if id != "NOQUEUE" => {
-                collector.message(&key).unseen = Some(Unknown::Content);
+                collector.count_message_line(&key).unreplayable_cause = Some(Unknown::Content);
                 return Some(());
             }
             "milter-reject" | "milter-discard" | "milter-hold" | "proxy-reject" => {
-                collector.unseen(Unknown::Content);
+                collector.record_unreplayable(Unknown::Content);
                 return Some(());
             }
             _ => {
+                // Other actions, such as warnings, matter only because they reveal the HELO name.
                 if let Some(helo) = Command::parse(rest).and_then(|command| command.helo) {
                     session.helo = Some(helo.to_owned());
                 }
-                collector.unrelated();
+                collector.count_unrelated();
                 return Some(());
             }
         };
@@ -179,19 +181,21 @@ impl Postfix {
         match handling.map(|handling| Action { handling, sender, recipient }) {
             Some(action) if id == "NOQUEUE" => {
                 session.add_pending(action);
-                collector.used();
+                collector.count_used();
             }
             Some(action) => {
-                session.just_added.clone_from(&action.recipient);
-                action.apply(collector.message(&key));
+                session.last_added_recipient.clone_from(&action.recipient);
+                action.apply(collector.count_message_line(&key));
             }
             None => {
+                // A later restriction can reject a recipient that an earlier one has held or
+                // discarded. That recipient is then not part of the message.
                 session.forget_recipient(command.recipient);
-                if let Some(recipient) = just_added
+                if let Some(recipient) = last_added_recipient
                     && command.verb == "RCPT"
                     && command.recipient == Some(&recipient)
                 {
-                    collector.withdraw(&key, &recipient);
+                    collector.withdraw_recipient(&key, &recipient);
                 }
                 return record_refusal(command, service, session, collector);
             }
@@ -215,22 +219,23 @@ impl Session {
         let service = if self.user.is_none() { service.or(Some(Service::Smtp)) } else { service };
         let client = Client { service, user: self.user.clone(), ..client };
         let envelope = Envelope { helo: self.helo.clone(), ..Envelope::new(client) };
-        let open = collector.arrival(key, envelope, Unknowns::of(&[Unknown::Tls]));
-        self.pending.drain(..).for_each(|action| action.apply(open));
+        let open = collector.record_arrival(key, envelope, Unknowns::of(&[Unknown::Tls]));
+        self.pending_actions.drain(..).for_each(|action| action.apply(open));
         Some(())
     }
 
     /// Remembers an action until its message gets an id.
     fn add_pending(&mut self, action: Action) {
         // Actions for another sender belong to an earlier transaction.
-        self.pending.retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
-        self.pending.truncate(PENDING_MAX);
-        self.pending.push(action);
+        self.pending_actions
+            .retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
+        self.pending_actions.truncate(PENDING_ACTIONS_MAX);
+        self.pending_actions.push(action);
     }
 
     /// Removes a rejected address from the pending actions, which still apply to the message.
     fn forget_recipient(&mut self, rejected: Option<&str>) {
-        for action in &mut self.pending {
+        for action in &mut self.pending_actions {
             action.recipient.take_if(|recipient| Some(recipient.as_str()) == rejected);
         }
     }
@@ -247,21 +252,21 @@ fn parse_queue_line(
     let key = message_key(line, id);
     if text == "removed" && daemon == "postsuper" {
         // An operator has deleted the message, so its deliveries are incomplete.
-        collector.message(&key);
+        collector.count_message_line(&key);
         collector.close(&key);
     } else if text == "removed" {
-        collector.complete(&key);
+        collector.record_completion(&key);
     } else if text.starts_with("to=<") {
         let Delivery { recipient, address, end } = parse_delivery(daemon, text)?;
         match forwarded_as(text) {
             Some(copy) if daemon == "local" => {
-                collector.forwarded(&key, recipient, &message_key(line, copy))
+                collector.record_forwarding(&key, recipient, &message_key(line, copy))
             }
-            _ => collector.message(&key).add(recipient, address, end),
+            _ => collector.count_message_line(&key).add_attempt(recipient, address, end),
         }
     } else if text.starts_with("from=<") && daemon.ends_with("qmgr") {
-        let (sender, rest) = bracketed(text, "from=")?;
-        let open = collector.message(&key);
+        let (sender, rest) = split_bracketed(text, "from=")?;
+        let open = collector.count_message_line(&key);
         open.accepted.sender = Some(sender.to_owned());
         if let Some(envelope) = &mut open.envelope
             && let Some(size) = field_value(rest, "size=")
@@ -269,7 +274,7 @@ fn parse_queue_line(
             envelope.size = size.parse().ok();
         }
     } else {
-        collector.unrelated();
+        collector.count_unrelated();
     }
     Some(())
 }
@@ -291,7 +296,7 @@ impl Action {
             open.accepted.handling = self.handling;
         }
         // The queue manager may never see the message, so no other line may name its addresses.
-        open.has_gaps = true;
+        open.has_unknown_addresses = true;
         envelope.recipients.extend(self.recipient);
         open.accepted.sender = open.accepted.sender.take().or_else(|| self.sender.clone());
         open.given_sender = self.sender;
@@ -311,11 +316,11 @@ fn record_refusal(
         "MAIL" => Stage::Mail,
         "RCPT" => Stage::Rcpt,
         "DATA" | "BDAT" | "END-OF-MESSAGE" => {
-            collector.unseen(Unknown::Content);
+            collector.record_unreplayable(Unknown::Content);
             return Some(());
         }
         _ => {
-            collector.unrelated();
+            collector.count_unrelated();
             return Some(());
         }
     };
@@ -332,7 +337,7 @@ fn record_refusal(
         ..Envelope::new(Client { service, user, ..command.client })
     };
     let unknown = Unknowns::of(&[Unknown::Tls, Unknown::User]);
-    collector.refusal(envelope, unknown, stage, is_permanent, command.text);
+    collector.record_refusal(envelope, unknown, stage, is_permanent, command.text);
     Some(())
 }
 
@@ -353,15 +358,15 @@ impl<'a> Command<'a> {
         }
 
         let helo = fields.split_once(" helo=<").and_then(|(_, rest)| rest.rsplit_once('>'));
-        let last = helo.map_or(fields, |(_, rest)| rest);
-        client.user = field_value(last, "sasl_username=").map(str::to_owned);
+        let trailing_fields = helo.map_or(fields, |(_, rest)| rest);
+        client.user = field_value(trailing_fields, "sasl_username=").map(str::to_owned);
         Some(Self { verb, client, text, sender, recipient, helo: helo.map(|(helo, _)| helo) })
     }
 }
 
 /// Removes `PREFIX<address>` from the start of `fields`, and returns the address.
 fn take_address<'a>(fields: &mut &'a str, prefix: &str) -> Option<&'a str> {
-    let (address, rest) = bracketed(fields, prefix)?;
+    let (address, rest) = split_bracketed(fields, prefix)?;
     *fields = rest;
     Some(address)
 }
@@ -370,15 +375,16 @@ struct Delivery<'a> {
     recipient: &'a str,
     /// The final address, if the log names it.
     address: Option<&'a str>,
-    end: End,
+    end: DeliveryEnd,
 }
 
 /// Reads `to=<…>, orig_to=<…>, relay=…, status=…`.
 fn parse_delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
-    let (address, rest) = bracketed(text, "to=")?;
-    let (recipient, rest) = bracketed(rest, ", orig_to=").unwrap_or((address, rest));
+    let (address, rest) = split_bracketed(text, "to=")?;
+    let (recipient, rest) = split_bracketed(rest, ", orig_to=").unwrap_or((address, rest));
     let relay = field_value(rest, "relay=")?;
-    let (status, why) = rest.split_once(", status=")?.1.split_once(' ').unwrap_or_default();
+    let (_, status_text) = rest.split_once(", status=")?;
+    let (status, why) = status_text.split_once(' ').unwrap_or_default();
 
     // If the connection has failed, only the reason names the host.
     let host = match why.split_once("connect to ") {
@@ -387,17 +393,17 @@ fn parse_delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
     };
     let end = match Host::split(host) {
         Some((Host { name, address: address @ Some(_), port }, _)) => {
-            End::Host { name: name.to_owned(), address, port }
+            DeliveryEnd::Host { name: name.to_owned(), address, port }
         }
         // local(8) does not log the addresses to which an alias or a `.forward` file has led.
         _ if daemon == "local" => {
-            return Some(Delivery { recipient, address: None, end: End::Local });
+            return Some(Delivery { recipient, address: None, end: DeliveryEnd::Local });
         }
-        _ if daemon == "discard" => End::Discarded,
-        _ if daemon == "error" && status == "bounced" => End::Unroutable,
-        _ if relay != "none" => End::Local,
-        _ if status == "bounced" => End::Failed,
-        _ => End::Waiting,
+        _ if daemon == "discard" => DeliveryEnd::Discarded,
+        _ if daemon == "error" && status == "bounced" => DeliveryEnd::Unroutable,
+        _ if relay != "none" => DeliveryEnd::Local,
+        _ if status == "bounced" => DeliveryEnd::Failed,
+        _ => DeliveryEnd::Waiting,
     };
     Some(Delivery { recipient, address: Some(address), end })
 }

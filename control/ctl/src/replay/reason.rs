@@ -10,7 +10,7 @@ use ppsw_policy::{
 };
 
 /// Words for causes that cannot be replayed.
-const UNSEEN: [(Unknown, &[&str]); 5] = [
+const UNREPLAYABLE_PHRASES: [(Unknown, &[&str]); 5] = [
     (
         Unknown::History,
         &[
@@ -46,11 +46,11 @@ const UNSEEN: [(Unknown, &[&str]); 5] = [
 ];
 
 /// Words that point to a DNS block list.
-const LISTED: [&str; 7] =
+const DNS_LIST_PHRASES: [&str; 7] =
     ["blocked using", "listed", "blacklist", "black list", "blocklist", "rbl", "dnsbl"];
 
 /// Texts of Postfix and Exim that a policy service does not cause.
-const BUILT_IN: [&str; 8] = [
+const BUILT_IN_PHRASES: [&str; 8] = [
     "access denied",
     "user unknown",
     "user has moved",
@@ -62,7 +62,7 @@ const BUILT_IN: [&str; 8] = [
 ];
 
 /// Words that say that the DNS had no good answer.
-const NO_NAME: [&str; 10] = [
+const DNS_FAILURE_PHRASES: [&str; 10] = [
     "not found",
     "nullmx",
     "null mx",
@@ -80,16 +80,18 @@ const NO_NAME: [&str; 10] = [
 /// Returns the facts outside the envelope that may have caused the refusal, or `Err` with the cause
 /// if it cannot be replayed at all. Adds what the text says about the user and the DNS to
 /// `envelope`.
-pub(super) fn read(
+pub(super) fn infer_causes(
     text: &str,
     is_permanent: bool,
     envelope: &mut Envelope,
 ) -> Result<Unknowns, Unknown> {
-    let words = general(text, envelope).to_ascii_lowercase();
-    let status = Enhanced::find(&words);
+    let normalized = mask_addresses(text, envelope).to_ascii_lowercase();
+    let status = Enhanced::find(&normalized);
     // This is the status code without its class, such as `1.8` for `5.1.8`.
     let detail = status.as_ref().and_then(|status| status.as_str().get(2..)).unwrap_or_default();
-    if let Some((fact, _)) = UNSEEN.iter().find(|(_, phrases)| contains_any(&words, phrases)) {
+    if let Some((fact, _)) =
+        UNREPLAYABLE_PHRASES.iter().find(|(_, phrases)| contains_any(&normalized, phrases))
+    {
         return Err(*fact);
     }
     // X.3.x is the state of the mail system, and X.4.x that of the network.
@@ -101,12 +103,14 @@ pub(super) fn read(
         envelope.client.user = Some(user.to_owned());
     }
     // These codes blame the domain of the recipient or of the sender (RFC 3463, RFC 7505).
-    if contains_any(&words, &NO_NAME) || matches!(detail, "1.2" | "1.8" | "1.10" | "7.27") {
-        envelope.faulty_name = if words.contains("cannot find your") {
+    if contains_any(&normalized, &DNS_FAILURE_PHRASES)
+        || matches!(detail, "1.2" | "1.8" | "1.10" | "7.27")
+    {
+        envelope.faulty_name = if normalized.contains("cannot find your") {
             Some(envelope.client.address.to_string())
-        } else if words.contains("helo") {
+        } else if normalized.contains("helo") {
             envelope.helo.clone()
-        } else if words.contains("sender") || matches!(detail, "1.8" | "7.27") {
+        } else if normalized.contains("sender") || matches!(detail, "1.8" | "7.27") {
             Some(domain(&envelope.sender))
         } else {
             envelope.recipients.first().map(|recipient| domain(recipient))
@@ -115,10 +119,10 @@ pub(super) fn read(
 
     // A custom text may come from a policy service. If the refusal is also temporary, it may be due
     // to greylisting or a rate limit.
-    let is_custom = !contains_any(&words, &BUILT_IN);
+    let is_custom = !contains_any(&normalized, &BUILT_IN_PHRASES);
     Ok(Unknowns::of(&[Unknown::Server, Unknown::Callout])
         .with(Unknown::Dns, envelope.faulty_name.is_some())
-        .with(Unknown::DnsList, contains_any(&words, &LISTED))
+        .with(Unknown::DnsList, contains_any(&normalized, &DNS_LIST_PHRASES))
         .with(Unknown::PolicyService, is_custom)
         .with(Unknown::History, is_custom && !is_permanent))
 }
@@ -133,25 +137,25 @@ fn domain(address: &str) -> String {
 
 /// Returns a text without the addresses and names of its envelope, so that it is the same for all
 /// refusals with one cause.
-pub(super) fn general(text: &str, envelope: &Envelope) -> String {
+pub(super) fn mask_addresses(text: &str, envelope: &Envelope) -> String {
     // First mask everything in angle brackets.
-    let mut shown = String::with_capacity(text.len());
+    let mut masked = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('<')
         && let Some((_, after)) = after.split_once('>')
     {
-        shown.extend([before, "<…>"]);
+        masked.extend([before, "<…>"]);
         rest = after;
     }
-    shown.push_str(rest);
+    masked.push_str(rest);
 
     // Then mask bare addresses. One without a dot or colon could be empty or an ordinary word.
     let client = envelope.client.address.to_string();
-    let own = envelope.recipients.iter().chain([&envelope.sender, &client]);
-    for part in own.filter(|part| part.contains(['.', ':'])) {
-        if shown.contains(part) {
-            shown = shown.replace(part, "…");
+    let addresses = envelope.recipients.iter().chain([&envelope.sender, &client]);
+    for address in addresses.filter(|address| address.contains(['.', ':'])) {
+        if masked.contains(address) {
+            masked = masked.replace(address, "…");
         }
     }
-    shown
+    masked
 }

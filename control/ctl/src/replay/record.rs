@@ -11,12 +11,12 @@ use ppsw_policy::{
 };
 
 /// The position of a log line: the index of its file, and its line number.
-pub(super) type Place = (usize, u64);
+pub(super) type LogPosition = (usize, u64);
 
 /// A refusal, or a message with all its lines.
 #[derive(Debug)]
 pub(super) struct Record {
-    pub(super) place: Place,
+    pub(super) place: LogPosition,
     pub(super) body: Body,
 }
 
@@ -24,8 +24,8 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) enum Body {
     /// The result was decided by something that cannot be replayed.
-    Unseen(Unknown),
-    Seen(Box<Logged>),
+    Unreplayable(Unknown),
+    Replayable(Box<Logged>),
 }
 
 /// An envelope and its result.
@@ -43,8 +43,8 @@ pub(super) struct Refused {
     pub(super) stage: Stage,
     pub(super) is_permanent: bool,
     pub(super) text: String,
-    /// Facts that may have caused it, according to its text.
-    pub(super) suspects: Unknowns,
+    /// The facts outside the envelope that may have caused the refusal, judging by its text.
+    pub(super) possible_causes: Unknowns,
 }
 
 /// The fate of a message that the server has accepted.
@@ -55,8 +55,9 @@ pub(super) struct Accepted {
     pub(super) handling: Handling,
     /// The message may have been held or discarded because of its content.
     pub(super) is_unexplained: bool,
-    /// By recipient and final address. The final address is `None` for a mailbox, file or program.
-    pub(super) deliveries: BTreeMap<(String, Option<String>), End>,
+    /// The deliveries, keyed by recipient and final address. The final address is `None` if the log
+    /// does not name it, as for a mailbox, file or program.
+    pub(super) deliveries: BTreeMap<(String, Option<String>), DeliveryEnd>,
     /// Whether `deliveries` is known to list all final addresses of the message.
     pub(super) is_complete: bool,
 }
@@ -69,6 +70,7 @@ impl Accepted {
     }
 }
 
+/// The action that the server took on a message when it accepted it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Handling {
     #[default]
@@ -79,7 +81,7 @@ pub(super) enum Handling {
 
 /// Where the mail for a final address went.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum DeliveryEnd {
     /// To a host, whether that took it or not.
     Host {
         name: String,
@@ -97,7 +99,7 @@ pub(super) enum End {
     Waiting,
 }
 
-impl std::fmt::Display for End {
+impl std::fmt::Display for DeliveryEnd {
     /// Writes words that can follow the address.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

@@ -12,15 +12,15 @@ use serde::Serialize;
 
 use super::{
     collector::Tally,
-    compare::{ByMx, Change, Kind},
+    compare::{Change, ChangeKind, MxDelivery},
     judge::Judgement,
-    record::Place,
+    record::LogPosition,
 };
 
-/// Causes that are told apart. The changes of further ones are only counted by their kinds.
+/// The most causes that are reported separately. Further changes are grouped only by their kind.
 const CAUSES_MAX: usize = 500;
 
-/// Pairs of a domain and a host that are kept for `--check-mx`.
+/// The most pairs of a domain and a host that are kept for `--check-mx`.
 const MX_PAIRS_MAX: usize = 100_000;
 
 /// Longest text of a cause or in an example.
@@ -35,11 +35,11 @@ pub(super) struct Report {
     recipients: usize,
     deliveries: usize,
     /// The changes by their kind and cause.
-    groups: BTreeMap<(Kind, String), Group>,
+    groups: BTreeMap<(ChangeKind, String), Group>,
     /// The number of recipients whose result depends on each fact that the logs omit.
     not_compared: BTreeMap<Unknown, usize>,
-    /// By domain and logged host.
-    pub(super) by_mx: BTreeMap<(String, String), MxUse>,
+    /// The deliveries that the policy would route by MX records, keyed by domain and logged host.
+    pub(super) by_mx: BTreeMap<(String, String), MxHostUsage>,
     /// Deliveries by MX records whose hosts were not compared.
     pub(super) mx_unchecked: usize,
     pub(super) has_checked_mx: bool,
@@ -47,10 +47,10 @@ pub(super) struct Report {
 
 /// The deliveries for one domain to one host, and the first of them.
 #[derive(Debug)]
-pub(super) struct MxUse {
+pub(super) struct MxHostUsage {
     pub(super) count: usize,
     pub(super) host_address: Option<IpAddr>,
-    pub(super) place: Place,
+    pub(super) place: LogPosition,
     pub(super) origin: String,
     pub(super) recipient: String,
 }
@@ -59,10 +59,13 @@ pub(super) struct MxUse {
 #[derive(Debug, Default)]
 struct Group {
     count: usize,
-    /// The earliest changes in the logs, regardless of the order in which the threads finish.
-    examples: BTreeMap<(Place, String), Example>,
+    /// The earliest changes in the logs, keyed by position and recipient, so that the order in
+    /// which the threads finish does not matter.
+    examples: BTreeMap<(LogPosition, String), Example>,
 }
 
+/// One change in words: the client and sender (`origin`), the logged outcome (`was`), and the
+/// outcome under the policy (`now`).
 #[derive(Debug, Serialize)]
 struct Example {
     origin: String,
@@ -76,7 +79,7 @@ impl Report {
         Self { files, examples_max, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, place: Place, judgement: Judgement) {
+    pub(super) fn add(&mut self, place: LogPosition, judgement: Judgement) {
         let Judgement { recipients, deliveries, origin, comparison, depends_on } = judgement;
         self.recipients += recipients;
         self.deliveries += deliveries;
@@ -92,12 +95,12 @@ impl Report {
     }
 
     /// Counts a delivery by MX records and, if there is room, keeps its host for `--check-mx`.
-    fn add_mx_delivery(&mut self, place: Place, origin: &str, delivery: ByMx) {
-        let ByMx { domain, host, host_address, recipient } = delivery;
+    fn add_mx_delivery(&mut self, place: LogPosition, origin: &str, delivery: MxDelivery) {
+        let MxDelivery { domain, host, host_address, recipient } = delivery;
         self.mx_unchecked += 1;
         let key = (domain, host);
         if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
-            let usage = self.by_mx.entry(key).or_insert_with(|| MxUse {
+            let usage = self.by_mx.entry(key).or_insert_with(|| MxHostUsage {
                 count: 0,
                 host_address,
                 place,
@@ -109,7 +112,13 @@ impl Report {
     }
 
     /// Adds `count` changes with the same cause, and one of them as an example.
-    pub(super) fn add_change(&mut self, place: Place, origin: &str, change: &Change, count: usize) {
+    pub(super) fn add_change(
+        &mut self,
+        place: LogPosition,
+        origin: &str,
+        change: &Change,
+        count: usize,
+    ) {
         let mut key = (change.kind, truncate(&change.cause));
         if self.groups.len() >= CAUSES_MAX && !self.groups.contains_key(&key) {
             "other causes".clone_into(&mut key.1);
@@ -117,8 +126,9 @@ impl Report {
         let group = self.groups.entry(key).or_default();
         group.count += count;
 
-        let is_early = group.examples.last_key_value().is_some_and(|((last, _), _)| place < *last);
-        if group.examples.len() < self.examples_max || is_early {
+        let precedes_last_example =
+            group.examples.last_key_value().is_some_and(|((last, _), _)| place < *last);
+        if group.examples.len() < self.examples_max || precedes_last_example {
             let example = Example {
                 origin: truncate(origin),
                 was: truncate(&change.was),
@@ -153,7 +163,7 @@ impl Report {
 
     pub(super) fn summary(&self) -> Summary<'_> {
         let changes = self.sorted_groups().into_iter().map(|((kind, cause), group)| {
-            let (kind, effect) = kind.words();
+            let (kind, effect) = kind.name_and_effect();
             let examples = group.examples.iter().map(|((place, recipient), example)| {
                 PlacedExample { place: self.format_place(*place), recipient, example }
             });
@@ -181,13 +191,13 @@ impl Report {
     }
 
     /// Returns the groups by kind, and within a kind the largest first.
-    fn sorted_groups(&self) -> Vec<(&(Kind, String), &Group)> {
+    fn sorted_groups(&self) -> Vec<(&(ChangeKind, String), &Group)> {
         let mut groups: Vec<_> = self.groups.iter().collect();
         groups.sort_by_key(|((kind, _), group)| (*kind, Reverse(group.count)));
         groups
     }
 
-    fn format_place(&self, (file, line): Place) -> String {
+    fn format_place(&self, (file, line): LogPosition) -> String {
         format!("{}:{line}", self.files.get(file).map_or("", String::as_str))
     }
 }
@@ -211,10 +221,10 @@ impl fmt::Display for Summary<'_> {
         for cause in &self.changes {
             writeln!(f, "{cause}")?;
         }
-        let all = counted(self.recipients, "recipient");
+        let recipients = counted(self.recipients, "recipient");
         match self.changed {
-            0 => writeln!(f, "No change for {all}.")?,
-            changed => writeln!(f, "Of {all}, {changed} would be treated differently.")?,
+            0 => writeln!(f, "No change for {recipients}.")?,
+            changed => writeln!(f, "Of {recipients}, {changed} would be treated differently.")?,
         }
         writeln!(
             f,

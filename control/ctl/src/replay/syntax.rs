@@ -31,9 +31,9 @@ impl<'a> Syslog<'a> {
         let host = words.next().unwrap_or_default();
         let (program, process) =
             tag.strip_suffix(']').and_then(|tag| tag.split_once('[')).unwrap_or((tag, ""));
-        let is_name =
+        let is_program_name =
             program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
-        if !is_name || words.count() >= HEADER_WORDS_MAX - 1 {
+        if !is_program_name || words.count() >= HEADER_WORDS_MAX - 1 {
             return None;
         }
 
@@ -85,8 +85,8 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Splits a text at the first `end` outside quotes. Without one, the second part is `None`.
-pub(super) fn split_unquoted(text: &str, end: u8) -> (&str, Option<&str>) {
+/// Splits a text at the first `delimiter` outside quotes. Without one, the second part is `None`.
+pub(super) fn split_unquoted(text: &str, delimiter: u8) -> (&str, Option<&str>) {
     let mut is_quoted = false;
     let mut is_escaped = false;
     for (at, byte) in text.bytes().enumerate() {
@@ -94,7 +94,7 @@ pub(super) fn split_unquoted(text: &str, end: u8) -> (&str, Option<&str>) {
             _ if is_escaped => is_escaped = false,
             b'\\' if is_quoted => is_escaped = true,
             b'"' => is_quoted = !is_quoted,
-            _ if byte == end && !is_quoted => return (&text[..at], Some(&text[at + 1..])),
+            _ if byte == delimiter && !is_quoted => return (&text[..at], Some(&text[at + 1..])),
             _ => {}
         }
     }
@@ -102,7 +102,7 @@ pub(super) fn split_unquoted(text: &str, end: u8) -> (&str, Option<&str>) {
 }
 
 /// Reads `PREFIX<address>` at the start of a text, and returns the address and the rest.
-pub(super) fn bracketed<'a>(text: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
+pub(super) fn split_bracketed<'a>(text: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
     let text = text.strip_prefix(prefix)?.strip_prefix('<')?;
     match split_unquoted(text, b'>') {
         (address, Some(rest)) => Some((address, rest)),

@@ -1,4 +1,7 @@
 //! Decides from the cluster's status whether it is healthy enough to restart the next node.
+//!
+//! A *group* is a Raft group: the control group (number 0), or a partition of the queue. A
+//! *personality* is one of the mail services that the policy defines, such as `mx`.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +15,16 @@ use crate::names;
 /// Returns the first problem of a cluster: a node that does not take part, or a group that has no
 /// leader, is changing its voters, or has a voter that lags behind.
 ///
-/// `excused` is what [`unconfigured`] returned before the first restart.
-pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Option<String> {
+/// `already_unconfigured` is what [`unconfigured_nodes`] returned before the first restart.
+pub(super) fn first_problem(
+    status: &StatusReply,
+    already_unconfigured: &BTreeSet<u64>,
+) -> Option<String> {
     let groups = status.control.iter().chain(&status.partitions);
     status
         .nodes
         .iter()
-        .find_map(|node| problem_of_node(node, excused))
+        .find_map(|node| problem_of_node(node, already_unconfigured))
         .or_else(|| groups.into_iter().find_map(|group| problem_of_group(group, status)))
         .or_else(|| first_defect(status))
 }
@@ -35,7 +41,7 @@ fn first_defect(status: &StatusReply) -> Option<String> {
 }
 
 /// Returns the nodes that lack a policy or a personality. No restart and no waiting cures that.
-pub(super) fn unconfigured(status: &StatusReply) -> BTreeSet<u64> {
+pub(super) fn unconfigured_nodes(status: &StatusReply) -> BTreeSet<u64> {
     status
         .nodes
         .iter()
@@ -44,7 +50,7 @@ pub(super) fn unconfigured(status: &StatusReply) -> BTreeSet<u64> {
         .collect()
 }
 
-fn problem_of_node(node: &NodeStatus, excused: &BTreeSet<u64>) -> Option<String> {
+fn problem_of_node(node: &NodeStatus, already_unconfigured: &BTreeSet<u64>) -> Option<String> {
     let id = node.member.as_ref().map_or(0, |member| member.id);
     let Some(report) = &node.report else {
         return Some(format!("node {id} does not answer"));
@@ -54,7 +60,7 @@ fn problem_of_node(node: &NodeStatus, excused: &BTreeSet<u64>) -> Option<String>
     // restarting the other nodes would leave load balancers without any node. A node without a
     // policy has no service to lose.
     let mut reasons = report.not_ready.clone();
-    if report.lacks_policy || excused.contains(&id) {
+    if report.lacks_policy || already_unconfigured.contains(&id) {
         reasons.retain(|reason| !report.unconfigured.contains(reason));
     }
 
@@ -78,11 +84,11 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
         return Some(format!("{name} has no leader"));
     }
 
-    // `joint` is not empty while Raft is in the middle of a membership change (joint consensus).
     let wanted: BTreeSet<u64> = match group.id {
         0 => Layout::of_status(status).control_voters().into_iter().collect(),
         _ => group.wanted.iter().copied().collect(),
     };
+    // `joint` is not empty while Raft is in the middle of a membership change (joint consensus).
     if !group.joint.is_empty() || wanted != group.voters.iter().copied().collect() {
         return Some(format!("{name} is changing its voters"));
     }
@@ -183,7 +189,8 @@ mod tests {
             report.lacks_policy = lacks_policy;
             status
         };
-        let (before, nobody) = (unconfigured(&lacking(false, &[])), unconfigured(&healthy()));
+        let (before, nobody) =
+            (unconfigured_nodes(&lacking(false, &[])), unconfigured_nodes(&healthy()));
         assert_eq!(first_problem(&lacking(false, &[]), &before), None);
         assert_eq!(first_problem(&lacking(true, &[]), &nobody), None);
         let new = first_problem(&lacking(false, &[]), &nobody);

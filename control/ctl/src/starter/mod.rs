@@ -15,12 +15,12 @@ pub(crate) use self::values::{Provider, dns_name, login, network};
 use crate::{Failure, args::NewPolicy, policy::write_directory};
 
 /// The names that the starter uses.
-const DOMAIN: &str = "example.edu";
-const HOSTNAME: &str = "mx.example.edu";
-const ALIAS_DOMAIN: &str = "example.org";
+const EXAMPLE_DOMAIN: &str = "example.edu";
+const EXAMPLE_HOSTNAME: &str = "mx.example.edu";
+const EXAMPLE_ALIAS_DOMAIN: &str = "example.org";
 
 /// The table of the networks that may relay without a password.
-const INSIDE: &str = "tables/inside";
+const INSIDE_TABLE: &str = "tables/inside";
 
 const SMTP_PORT: u16 = 25;
 const SUBMISSION_PORT: u16 = 587;
@@ -53,51 +53,56 @@ const RELAY_FILES: [(&str, &str); 4] = [
 ];
 
 /// The files whose entries are only examples.
-const EXAMPLES: [&str; 4] = ["domains/example.edu/aliases", INSIDE, "users/passwd", "users/stores"];
+const EXAMPLE_FILES: [&str; 4] =
+    ["domains/example.edu/aliases", INSIDE_TABLE, "users/passwd", "users/stores"];
 
 pub(crate) fn write(options: &NewPolicy, as_json: bool) -> Result<ExitCode, Failure> {
-    let files = files(options);
+    let files = generate_files(options);
     write_directory(&options.dir, &files)?;
     let report = Written { files: files.into_keys().collect(), options };
     crate::print(&report, as_json);
     Ok(ExitCode::SUCCESS)
 }
 
-fn files(options: &NewPolicy) -> BTreeMap<String, Vec<u8>> {
+/// Returns the contents of the new policy directory, keyed by relative path.
+fn generate_files(options: &NewPolicy) -> BTreeMap<String, Vec<u8>> {
     let templates: &[_] = if options.relay_only { &RELAY_FILES } else { &FILES };
     let mut files = BTreeMap::new();
     for (path, template) in templates {
-        let mut text = adapt(path, template, options);
-        if *path == INSIDE {
+        let mut text = adapt_template(path, template, options);
+        if *path == INSIDE_TABLE {
             text.extend(options.network.iter().map(|network| format!("{network}\n")));
         }
         if *path == POLICY && options.relay_only {
             text += &routing(options);
         }
-        files.insert(rename(path, options), text.into_bytes());
+        files.insert(replace_example_names(path, options), text.into_bytes());
     }
     files
 }
 
 /// Puts the site's names into a template, and comments out the examples that are not wanted.
-fn adapt(path: &str, template: &str, options: &NewPolicy) -> String {
-    let is_replaced = path == INSIDE && !options.network.is_empty();
-    let is_inactive = is_replaced || (options.no_examples && EXAMPLES.contains(&path));
+fn adapt_template(path: &str, template: &str, options: &NewPolicy) -> String {
+    let is_replaced = path == INSIDE_TABLE && !options.network.is_empty();
+    let is_commented_out = is_replaced || (options.no_examples && EXAMPLE_FILES.contains(&path));
     let mut text = String::new();
     // The site must not claim the mail of the starter's second domain.
-    for line in template.split_inclusive('\n').filter(|line| !line.starts_with(ALIAS_DOMAIN)) {
-        if is_inactive && !line.starts_with('#') {
+    for line in
+        template.split_inclusive('\n').filter(|line| !line.starts_with(EXAMPLE_ALIAS_DOMAIN))
+    {
+        if is_commented_out && !line.starts_with('#') {
             text += "# ";
         }
-        text += &rename(line, options);
+        text += &replace_example_names(line, options);
     }
     text
 }
 
 /// Replaces the example names with the site's. Those may contain the example names, so no text must
 /// be replaced twice.
-fn rename(text: &str, options: &NewPolicy) -> String {
-    let parts = text.split(HOSTNAME).map(|part| part.replace(DOMAIN, &options.domain));
+fn replace_example_names(text: &str, options: &NewPolicy) -> String {
+    let parts =
+        text.split(EXAMPLE_HOSTNAME).map(|part| part.replace(EXAMPLE_DOMAIN, &options.domain));
     Vec::from_iter(parts).join(&options.hostname)
 }
 
@@ -162,7 +167,7 @@ mod tests {
     use super::*;
 
     fn files(domain: &str, hostname: &str, no_examples: bool) -> BTreeMap<String, Vec<u8>> {
-        super::files(&NewPolicy {
+        generate_files(&NewPolicy {
             dir: "policy".into(),
             domain: domain.to_owned(),
             hostname: hostname.to_owned(),
@@ -178,7 +183,10 @@ mod tests {
     fn no_name_of_the_example_remains() {
         for (path, content) in files("college.test", "relay.college.test", false) {
             let text = path + str::from_utf8(&content).unwrap();
-            assert!(!text.contains(DOMAIN) && !text.contains(ALIAS_DOMAIN), "{text}");
+            assert!(
+                !text.contains(EXAMPLE_DOMAIN) && !text.contains(EXAMPLE_ALIAS_DOMAIN),
+                "{text}"
+            );
         }
     }
 
@@ -192,7 +200,7 @@ mod tests {
 
     #[test]
     fn names_may_resemble_those_of_the_example() {
-        for domain in [ALIAS_DOMAIN, HOSTNAME, "cs.example.edu"] {
+        for domain in [EXAMPLE_ALIAS_DOMAIN, EXAMPLE_HOSTNAME, "cs.example.edu"] {
             let files = files(domain, "in.example.edu", false);
             let text = |path: &str| str::from_utf8(&files[path]).unwrap();
             assert!(text("policy.kdl").contains(r#"personality "mx" name="in.example.edu""#));

@@ -49,6 +49,7 @@ pub(crate) fn network(text: &str) -> Result<IpNet, InvalidValue> {
     }
 }
 
+/// Parses the user name with which a relay logs in to its provider.
 pub(crate) fn login(text: &str) -> Result<String, &'static str> {
     let is_plain = text.chars().all(|c| c.is_alphanumeric() || "@._+-=/".contains(c));
     if text.is_empty() || !is_plain {
