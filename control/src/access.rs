@@ -38,12 +38,12 @@ const REMOVED_MARK: &str = "ppsw-removed";
 /// Metadata key that marks the refusal of a node that cannot start yet.
 const WAITS_MARK: &str = "ppsw-waits";
 
-/// Methods with which a node drains itself at a stop, and returns. `serve::membership` keeps it
-/// from using them on other nodes.
-const OWN_DRAIN: [&str; 3] = ["Status", "Drain", "Undrain"];
+/// Methods with which a node drains itself when it stops, and later returns to service.
+/// `serve::membership` keeps it from using them on other nodes.
+const SELF_DRAIN_METHODS: [&str; 3] = ["Status", "Drain", "Undrain"];
 
 /// Methods that can invalidate the caller's own credential. Their replies must still arrive.
-const SELF_ENDING: [&str; 2] = ["RevokeCredential", "RetireCa"];
+const SELF_REVOKING_METHODS: [&str; 2] = ["RevokeCredential", "RetireCa"];
 
 /// The facts about the cluster that the check needs.
 pub(crate) struct Guard {
@@ -51,7 +51,8 @@ pub(crate) struct Guard {
     pub(crate) state: watch::Receiver<Arc<State>>,
     /// The state of this node's replica. After a start it is known before `state`.
     pub(crate) replica: watch::Receiver<Arc<State>>,
-    /// When credentials were revoked, as far as this node knew when it stopped.
+    /// The time of revocation in Unix milliseconds by credential name, as this node knew it when it
+    /// stopped. It is used until `state` is known.
     pub(crate) revoked: BTreeMap<String, u64>,
     /// Receives operators whose credentials the control group does not know.
     pub(crate) strangers: mpsc::Sender<Peer>,
@@ -74,11 +75,16 @@ pub(crate) async fn check(
 
     match admitted {
         Ok(Some(caller)) => {
-            // Nodes have no long requests that would matter.
-            let is_exempt = caller.role == Role::Node || SELF_ENDING.contains(&method);
+            // Only responses to operators are watched for a revocation.
+            let may_outlive_credential =
+                caller.role == Role::Node || SELF_REVOKING_METHODS.contains(&method);
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
-            if is_exempt { response } else { end_on_revocation(guard, caller, response) }
+            if may_outlive_credential {
+                response
+            } else {
+                end_on_revocation(guard, caller, response)
+            }
         }
         Ok(None) => next.run(request).await,
         Err(status) => {
@@ -92,10 +98,14 @@ pub(crate) async fn check(
 /// Ends a response when the caller's credential is revoked. `trace` and `events` last for hours.
 fn end_on_revocation(guard: Arc<Guard>, caller: Peer, response: Response) -> Response {
     let mut states = guard.state.clone();
-    let watcher = Arc::clone(&guard);
+    // Each of the two futures below needs to own the guard and the caller.
+    let watching_guard = Arc::clone(&guard);
     let peer = caller.clone();
-    let ended = async move {
-        if states.wait_for(|state| watcher.check_still_valid(&peer, state).is_err()).await.is_err()
+    let revocation = async move {
+        if states
+            .wait_for(|state| watching_guard.check_still_valid(&peer, state).is_err())
+            .await
+            .is_err()
         {
             // The node stops, which ends the response soon.
             std::future::pending::<()>().await;
@@ -110,7 +120,7 @@ fn end_on_revocation(guard: Arc<Guard>, caller: Peer, response: Response) -> Res
         Some(Ok(headers))
     };
     response.map(|body| {
-        let frames = BodyStream::new(body).take_until(Box::pin(ended));
+        let frames = BodyStream::new(body).take_until(Box::pin(revocation));
         Body::new(StreamBody::new(frames).with_trailers(trailers))
     })
 }
@@ -168,12 +178,13 @@ impl Guard {
                 None => Ok(()),
             };
         }
-        let revoked = if state.known() {
+        let revoked_at_ms = if state.known() {
             state.revoked_at(&caller.name)
         } else {
             self.revoked.get(&caller.name).copied()
         };
-        if revoked.is_some_and(|at| caller.created.0 <= at) {
+        // A credential that was created under the same name after the revocation is valid.
+        if revoked_at_ms.is_some_and(|at| caller.created.0 <= at) {
             return Err(Status::unauthenticated(format!(
                 "the credential {} was revoked: use another one",
                 caller.name
@@ -189,7 +200,7 @@ fn check_role(service: &str, method: &str, role: Role) -> Result<(), Status> {
         "ppsw.control.v1.Admin" => roles_for(method),
         _ => &[Role::Node],
     };
-    let is_own_drain = role == Role::Node && OWN_DRAIN.contains(&method);
+    let is_own_drain = role == Role::Node && SELF_DRAIN_METHODS.contains(&method);
     if !allowed.contains(&role) && !is_own_drain {
         return Err(wrong_role(allowed, role));
     }

@@ -7,6 +7,9 @@
 //! * [`Context::last_state`] falls back on what the node knew when it stopped. It suits work that
 //!   must go on without a majority.
 //! * [`Context::newest_state`] lets the leader see a command as soon as it is applied.
+//!
+//! The *control group* is the Raft group that holds this state. Each *partition* of the queue is a
+//! Raft group too. A *witness* is a node that votes in groups but takes no mail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -107,9 +110,10 @@ pub(crate) struct Context {
     pub(crate) condition: Mutex<condition::Condition>,
     /// The last count of the waiting mail.
     pub(crate) census: Mutex<Arc<crate::Census>>,
-    /// The recipients that operators have been asked to confirm.
+    /// The selections of queued recipients that await confirmation by an operator, by number.
     pub(crate) remembered: Mutex<Selections>,
-    /// Each connection that this node carries for the mail of a peer holds a clone.
+    /// Counts the connections that this node carries for the mail of peers. Each holds a clone, so
+    /// the reference count serves as the counter.
     pub(crate) tunnel_counter: Arc<()>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
     pub(crate) dialer: Arc<PeerDialer>,
@@ -122,7 +126,7 @@ pub(crate) struct Context {
     pub(crate) state: watch::Sender<Arc<State>>,
     /// The cluster as this node last knew it when it started.
     pub(crate) recalled: Arc<State>,
-    /// Wakes the agent, so that it asks for a newer state.
+    /// Wakes the agent, the background task that updates `state`, so that it asks for a newer one.
     pub(crate) refresh: Notify,
     /// The node was drained when it stopped, and does not know a newer state yet.
     pub(crate) was_drained: AtomicBool,
@@ -133,7 +137,7 @@ pub(crate) struct Context {
     pub(crate) has_run_version: bool,
     /// Why other nodes cannot start yet, according to their last answers.
     pub(crate) obstacles: Mutex<BTreeMap<NodeId, String>>,
-    /// The copies of replicas that had diverged.
+    /// The saved copies of replicas that had committed entries which their leader lacked.
     pub(crate) kept: Mutex<Vec<pb::KeptCopy>>,
     /// Wakes the task that looks after these copies.
     pub(crate) kept_changed: Notify,
@@ -189,10 +193,11 @@ impl Context {
         self.clock.instant().saturating_duration_since(begun)
     }
 
-    /// Parses the conditions of an operator. Mail of locked users counts as held.
+    /// Parses a queue filter, and limits it to the remembered selection that it names, if any.
+    /// Mail of locked users counts as held.
     pub(crate) fn filter(&self, filter: Option<pb::QueueFilter>) -> Result<Filter, tonic::Status> {
-        let number = filter.as_ref().and_then(|filter| filter.remembered);
-        let selection = number.map(|number| self.remembered.locked().get(number));
+        let selection_id = filter.as_ref().and_then(|filter| filter.remembered);
+        let selection = selection_id.map(|selection_id| self.remembered.locked().get(selection_id));
         let filter = Filter::new(filter, self.now())?;
         Ok(filter.with_locks(self.state().locks.clone()).within(selection))
     }
@@ -214,12 +219,12 @@ impl Context {
 
     /// Returns all reasons why this node is not ready for mail.
     pub(crate) fn not_ready(&self) -> Vec<NotReady> {
-        let gaps = self.unconfigured().reasons.into_iter().map(NotReady::Other);
-        self.troubles().into_iter().chain(gaps).collect()
+        let missing_configuration = self.unconfigured().reasons.into_iter().map(NotReady::Other);
+        self.troubles().into_iter().chain(missing_configuration).collect()
     }
 
-    /// Returns what the configuration lacks. A node that is about to switch to the active version
-    /// needs no advice on its own directory.
+    /// Returns what the configuration lacks. Nothing is reported while the node is behind the
+    /// active version, because that version is about to replace its configuration.
     fn unconfigured(&self) -> Unconfigured {
         match self.store.behind(&self.state()) {
             Some(_) => Unconfigured::default(),
@@ -358,10 +363,10 @@ impl Context {
         if progress.phase() == pb::drain_progress::Phase::None {
             return progress;
         }
-        let mut all = self.hooks.unanswered(None);
-        all.sort_unstable_by_key(|delivery| delivery.message);
-        progress.unanswered_count = all.len() as u64;
-        for delivery in all.into_iter().take(limits::UNANSWERED_NAMED_MAX) {
+        let mut deliveries = self.hooks.unanswered(None);
+        deliveries.sort_unstable_by_key(|delivery| delivery.message);
+        progress.unanswered_count = deliveries.len() as u64;
+        for delivery in deliveries.into_iter().take(limits::UNANSWERED_NAMED_MAX) {
             let id = delivery.message.to_string();
             progress
                 .unanswered
@@ -400,16 +405,16 @@ impl Context {
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> BTreeSet<NodeId> {
-        let asked =
+        let requests =
             nodes.into_iter().map(|node| async move { self.report_of(node).await.map(|_| node) });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Requests the reports of all members at once.
     pub(crate) async fn reports(&self, state: &State) -> BTreeMap<NodeId, pb::NodeReport> {
-        let asked =
+        let requests =
             state.members.keys().map(|node| async { Some((*node, self.report_of(*node).await?)) });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Reports which version of policy and tables this node runs.
@@ -463,8 +468,8 @@ impl Context {
         let domains =
             domains.map(|domain| certificate_info("domain", &domain.domain, &domain.ca_pem));
         let for_smtp = state.describe_certificates(self.now().0);
-        let own = std::iter::once(ca).chain(state.expiring_credentials());
-        own.chain(domains).chain(for_smtp).collect()
+        let ca_and_credentials = std::iter::once(ca).chain(state.expiring_credentials());
+        ca_and_credentials.chain(domains).chain(for_smtp).collect()
     }
 
     /// Like [`Self::state`], but the leader reads its replica, which may be a moment ahead.
@@ -493,12 +498,12 @@ fn disk_space(space: &Space) -> Option<pb::DiskSpace> {
 }
 
 fn explain_low_disk(space: &Space) -> String {
-    const M: u64 = 1 << 20;
+    const MIB: u64 = 1 << 20;
     let Space { free_bytes, free_inodes, limits, short } = *space;
     if short {
         return format!(
             "disk low: {}M are free, no space for another segment of the log",
-            free_bytes / M
+            free_bytes / MIB
         );
     }
     if free_inodes < limits.inodes {
@@ -507,7 +512,11 @@ fn explain_low_disk(space: &Space) -> String {
             limits.inodes
         );
     }
-    format!("disk low: {}M are free, check_spool_space is {}M", free_bytes / M, limits.bytes / M)
+    format!(
+        "disk low: {}M are free, check_spool_space is {}M",
+        free_bytes / MIB,
+        limits.bytes / MIB
+    )
 }
 
 fn group_report(group: &Group, messages: usize) -> pb::GroupReport {

@@ -17,7 +17,7 @@ use crate::{
 pub(crate) const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Allowed lifetimes.
-const LIFETIMES: RangeInclusive<Duration> =
+const ALLOWED_LIFETIMES: RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(3653 * 24 * 3600);
 
 /// Longest name. It appears in logs and tables.
@@ -104,25 +104,26 @@ pub fn make_credential(
     };
 
     let now = SystemClock.now();
-    let revoked = AddressBook::load(data)?.revoked.get(name).copied();
-    let wanted = wanted(name, role, now, lifetime, revoked);
-    let certificate = authority.sign_operator(&pki::request(&credential.key)?, &wanted, now)?;
+    let revoked_ms = AddressBook::load(data)?.revoked.get(name).copied();
+    let description = wanted(name, role, now, lifetime, revoked_ms);
+    let certificate =
+        authority.sign_operator(&pki::request(&credential.key)?, &description, now)?;
     credential.store(&identity.ca, certificate)
 }
 
-/// Describes a new credential. `revoked` is when its name was last revoked. The credential is dated
-/// after that, even if the revoking node's clock was ahead, because it would be refused otherwise.
+/// Describes a new credential. `revoked_ms` is when its name was last revoked. The credential is
+/// dated after that, even if the revoking node's clock was ahead, or else it would be refused.
 pub(crate) fn wanted(
     name: &str,
     role: Role,
     now: UnixMs,
     lifetime: Duration,
-    revoked: Option<u64>,
+    revoked_ms: Option<u64>,
 ) -> pb::Credential {
     pb::Credential {
         name: name.to_owned(),
         role: role.as_str().to_owned(),
-        created_ms: now.0.max(revoked.map_or(0, |at| at.saturating_add(1))),
+        created_ms: now.0.max(revoked_ms.map_or(0, |at| at.saturating_add(1))),
         expires_ms: now.plus(lifetime).0,
         ..pb::Credential::default()
     }
@@ -134,7 +135,7 @@ pub(crate) fn check(name: &str, lifetime: Duration) -> Result<(), InvalidCredent
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !has_valid_chars {
         return Err(InvalidCredential::Name(name.to_owned()));
     }
-    if !LIFETIMES.contains(&lifetime) {
+    if !ALLOWED_LIFETIMES.contains(&lifetime) {
         return Err(InvalidCredential::Lifetime);
     }
     Ok(())

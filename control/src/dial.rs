@@ -42,7 +42,7 @@ pub(crate) struct PeerDialer {
     cluster: String,
     book: Mutex<PeerAddresses>,
     /// When each node last answered a call.
-    answered: Mutex<BTreeMap<NodeId, Instant>>,
+    last_answer_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// The TLS settings and addresses for reaching the members, and the channels opened with them.
@@ -85,7 +85,7 @@ impl PeerDialer {
         Self {
             cluster: identity.cluster.clone(),
             book: Mutex::new(book),
-            answered: Mutex::default(),
+            last_answer_at: Mutex::default(),
         }
     }
 
@@ -99,15 +99,17 @@ impl PeerDialer {
     /// Replaces the addresses of the members, and closes channels to old addresses.
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
-        let PeerAddresses { addresses: known, redirects, channels, .. } = &mut *book;
+        let PeerAddresses { addresses: old_addresses, redirects, channels, .. } = &mut *book;
+        // A channel stays if the recorded address is unchanged, or is now the one that it uses.
         channels.retain(|(node, _), _| {
             let new = addresses.get(node);
-            let recorded = known.get(node);
+            let recorded = old_addresses.get(node);
             let in_use = redirects.get(node).or(recorded);
             new == recorded || new == in_use
         });
-        redirects.retain(|node, _| known.get(node) == addresses.get(node));
-        *known = addresses;
+        // A redirect ends when the recorded address changes.
+        redirects.retain(|node, _| old_addresses.get(node) == addresses.get(node));
+        *old_addresses = addresses;
     }
 
     /// Replaces the list of members whose logs are gone for good.
@@ -145,23 +147,23 @@ impl PeerDialer {
             return Err(Status::deadline_exceeded(format!("it has not answered within {limit:?}")));
         };
         let reply = reply?.into_inner();
-        self.answered.locked().insert(node, Instant::now());
+        self.last_answer_at.locked().insert(node, Instant::now());
         Ok(reply)
     }
 
     /// Returns the time since the last answer of each node that has ever given one.
     pub(crate) fn silences(&self) -> BTreeMap<NodeId, Duration> {
-        self.answered.locked().iter().map(|(node, at)| (*node, at.elapsed())).collect()
+        self.last_answer_at.locked().iter().map(|(node, at)| (*node, at.elapsed())).collect()
     }
 
-    /// Returns a client that uses this channel.
+    /// Returns a client that uses the shared channel of the given kind.
     #[must_use]
-    pub(crate) fn node_by(&self, node: NodeId, which: PeerChannel) -> Option<NodeClient<Channel>> {
-        self.channel(node, which).map(client_for_large_messages)
+    pub(crate) fn node_by(&self, node: NodeId, kind: PeerChannel) -> Option<NodeClient<Channel>> {
+        self.channel(node, kind).map(client_for_large_messages)
     }
 
-    /// Returns a client for DNS lookups. Strangers decide how many there are, so they share no
-    /// connection with Raft.
+    /// Returns a client for DNS lookups. Outside senders determine how many lookups there are, so
+    /// they share no connection with Raft.
     #[must_use]
     pub(crate) fn lookups(&self, node: NodeId) -> Option<NodeClient<Channel>> {
         self.shared_channel(node, ChannelUse::DnsLookups).map(NodeClient::new)
@@ -174,7 +176,7 @@ impl PeerDialer {
         self.node_at(node, &address)
     }
 
-    /// Returns a client with a connection of its own, which fails unless this node is at the
+    /// Returns a client with a connection of its own, which fails unless `node` is at the
     /// address.
     #[must_use]
     pub(crate) fn node_at(&self, node: NodeId, address: &str) -> Option<NodeClient<Channel>> {
@@ -194,13 +196,13 @@ impl PeerDialer {
     }
 
     /// Returns the channel that all callers share, and opens it at the first use.
-    fn shared_channel(&self, node: NodeId, which: ChannelUse) -> Option<Channel> {
+    fn shared_channel(&self, node: NodeId, purpose: ChannelUse) -> Option<Channel> {
         let mut book = self.book.locked();
-        if let Some(channel) = book.channels.get(&(node, which)) {
+        if let Some(channel) = book.channels.get(&(node, purpose)) {
             return Some(channel.clone());
         }
         let address = book.address(node)?;
-        let (keep_alive, packets) = match which {
+        let (keep_alive, packets) = match purpose {
             ChannelUse::Cluster(PeerChannel::Bulk) => (limits::KEEP_ALIVE_ENTRIES, Packets::Full),
             ChannelUse::Cluster(PeerChannel::Control) | ChannelUse::DnsLookups => {
                 (limits::KEEP_ALIVE_CALLS, Packets::Small)
@@ -208,7 +210,7 @@ impl PeerDialer {
         };
         match self.open(node, address, book.tls.clone(), keep_alive, packets) {
             Ok(channel) => {
-                book.channels.insert((node, which), channel.clone());
+                book.channels.insert((node, purpose), channel.clone());
                 Some(channel)
             }
             Err(error) => {
@@ -244,8 +246,8 @@ impl Dial for PeerDialer {
         self.book.locked().lost.contains(&node)
     }
 
-    fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
-        self.shared_channel(node, ChannelUse::Cluster(which))
+    fn channel(&self, node: NodeId, kind: PeerChannel) -> Option<Channel> {
+        self.shared_channel(node, ChannelUse::Cluster(kind))
     }
 }
 
@@ -292,7 +294,7 @@ fn client_tls(identity: &Identity) -> ClientTlsConfig {
 pub(crate) fn server_tls(identity: &Identity) -> Result<Arc<ServerConfig>, PkiError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = pki::roots(&identity.ca)?;
-    let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
+    let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
         .allow_unauthenticated()
         .build()
         .map_err(unusable_identity)?;
@@ -303,7 +305,7 @@ pub(crate) fn server_tls(identity: &Identity) -> Result<Arc<ServerConfig>, PkiEr
 
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .and_then(|tls| tls.with_client_cert_verifier(clients).with_single_cert(chain, key))
+        .and_then(|tls| tls.with_client_cert_verifier(client_verifier).with_single_cert(chain, key))
         .map_err(unusable_identity)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))

@@ -23,13 +23,13 @@ use crate::{
 };
 
 /// Number of the first node.
-const FIRST: NodeId = 1;
+const FIRST_NODE: NodeId = 1;
 
 /// Name of the file with the key of an unfinished join.
-const PENDING_KEY: &str = "joining-key.pem";
+const PENDING_KEY_FILE: &str = "joining-key.pem";
 
 /// Time between two tries while the cluster elects a leader.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Creates a cluster with one node in `data`, with its CA and the node's certificate. Writes a
 /// credential (`ca.pem`, `cert.pem`, `key.pem`) into each of the folders `admin` and `viewer`.
@@ -42,19 +42,19 @@ pub async fn init(
     admin: &Path,
     viewer: &Path,
 ) -> Result<(), PlaneError> {
-    refuse_member(data)?;
+    ensure_no_identity(data)?;
     let now = SystemClock.now();
     let cluster = HEXLOWER.encode(&rand::random::<[u8; 8]>());
     let (authority, ca_key) = Authority::found(&cluster, now)?;
     let key = pki::new_key()?;
-    let certificate = authority.sign_node(&pki::request(&key)?, FIRST, now)?;
+    let certificate = authority.sign_node(&pki::request(&key)?, FIRST_NODE, now)?;
 
     let ca = authority.certificate();
     credential::store(admin, ca, &authority.operator(Role::Admin, now)?)?;
     credential::store(viewer, ca, &authority.operator(Role::Viewer, now)?)?;
 
     let identity = Identity {
-        node: FIRST,
+        node: FIRST_NODE,
         cluster,
         founder: true,
         ca: authority.certificate().to_owned(),
@@ -62,7 +62,7 @@ pub async fn init(
         key,
         ca_key: Some(ca_key),
     };
-    let address = Address { id: FIRST, control: listen.to_string() };
+    let address = Address { id: FIRST_NODE, control: listen.to_string() };
     // Written last, because the cluster exists as soon as the node has an identity.
     identity.store(data, &AddressBook::new(vec![address]))?;
     Ok(())
@@ -83,16 +83,16 @@ pub async fn join(
     peer: Option<&str>,
     machine: Option<NewMachine>,
 ) -> Result<NodeId, PlaneError> {
-    refuse_member(data)?;
+    ensure_no_identity(data)?;
     let token = Token::parse(token).map_err(|error| PlaneError::Refused(error.to_string()))?;
-    let of_token = token.peer.map(|peer| peer.to_string());
-    let peer = peer.or(of_token.as_deref()).ok_or_else(|| {
+    let peer_in_token = token.peer.map(|peer| peer.to_string());
+    let peer = peer.or(peer_in_token.as_deref()).ok_or_else(|| {
         let why = "the token contains no address; add --peer with the control address of a node";
         PlaneError::Refused(why.to_owned())
     })?;
 
     files::make_private_dir(data)?;
-    let key = identity::pending_key(&data.join(PENDING_KEY))?;
+    let key = identity::pending_key(&data.join(PENDING_KEY_FILE))?;
     let request = EnrolRequest {
         secret: token.secret.clone(),
         csr: pki::request(&key)?,
@@ -101,8 +101,8 @@ pub async fn join(
     };
 
     let mut reason = "it has not replied".to_owned();
-    let tries = enrol_until_answered(peer, &token.fingerprint, &request, &mut reason);
-    let reply = timeout(limits::JOIN_TIMEOUT, tries).await.unwrap_or_else(|_| {
+    let enrolment = enrol_until_answered(peer, &token.fingerprint, &request, &mut reason);
+    let reply = timeout(limits::JOIN_TIMEOUT, enrolment).await.unwrap_or_else(|_| {
         Err(PlaneError::Peer(format!(
             "{peer} has not let this machine join within {:?}: {reason}. Check that address and the firewall, and that \
              `ppswctl status` shows a majority. Then run join again",
@@ -130,12 +130,12 @@ pub async fn join(
         ca_key: Some(reply.ca_key).filter(|key| !key.is_empty()),
     };
     identity.store(data, &AddressBook::new(members))?;
-    files::remove(&data.join(PENDING_KEY))?;
+    files::remove(&data.join(PENDING_KEY_FILE))?;
     Ok(reply.node)
 }
 
 /// Fails if the data directory already belongs to a node.
-fn refuse_member(data: &Path) -> Result<(), PlaneError> {
+fn ensure_no_identity(data: &Path) -> Result<(), PlaneError> {
     let dir = identity::dir(data);
     if files::exists(&dir) {
         return Err(PlaneError::Refused(format!(
@@ -160,7 +160,7 @@ async fn enrol_until_answered(
                     status.message().clone_into(reason);
                     tracing::info!(peer, reason, "join: trying again");
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_INTERVAL).await;
             }
             Err(status) => return Err(PlaneError::Refused(status.message().to_owned())),
             Ok(reply) => return Ok(reply),
@@ -188,13 +188,13 @@ async fn enrol(
             ))
         })?;
 
-    let channel = endpoint.connect().await.map_err(|error| not_connected(peer, &error))?;
+    let channel = endpoint.connect().await.map_err(|error| connect_error_status(peer, &error))?;
     let reply = JoinClient::new(channel).enrol(request.clone()).await?;
     Ok(reply.into_inner())
 }
 
 /// Converts a failure to connect into a status. Only `Unavailable` leads to another try.
-fn not_connected(peer: &str, error: &tonic::transport::Error) -> tonic::Status {
+fn connect_error_status(peer: &str, error: &tonic::transport::Error) -> tonic::Status {
     let why = deepest(error);
     if is_foreign(error) {
         return tonic::Status::permission_denied(format!(

@@ -11,13 +11,13 @@ use crate::pki::PkiError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlaneError {
-    /// A local file.
+    /// A local file could not be read or written.
     #[error("{0}")]
     Files(#[from] io::Error),
     /// A certificate could not be created or read.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The local log.
+    /// The local log has failed.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The log is missing, although this node had replicas in it.
@@ -59,7 +59,8 @@ pub(crate) enum NotReady {
     /// The node does not run the active version. The error of that version may quote tables.
     #[error("{difference}{}", error.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
     Behind { difference: String, error: Option<String> },
-    /// The text has numbers that change all the time.
+    /// A disk is low on space. This is a separate variant because its text may contain numbers that
+    /// change all the time, which must not count as a change of readiness.
     #[error("{0}")]
     DiskLow(String),
     #[error("{0}")]

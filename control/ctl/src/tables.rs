@@ -46,10 +46,10 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     crate::policy::warn_before_push(&files).await;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
-    if let ActivationResult::Activated(done) = &pushed.done
+    if let ActivationResult::Activated(activated) = &pushed.done
         && !allow_open_relay
     {
-        crate::policy::warn_of_open_relays(&done.open_relays);
+        crate::policy::warn_of_open_relays(&activated.open_relays);
     }
     let sent = Uploaded { files: pushed.sent_files, bytes: pushed.sent_bytes };
     if !as_json && pushed.sent_files > 0 {
@@ -65,15 +65,15 @@ pub(crate) async fn roll_back(
     mut request: pb::RollbackRequest,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut done = request_rollback(admin, request.clone()).await?;
-    if let ActivationResult::Unconfirmed(revived) = &done {
+    let mut outcome = request_rollback(admin, request.clone()).await?;
+    if let ActivationResult::Unconfirmed(revived) = &outcome {
         let version = request.version;
         preview::ask(&format!("version {version} would bring back:\n{}", Revived::new(revived)))
             .await?;
         request.asks_first = false;
-        done = request_rollback(admin, request).await?;
+        outcome = request_rollback(admin, request).await?;
     }
-    print_activation(done, None, as_json)
+    print_activation(outcome, None, as_json)
 }
 
 async fn request_rollback(
@@ -98,7 +98,7 @@ fn check_name(place: &str) -> Result<(), Failure> {
         Some(("domains", name)) => (name, "a domain"),
         _ => return Ok(()),
     };
-    // Both kinds of directory have this table.
+    // Both kinds of directory have a `managers` table, so only the name can make this path invalid.
     if is_table_path(&canonical_path(&format!("{place}/managers"))) {
         return Ok(());
     }
@@ -136,11 +136,8 @@ pub(crate) async fn set(
     }
     check_name(place)?;
     let reason = reason.unwrap_or_else(|| format!("{place} set"));
-    print_activation(
-        client::change(admin, contents, String::new(), reason, force).await?,
-        None,
-        as_json,
-    )
+    let author = String::new();
+    print_activation(client::change(admin, contents, author, reason, force).await?, None, as_json)
 }
 
 /// Removes separately set tables, so that those of the pushed version apply again.
@@ -154,13 +151,10 @@ pub(crate) async fn reset(
     check_name(place)?;
     let paths = tables.iter().map(|table| (table_path(place, table), None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
-    // The pushed tables may be much smaller than the live ones.
+    // The change is forced, because the pushed tables may be much smaller than the live ones.
     let force = true;
-    print_activation(
-        client::change(admin, paths, String::new(), reason, force).await?,
-        None,
-        as_json,
-    )
+    let author = String::new();
+    print_activation(client::change(admin, paths, author, reason, force).await?, None, as_json)
 }
 
 fn table_path(place: &str, table: &str) -> String {
@@ -170,20 +164,20 @@ fn table_path(place: &str, table: &str) -> String {
 /// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure,
 /// because they catch up by themselves.
 fn print_activation(
-    done: ActivationResult,
+    outcome: ActivationResult,
     sent: Option<Uploaded>,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let done = match done {
+    let activated = match outcome {
         ActivationResult::Refused(pb::Refusal { lines, forcible, open_relay }) => {
-            let more = if open_relay {
+            let hint = if open_relay {
                 "\nIf this is intended, use --allow-open-relay rather than --force"
             } else if forcible {
                 "\nIf this is intended, use --force"
             } else {
                 ""
             };
-            return Err(Failure::Refused(format!("{}{more}", lines.join("\n"))));
+            return Err(Failure::Refused(format!("{}{hint}", lines.join("\n"))));
         }
         ActivationResult::Unchanged(pb::Activated { generation, version }) => {
             let report = Unchanged { changed: false, version, generation };
@@ -195,9 +189,9 @@ fn print_activation(
                 "nothing was changed: the node wants a confirmation".into(),
             ));
         }
-        ActivationResult::Activated(done) => done,
+        ActivationResult::Activated(activated) => activated,
     };
-    crate::print(&Activated::new(&done, sent), as_json);
+    crate::print(&Activated::new(&activated, sent), as_json);
     Ok(())
 }
 
@@ -226,6 +220,7 @@ struct Activated<'a> {
     changed: bool,
     version: u64,
     generation: u64,
+    /// The nodes that already run the new generation.
     nodes: &'a [u64],
     behind: Vec<Behind<'a>>,
     /// The separately set tables that still override the pushed ones.
@@ -235,30 +230,36 @@ struct Activated<'a> {
     took_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     sent: Option<Uploaded>,
+    /// How the new version treats queued and recently accepted recipients.
     #[serde(skip_serializing_if = "Option::is_none")]
     impact: Option<Impact<'a>>,
+    /// The period in which failures caused by the new version only defer mail.
     #[serde(skip_serializing_if = "Option::is_none")]
     push_grace: Option<Grace>,
+    /// The passwords, rights and relay networks that a rollback has brought back.
     #[serde(skip_serializing_if = "Option::is_none")]
     revived: Option<Revived<'a>>,
 }
 
 impl<'a> Activated<'a> {
-    fn new(done: &'a pb::ActivatedEverywhere, sent: Option<Uploaded>) -> Self {
+    fn new(activated: &'a pb::ActivatedEverywhere, sent: Option<Uploaded>) -> Self {
         Self {
             changed: true,
-            version: done.version,
-            generation: done.generation,
-            nodes: &done.running,
-            behind: done.behind.iter().map(Behind::new).collect(),
-            kept: &done.kept,
-            entries: done.entries,
-            prepared_ms: done.prepared_ms,
-            took_ms: done.took_ms,
+            version: activated.version,
+            generation: activated.generation,
+            nodes: &activated.running,
+            behind: activated.behind.iter().map(Behind::new).collect(),
+            kept: &activated.kept,
+            entries: activated.entries,
+            prepared_ms: activated.prepared_ms,
+            took_ms: activated.took_ms,
             sent,
-            impact: done.impact.as_ref().map(|impact| Impact::new(impact, done.grace.is_some())),
-            push_grace: done.grace.as_ref().map(Grace::new),
-            revived: done
+            impact: activated
+                .impact
+                .as_ref()
+                .map(|impact| Impact::new(impact, activated.grace.is_some())),
+            push_grace: activated.grace.as_ref().map(Grace::new),
+            revived: activated
                 .revived
                 .as_ref()
                 .filter(|access| !access.items.is_empty())
@@ -306,6 +307,7 @@ impl fmt::Display for Activated<'_> {
     }
 }
 
+/// A node that does not run the new generation yet.
 #[derive(Serialize)]
 struct Behind<'a> {
     node: u64,
@@ -422,6 +424,7 @@ impl<'a> Change<'a> {
     }
 }
 
+/// A push, rollback or change in the history.
 #[derive(Serialize)]
 struct Activation<'a> {
     generation: u64,
@@ -452,7 +455,9 @@ impl<'a> Activation<'a> {
 /// Who made a change, when and why.
 #[derive(Serialize)]
 struct Attribution {
+    /// The name of the credential that was used.
     by: String,
+    /// The person behind the credential. It is empty if none was given.
     author: String,
     reason: String,
     at: Time,
@@ -484,7 +489,7 @@ pub(crate) async fn diff(
         Side::Version(b) => (resolve_version(admin, &b).await?, Vec::new()),
         Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
     };
-    let path = table.map(path_of).unwrap_or_default();
+    let path = table.map(path_from_table_name).unwrap_or_default();
     let reply = admin.diff(pb::DiffRequest { a, b, limit, path, directory }).await?.into_inner();
     crate::print(&Diff::new(&reply), as_json);
     Ok(())
@@ -517,9 +522,9 @@ impl fmt::Display for Diff<'_> {
                     }
                 }
             }
-            let all = file.added + file.removed + file.changed;
-            if all > file.shown.len() as u64 {
-                writeln!(f, "  … and {} more", all - file.shown.len() as u64)?;
+            let difference_count = file.added + file.removed + file.changed;
+            if difference_count > file.shown.len() as u64 {
+                writeln!(f, "  … and {} more", difference_count - file.shown.len() as u64)?;
             }
         }
         if self.omitted > 0 {
@@ -573,7 +578,8 @@ fn kind_name(file: &pb::FileDiff) -> &'static str {
     }
 }
 
-/// Resolves `active`, `pushed` or a number to the version number for a request.
+/// Resolves `active`, `pushed` or a number to the version number for a request. `active` means the
+/// live tables, including separately set ones, and `pushed` means the version beneath them.
 async fn resolve_version(admin: &mut Admin, text: &str) -> Result<u64, Failure> {
     match text {
         "active" => Ok(LIVE_TABLES),
@@ -589,7 +595,7 @@ async fn resolve_version(admin: &mut Admin, text: &str) -> Result<u64, Failure> 
     }
 }
 
-fn path_of(table: &str) -> String {
+fn path_from_table_name(table: &str) -> String {
     let (directory, file) = place(table);
     format!("{directory}/{file}")
 }
@@ -607,7 +613,7 @@ pub(crate) async fn download(
 }
 
 pub(crate) async fn export(admin: &mut Admin, table: &str, as_json: bool) -> Result<(), Failure> {
-    let path = path_of(table);
+    let path = path_from_table_name(table);
     let content = download(admin.export(pb::ExportRequest { path: path.clone() }).await?).await?;
     let text = String::from_utf8_lossy(&content);
     crate::print(&Exported { path: &path, text: &text }, as_json);
@@ -693,6 +699,7 @@ struct Node<'a> {
     entries: Option<u64>,
     bytes: Option<u64>,
     since: Option<Time>,
+    /// Whether the node runs the active generation.
     current: bool,
     trouble: &'a str,
     #[serde(skip)]

@@ -27,7 +27,7 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
         None => 0,
     };
 
-    let mut left = filter.count;
+    let mut lines_left = filter.count;
     let mut pages = admin.trace(request(filter, node)).await?.into_inner();
     loop {
         let page = pages.message().await.map_err(|status| {
@@ -40,13 +40,13 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
         for line in &page.lines {
             print_lost(page.node, line.lost, as_json);
             crate::print(&Line::new(line, page.node), as_json);
-            left = left.map(|left| left - 1);
-            if left == Some(0) {
+            lines_left = lines_left.map(|lines_left| lines_left - 1);
+            if lines_left == Some(0) {
                 return Ok(());
             }
         }
         print_lost(page.node, page.lost, as_json);
-        print_state(&page);
+        print_tracing_state(&page);
     }
 }
 
@@ -68,7 +68,7 @@ fn request(filter: Trace, node: u64) -> TraceRequest {
 }
 
 /// Reports on standard error whether a node is being traced. An empty page confirms that it is.
-fn print_state(page: &TracePage) {
+fn print_tracing_state(page: &TracePage) {
     if !page.trouble.is_empty() {
         note!("ppswctl: cannot trace node {}: {}", page.node, page.trouble);
     } else if page.lines.is_empty() && page.lost == 0 {
@@ -100,14 +100,17 @@ impl fmt::Display for Lost {
 struct Line<'a> {
     time: Value,
     node: u64,
+    /// Whether the session is incoming or outgoing.
     direction: &'static str,
     session: u64,
     peer: &'a str,
     host: Option<&'a str>,
+    /// Whether the line was received or sent, or is a note.
     way: &'static str,
     text: &'a str,
     #[serde(skip)]
     time_ms: u64,
+    /// The symbol that stands for `way` in the text output.
     #[serde(skip)]
     mark: &'static str,
 }

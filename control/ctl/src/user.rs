@@ -40,8 +40,8 @@ pub(crate) async fn run(
         }
         UserCommand::Restore { user, since, options } => {
             let age_ms = millis(since.unwrap_or_default());
-            let everybody = Change::RestoreSinceMs(now_ms().saturating_sub(age_ms));
-            person::change(admin, user.map_or(everybody, Change::Restore), options, as_json).await
+            let restore_all = Change::RestoreSinceMs(now_ms().saturating_sub(age_ms));
+            person::change(admin, user.map_or(restore_all, Change::Restore), options, as_json).await
         }
     }
 }
@@ -56,13 +56,14 @@ async fn lock(
     if duration.is_some_and(|duration| duration.is_zero()) {
         return Err(Failure::Usage("expected --for with a time such as 2h".to_owned()));
     }
+    // A duration of 0 locks the user until an operator ends the lock.
     let duration_ms = millis(duration.unwrap_or_default());
     let reply = admin.lock_user(LockUserRequest { user, reason, duration_ms }).await?.into_inner();
     if reply.stranger {
         let user = reply.lock.as_ref().map_or("", |lock| lock.user.as_str());
         note!("ppswctl: users/passwd has no user {user}: check the spelling");
     }
-    show(admin, reply.lock.into_iter().collect(), as_json).await
+    print_locks(admin, reply.lock.into_iter().collect(), as_json).await
 }
 
 async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Failure> {
@@ -76,23 +77,28 @@ async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     for sentence in &reply.unclear_records {
         note!("ppswctl: {sentence}");
     }
-    show(admin, reply.locks, as_json).await
+    print_locks(admin, reply.locks, as_json).await
 }
 
 /// Prints locks with the number of messages that each keeps waiting.
-async fn show(admin: &mut Admin, locks: Vec<UserLock>, as_json: bool) -> Result<(), Failure> {
-    let (before, filter) = queue::prepare(admin, Filter::default()).await?;
+async fn print_locks(
+    admin: &mut Admin,
+    locks: Vec<UserLock>,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let (status_before, filter) = queue::prepare(admin, Filter::default()).await?;
     let summary = admin
         .summarise(QueueRequest { filter: Some(filter), ..QueueRequest::default() })
         .await?
         .into_inner();
-    before.gaps(admin, 0, &summary.silent).await.warn();
-    let waiting: BTreeMap<String, u64> =
+    // Warn if partitions may be missing from the counts. Node 0 means that all nodes were asked.
+    status_before.gaps(admin, 0, &summary.silent).await.warn();
+    let messages_by_user: BTreeMap<String, u64> =
         summary.locked.into_iter().map(|locked| (locked.user, locked.messages)).collect();
 
     let mut rows = Vec::new();
     for lock in &locks {
-        let messages = waiting.get(&canonical_user(&lock.user)).copied().unwrap_or(0);
+        let messages = messages_by_user.get(&canonical_user(&lock.user)).copied().unwrap_or(0);
         rows.push(Lock::new(lock, Some(messages)));
     }
     crate::print(&Locks(rows), as_json);
@@ -102,6 +108,7 @@ async fn show(admin: &mut Admin, locks: Vec<UserLock>, as_json: bool) -> Result<
 #[derive(Serialize)]
 struct Lock<'a> {
     user: &'a str,
+    /// The number of queued messages that the lock keeps waiting. It is `None` after an unlock.
     messages: Option<u64>,
     since: Time,
     until: Time,

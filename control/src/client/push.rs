@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::stream;
-use ppsw_proto::control::{self as pb, activate_reply::Result as Done, admin_client::AdminClient};
+use ppsw_proto::control::{
+    self as pb, activate_reply::Result as ActivationResult, admin_client::AdminClient,
+};
 use tonic::{Status, transport::Channel};
 
 use crate::{limits, state::BlobHash};
@@ -28,7 +30,7 @@ pub struct NewVersion {
 /// Result of a push, and how much was sent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pushed {
-    pub done: Done,
+    pub done: ActivationResult,
     pub sent_files: usize,
     pub sent_bytes: u64,
 }
@@ -39,22 +41,22 @@ pub struct Pushed {
 /// The answer of the node.
 pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Result<Pushed, Status> {
     let NewVersion { files, author, reason, force, allow_open_relay } = version;
-    let Offered { refs, offered, sent_files, sent_bytes } = offer(admin, &files).await?;
-    if offered.unchanged {
-        let pb::OfferReply { generation, version, .. } = offered;
-        let done = Done::Unchanged(pb::Activated { generation, version });
+    let Offered { refs, reply, sent_files, sent_bytes } = offer(admin, &files).await?;
+    if reply.unchanged {
+        let pb::OfferReply { generation, version, .. } = reply;
+        let done = ActivationResult::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });
     }
 
     let push = pb::PushRequest {
         files: refs,
-        expected: offered.generation,
+        expected: reply.generation,
         author,
         reason,
         force,
         allow_open_relay,
     };
-    let done = answered(admin.push(push).await?.into_inner())?;
+    let done = activation_result(admin.push(push).await?.into_inner())?;
     Ok(Pushed { done, sent_files, sent_bytes })
 }
 
@@ -69,10 +71,10 @@ pub async fn stage(
     Ok(offer(admin, files).await?.refs)
 }
 
-/// Files that the node has now, and how much was sent for that.
+/// The offered files, the node's reply to the offer, and the amount that had to be uploaded.
 struct Offered {
     refs: Vec<pb::FileRef>,
-    offered: pb::OfferReply,
+    reply: pb::OfferReply,
     sent_files: usize,
     sent_bytes: u64,
 }
@@ -90,10 +92,10 @@ async fn offer(
         refs.push(pb::FileRef { path: path.clone(), sha256: hash.to_bytes(), bytes });
         by_hash.insert(hash, content);
     }
-    let offered = admin.offer(pb::OfferRequest { files: refs.clone() }).await?.into_inner();
+    let reply = admin.offer(pb::OfferRequest { files: refs.clone() }).await?.into_inner();
 
     let mut lacking = Vec::new();
-    for hash in offered.lacking.iter().filter_map(|hash| BlobHash::from_bytes(hash)) {
+    for hash in reply.lacking.iter().filter_map(|hash| BlobHash::from_bytes(hash)) {
         if let Some(&content) = by_hash.get(&hash) {
             lacking.push((hash, content.clone()));
         }
@@ -101,7 +103,7 @@ async fn offer(
     let sent_files = lacking.len();
     let sent_bytes = lacking.iter().map(|(_, content)| content.len() as u64).sum();
     upload(admin, lacking).await?;
-    Ok(Offered { refs, offered, sent_files, sent_bytes })
+    Ok(Offered { refs, reply, sent_files, sent_bytes })
 }
 
 /// Changes user tables without a new version. `None` resets a table to its pushed content.
@@ -114,7 +116,7 @@ pub async fn change(
     author: String,
     reason: String,
     force: bool,
-) -> Result<Done, Status> {
+) -> Result<ActivationResult, Status> {
     let contents = files.iter().filter_map(|(_, content)| content.clone());
     upload(admin, contents.map(|content| (BlobHash::of(&content), content)).collect()).await?;
 
@@ -124,7 +126,7 @@ pub async fn change(
         sha256: content.map(|content| BlobHash::of(&content).to_bytes()).unwrap_or_default(),
     });
     let change = pb::ChangeRequest { files: files.collect(), author, reason, force };
-    answered(admin.change(change).await?.into_inner())
+    activation_result(admin.change(change).await?.into_inner())
 }
 
 /// Loads a backup into a cluster. With `replace`, the cluster may have keys or edits of its own.
@@ -135,7 +137,7 @@ pub async fn restore(
     admin: &mut AdminClient<Channel>,
     mut backup: pb::BackupContent,
     replace: bool,
-) -> Result<Done, Status> {
+) -> Result<ActivationResult, Status> {
     // The contents are uploaded as blobs, so the request keeps only their hashes and sizes.
     let mut blobs = BTreeMap::new();
     for file in &mut backup.files {
@@ -146,15 +148,16 @@ pub async fn restore(
         blobs.insert(hash, content);
     }
 
-    // One upload has at most as many files as a version, and a backup has the changed tables too.
+    // An upload may have no more files than a version. A backup can exceed that limit, because it
+    // also holds the separately changed tables, so it is sent in batches.
     for batch in Vec::from_iter(blobs).chunks(limits::VERSION_FILES_MAX / 10) {
         upload(admin, batch.to_vec()).await?;
     }
     let request = pb::RestoreRequest { backup: Some(backup), replace };
-    answered(admin.restore(request).await?.into_inner())
+    activation_result(admin.restore(request).await?.into_inner())
 }
 
-fn answered(reply: pb::ActivateReply) -> Result<Done, Status> {
+fn activation_result(reply: pb::ActivateReply) -> Result<ActivationResult, Status> {
     reply.result.ok_or_else(|| Status::internal("the node's answer is empty: update ppswctl"))
 }
 
@@ -174,11 +177,11 @@ async fn upload(
 /// Splits a blob into chunks, which share its memory. Only the first one has the hash.
 fn chunks(hash: BlobHash, content: Bytes) -> impl Iterator<Item = pb::BlobChunk> {
     let length = content.len();
-    let pieces = length.div_ceil(limits::BLOB_CHUNK_BYTES).max(1);
-    (0..pieces).map(move |number| {
-        let begin = number * limits::BLOB_CHUNK_BYTES;
+    let chunk_count = length.div_ceil(limits::BLOB_CHUNK_BYTES).max(1);
+    (0..chunk_count).map(move |index| {
+        let begin = index * limits::BLOB_CHUNK_BYTES;
         let data = content.slice(begin..(begin + limits::BLOB_CHUNK_BYTES).min(length));
-        match number {
+        match index {
             0 => pb::BlobChunk { sha256: hash.to_bytes(), bytes: length as u64, data },
             _ => pb::BlobChunk { data, ..pb::BlobChunk::default() },
         }

@@ -34,7 +34,12 @@ pub(crate) struct Answers<T> {
 impl Context {
     /// Returns the members that have ever run. The others cannot answer.
     pub(crate) fn started_members(&self) -> Vec<NodeId> {
-        self.last_state().members.values().filter(|it| it.started).map(|it| it.id).collect()
+        self.last_state()
+            .members
+            .values()
+            .filter(|member| member.started)
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Asks one node, which may be this one.
@@ -42,12 +47,12 @@ impl Context {
         &self,
         node: NodeId,
         question: Q,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<Q::Answer, Status> {
         if node != self.node {
-            return self.dialer.call(node, limit, |client| question.send(client)).await;
+            return self.dialer.call(node, time_limit, |client| question.send(client)).await;
         }
-        let answer = timeout(limit, question.answer(self)).await;
+        let answer = timeout(time_limit, question.answer(self)).await;
         answer.map_err(|_| Status::deadline_exceeded("this node is too busy"))?
     }
 
@@ -56,29 +61,29 @@ impl Context {
         &self,
         nodes: &[NodeId],
         question: &Q,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Answers<Q::Answer> {
-        let by_node: BTreeMap<_, _> = self.answers(nodes, question, limit).collect().await;
+        let by_node: BTreeMap<_, _> = self.answers(nodes, question, time_limit).collect().await;
         let silent = nodes.iter().copied().filter(|node| !by_node.contains_key(node)).collect();
         Answers { by_node, silent }
     }
 
     /// Asks all members about the partitions that they lead. Returns the answers, and the
-    /// partitions that no answer covers. `searched` returns the partitions that one answer covers.
+    /// partitions that no answer covers. `covered_by` returns those that one answer covers.
     /// The wait ends once all partitions are covered, so a node that is down causes no delay.
     pub(crate) async fn ask_leaders<Q: Question>(
         &self,
         question: &Q,
-        limit: Duration,
-        searched: fn(&Q::Answer) -> &[PartitionId],
+        time_limit: Duration,
+        covered_by: fn(&Q::Answer) -> &[PartitionId],
     ) -> (Vec<Q::Answer>, Vec<PartitionId>) {
         let state = self.last_state();
         let nodes: Vec<NodeId> = state.members.keys().copied().collect();
         let mut missing: Vec<PartitionId> = state.partitions.keys().copied().collect();
-        let mut pending = self.answers(&nodes, question, limit);
+        let mut pending = self.answers(&nodes, question, time_limit);
         let mut answers = Vec::new();
         while let Some((_, answer)) = pending.next().await {
-            missing.retain(|partition| !searched(&answer).contains(partition));
+            missing.retain(|partition| !covered_by(&answer).contains(partition));
             answers.push(answer);
             if missing.is_empty() {
                 break;
@@ -92,13 +97,14 @@ impl Context {
         &self,
         nodes: &[NodeId],
         question: &Q,
-        limit: Duration,
+        time_limit: Duration,
     ) -> impl Stream<Item = (NodeId, Q::Answer)> + Send + Unpin {
         let pending = FuturesUnordered::new();
         for &node in nodes {
-            let asking = self.ask(node, question.clone(), limit);
+            let asking = self.ask(node, question.clone(), time_limit);
             pending.push(async move { Some((node, asking.await.ok()?)) });
         }
+        // Nodes that have failed or timed out yield `None` and are left out.
         pending.filter_map(std::future::ready)
     }
 }

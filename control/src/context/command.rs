@@ -84,11 +84,12 @@ impl From<CommandError> for PlaneError {
 impl Context {
     /// Submits a command and returns the result from the state machine.
     pub(crate) async fn command(&self, change: Change) -> Result<Bytes, CommandError> {
-        self.submit(change).await.map(|done| done.value)
+        self.submit(change).await.map(|applied| applied.value)
     }
 
     /// Submits a command, and waits until this node knows the new state, so that the caller sees
-    /// the effect. The agent must not call this, because it is the agent that updates the state.
+    /// the effect. The agent, which is the background task that updates the state, must not call
+    /// this, because it would wait for itself.
     pub(crate) async fn command_and_wait(&self, change: Change) -> Result<Bytes, CommandError> {
         let Applied { value, revision } = self.submit(change).await?;
         let mut state = self.state.subscribe();
@@ -99,13 +100,13 @@ impl Context {
                 let _ = timeout(STATE_RETRY, state.changed()).await;
             }
         };
-        // The command is applied, even if this node does not know it yet.
+        // A timeout is ignored, because the command is applied even if this node has not seen it.
         let _ = timeout(limits::STATE_TIMEOUT, caught_up).await;
         Ok(value)
     }
 
-    /// Returns the leader of the control group. A former voter may remember one that is gone, so
-    /// it returns `None`.
+    /// Returns the leader of the control group. Returns `None` if this node has no vote, because a
+    /// former voter may remember a leader that is gone.
     fn known_leader(&self) -> Option<NodeId> {
         self.control.leader().filter(|_| self.has_control_vote())
     }
@@ -113,18 +114,18 @@ impl Context {
     /// Proposes a command until some node accepts it as the leader, or the time is up.
     async fn submit(&self, change: Change) -> Result<Applied, CommandError> {
         let mut last_failure = String::from("no leader is known");
-        let tries = async {
-            let mut hint = None;
+        let retry_loop = async {
+            let mut leader_hint = None;
             loop {
-                let tried = match hint.take().or_else(|| self.known_leader()) {
-                    Some(leader) if leader == self.node => self.propose_here(&change).await,
-                    Some(leader) => self.propose_there(leader, &change).await,
-                    None => self.propose_anywhere(&change).await,
+                let proposal = match leader_hint.take().or_else(|| self.known_leader()) {
+                    Some(leader) if leader == self.node => self.propose_locally(&change).await,
+                    Some(leader) => self.propose_to_peer(leader, &change).await,
+                    None => self.propose_to_peers_in_turn(&change).await,
                 };
-                match tried {
+                match proposal {
                     ProposalResult::Done(result) => return result,
                     ProposalResult::Retry { leader, why } => {
-                        hint = leader;
+                        leader_hint = leader;
                         last_failure = why;
                     }
                 }
@@ -132,12 +133,12 @@ impl Context {
             }
         };
 
-        let done = timeout(limits::COMMAND_TIMEOUT, tries).await;
-        match done.unwrap_or_else(|_| Err(CommandError::NoMajority(last_failure))) {
+        let outcome = timeout(limits::COMMAND_TIMEOUT, retry_loop).await;
+        match outcome.unwrap_or_else(|_| Err(CommandError::NoMajority(last_failure))) {
             Err(CommandError::NoMajority(why)) => {
                 Err(CommandError::NoMajority(self.why_no_majority(&why).await))
             }
-            done => done,
+            outcome => outcome,
         }
     }
 
@@ -148,13 +149,13 @@ impl Context {
             // This node has no replica of the group.
             voters = self.last_state().layout().control_voters();
         }
-        let up = self.answering(voters.iter().copied()).await;
-        if voters.is_empty() || has_majority(&voters, &up) {
+        let answering = self.answering(voters.iter().copied()).await;
+        if voters.is_empty() || has_majority(&voters, &answering) {
             return format!(
                 "the control group does not answer in time ({why}): wait until it does"
             );
         }
-        voters.retain(|node| !up.contains(node));
+        voters.retain(|node| !answering.contains(node));
         format!(
             "the control group has no majority: {}. Start them, or run `ppswd recover` if they are lost for good",
             are_down(&voters)
@@ -176,18 +177,18 @@ impl Context {
             Err(ProposeError::NotLeader { leader }) => Wire::NotLeader(leader.unwrap_or(0)),
             Err(error) => Wire::Unknown(error.to_string()),
         };
-        let applied = matches!(result, Wire::Done(_));
-        let revision = if applied { self.machine.watch().borrow().revision } else { 0 };
+        let is_applied = matches!(result, Wire::Done(_));
+        let revision = if is_applied { self.machine.watch().borrow().revision } else { 0 };
         pb::ProposeReply { result: Some(result), revision }
     }
 
-    async fn propose_here(&self, change: &Change) -> ProposalResult {
+    async fn propose_locally(&self, change: &Change) -> ProposalResult {
         let command = state::command(change.clone());
         let reply = self.propose_if_leader(command, limits::COMMAND_TIMEOUT).await;
         read_reply(self.node, reply)
     }
 
-    async fn propose_there(&self, leader: NodeId, change: &Change) -> ProposalResult {
+    async fn propose_to_peer(&self, leader: NodeId, change: &Change) -> ProposalResult {
         let Some(mut client) = self.dialer.node(leader) else {
             return ProposalResult::retry(format!("the address of node {leader} is not known"));
         };
@@ -207,11 +208,12 @@ impl Context {
         }
     }
 
-    /// Asks all nodes for the leader. This node may have no vote, or an election may be running.
-    async fn propose_anywhere(&self, change: &Change) -> ProposalResult {
+    /// Proposes to each other node until one gives a result or names the leader. This is needed
+    /// when this node has no vote, or during an election.
+    async fn propose_to_peers_in_turn(&self, change: &Change) -> ProposalResult {
         let mut result = ProposalResult::retry("no leader is known".to_owned());
         for node in self.dialer.known().into_iter().filter(|node| *node != self.node) {
-            result = self.propose_there(node, change).await;
+            result = self.propose_to_peer(node, change).await;
             if !matches!(result, ProposalResult::Retry { leader: None, .. }) {
                 break;
             }

@@ -21,7 +21,7 @@ use ppsw_proto::control::{self as pb, FaultKind};
 use super::Context;
 
 /// How long a scanner is tested after it has failed on any node.
-const SCANNER_WATCHED: Duration = Duration::from_secs(60);
+const SCANNER_WATCH_DURATION: Duration = Duration::from_secs(60);
 
 /// A peer that has missed this many checkups in a row is not asked for help, as mail would wait.
 const MISSES_MAX: u32 = 2;
@@ -61,14 +61,14 @@ impl Condition {
     /// Starts or extends the testing of these scanners, and forgets those whose time is over.
     pub(crate) fn watch_scanners(&mut self, names: Vec<String>, now: Instant) {
         self.scanners.retain(|_, until| now < *until);
-        self.scanners.extend(names.into_iter().map(|name| (name, now + SCANNER_WATCHED)));
+        self.scanners.extend(names.into_iter().map(|name| (name, now + SCANNER_WATCH_DURATION)));
     }
 
-    /// Counts another miss for each peer that has not answered, and forgets those of all others.
+    /// Counts another miss for each peer that has not answered, and resets all other counts.
     pub(crate) fn count_misses(&mut self, peers: &[NodeId], answers: &Checkups) {
-        let before = std::mem::take(&mut self.misses);
+        let previous_misses = std::mem::take(&mut self.misses);
         for peer in peers.iter().filter(|peer| !answers.contains_key(peer)) {
-            let misses = before.get(peer).copied().unwrap_or(0);
+            let misses = previous_misses.get(peer).copied().unwrap_or(0);
             self.misses.insert(*peer, misses.saturating_add(1));
         }
     }
@@ -81,10 +81,12 @@ impl Condition {
         self.peers = peers;
     }
 
-    /// A doubt ends when this node's result for the check changes. But it stays while a peer is
-    /// silent, because that may be the peer whose result has raised it.
+    /// Records as `doubts` the resolver checks that this node fails and a peer passes. An earlier
+    /// doubt is carried over only if this node's result is unchanged and a peer is silent, because
+    /// that may be the peer that passed the check.
     fn update_resolver_doubts(&mut self, own: &[pb::SelfCheck], peers: &Checkups) {
-        self.doubts.retain(|check| !self.misses.is_empty() && own.contains(check));
+        let has_silent_peer = !self.misses.is_empty();
+        self.doubts.retain(|check| has_silent_peer && own.contains(check));
         for check in peers.values().flat_map(|peer| falls_short(own, &peer.checks)) {
             if check.kind() == FaultKind::Resolver && !self.doubts.contains(check) {
                 self.doubts.push(check.clone());
@@ -99,16 +101,16 @@ impl Condition {
         self.withholding.extend(withholding.map(|(node, _)| *node));
     }
 
-    fn lends(&self, peer: NodeId) -> bool {
+    fn lends_address(&self, peer: NodeId) -> bool {
         !self.withholding.contains(&peer)
     }
 
-    fn answers(&self, peer: NodeId) -> bool {
+    fn is_responsive(&self, peer: NodeId) -> bool {
         self.misses.get(&peer).is_none_or(|misses| *misses < MISSES_MAX)
     }
 
     /// Counts the checks that a peer has failed. One without results counts as the worst.
-    fn failures(&self, peer: NodeId) -> usize {
+    fn failed_check_count(&self, peer: NodeId) -> usize {
         let Some(checkup) = self.peers.get(&peer) else { return usize::MAX };
         checkup.checks.iter().filter(|check| !check.passed).count()
     }
@@ -162,7 +164,7 @@ impl Context {
         })
     }
 
-    /// Ends the wait, if this node stands aside.
+    /// Stops standing aside at once, without waiting for the checks to pass for long enough.
     pub(crate) fn return_to_service(&self) {
         let mut condition = self.condition.locked();
         if condition.fitness.aside.is_none() {
@@ -173,6 +175,7 @@ impl Context {
         self.resume_after_standing_aside();
     }
 
+    /// Lets this node's replicas seek leadership again, and restarts the measuring of outages.
     pub(crate) fn resume_after_standing_aside(&self) {
         self.groups.abstain(false);
         self.spool.reset_outage();
@@ -204,14 +207,15 @@ impl Context {
         peers
     }
 
+    /// Returns the peers from whose IP addresses this node may deliver.
     pub(crate) fn lenders(&self) -> Lenders {
         let state = self.last_state();
-        let mut all = self.peers();
+        let mut willing = self.peers();
         let mut present = self.available_peers();
         let condition = self.condition.locked();
-        all.retain(|node| !state.is_witness(*node) && condition.lends(*node));
-        present.retain(|node| all.contains(node));
-        let is_one_away = present.len() < all.len();
+        willing.retain(|node| !state.is_witness(*node) && condition.lends_address(*node));
+        present.retain(|node| willing.contains(node));
+        let is_one_away = present.len() < willing.len();
         present.truncate(SUBSTITUTES_MAX);
         Lenders { present, is_one_away }
     }
@@ -222,9 +226,9 @@ impl Context {
         let mut peers = self.peers();
         let condition = self.condition.locked();
         peers.retain(|node| {
-            condition.answers(*node) && !state.is_witness(*node) && !state.drained(*node)
+            condition.is_responsive(*node) && !state.is_witness(*node) && !state.drained(*node)
         });
-        peers.sort_by_key(|node| condition.failures(*node));
+        peers.sort_by_key(|node| condition.failed_check_count(*node));
         peers
     }
 
@@ -252,10 +256,10 @@ mod tests {
         let answer =
             |withholds_address| pb::CheckupReply { withholds_address, ..Default::default() };
         condition.record(Vec::new(), [(2, answer(true)), (3, answer(false))].into());
-        assert!(!condition.lends(2) && condition.lends(3));
+        assert!(!condition.lends_address(2) && condition.lends_address(3));
         condition.misses.insert(2, 1);
         condition.record(Vec::new(), [(3, answer(false))].into());
-        assert!(!condition.lends(2));
+        assert!(!condition.lends_address(2));
     }
 
     #[test]

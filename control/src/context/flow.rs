@@ -1,4 +1,4 @@
-//! Collects the facts from which [`crate::flow`] makes its verdict.
+//! Collects the facts from which [`crate::flow`] makes its *verdict* on whether mail is flowing.
 
 use std::{sync::Arc, time::Instant};
 
@@ -43,6 +43,7 @@ impl Context {
     /// Notes whether this node is ready, and returns since when that has been so.
     pub(crate) fn note_readiness(&self, is_ready: bool) -> Instant {
         let readiness = &mut self.condition.locked().readiness;
+        // A change of readiness clears the record, so that the time starts again from now.
         readiness.take_if(|(was_ready, _)| *was_ready != is_ready);
         let (_, since) = readiness.get_or_insert_with(|| (is_ready, self.clock.instant()));
         *since
@@ -55,12 +56,14 @@ impl Context {
 
         // New mail has a due time before its arrival, so it counts from the arrival. The time
         // before the last change of readiness does not count, because an outage is no backlog.
-        let due = self
+        let earliest_due = self
             .led()
             .iter()
             .filter_map(|partition| Some(partition.next_due()?.max(partition.oldest_queued()?)))
             .min();
-        let overdue = due.map(|due| self.now().since(due).min(readiness_age)).unwrap_or_default();
+        let overdue = earliest_due
+            .map(|earliest_due| self.now().since(earliest_due).min(readiness_age))
+            .unwrap_or_default();
 
         let census = Arc::clone(&self.census.locked());
         pb::FlowReport {

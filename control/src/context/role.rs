@@ -31,7 +31,8 @@ impl Context {
     }
 
     /// Whether the leader of the control group keeps this replica up to date. A voter is not told
-    /// when it loses its vote, so one that is not wanted and hears nothing assumes that it has.
+    /// when it loses its vote, so it assumes the loss if it hears from no leader and the layout no
+    /// longer lists it as a voter.
     pub(crate) fn has_control_vote(&self) -> bool {
         if !self.control.status().voters.contains(&self.node) {
             return false;

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// How often a probe checks whether a replica has caught up.
-const POLL: Duration = Duration::from_millis(10);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Context {
     /// Asks and probes all members, and returns the nodes and groups of the cluster.
@@ -74,35 +74,36 @@ impl Context {
     pub(crate) async fn probe(&self, request: &pb::ProbeRequest) -> pb::ProbeReply {
         let catch_up = async {
             while !self.groups_behind(request).is_empty() {
-                sleep(POLL).await;
+                sleep(CATCH_UP_POLL_INTERVAL).await;
             }
         };
-        let stored = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
-        let own = join(stored, timeout(limits::PROBE_TIMEOUT, catch_up));
+        let disk_probe = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
+        let local_probes = join(disk_probe, timeout(limits::PROBE_TIMEOUT, catch_up));
 
         let begun = self.clock.instant();
-        let links = request.peers.iter().map(|peer| async move {
+        let link_probes = request.peers.iter().map(|peer| async move {
             let round_trip = reach::excessive_round_trip(&self.dialer, *peer);
             (*peer, join(self.link_works(*peer, begun), round_trip).await)
         });
 
         // The result of `catch_up` is not needed, because the replicas are checked again below.
-        let ((stored, _), links) = join(own, join_all(links)).await;
+        let ((disk_result, _), links) = join(local_probes, join_all(link_probes)).await;
 
         // Damaged replicas count as behind, because older nodes ignore `damaged` in the report.
-        let damaged = damage::report(self.groups.damage()).into_iter().filter(|it| !it.is_lost);
+        let damaged =
+            damage::report(self.groups.damage()).into_iter().filter(|entry| !entry.is_lost);
         let behind: BTreeSet<u32> =
             damaged.map(|entry| entry.group).chain(self.groups_behind(request)).collect();
         let behind = behind.into_iter().collect();
-        let stores = stored.unwrap_or(false);
+        let stores = disk_result.unwrap_or(false);
 
         let mut reply = pb::ProbeReply { stores, behind, ..pb::ProbeReply::default() };
-        for (peer, (works, excessive)) in links {
-            if let Some(round_trip) = excessive {
+        for (peer, (works, excessive_round_trip)) in links {
+            if let Some(round_trip) = excessive_round_trip {
                 let ms = u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX);
                 reply.too_far.insert(peer, ms);
             }
-            if !works || excessive.is_some() {
+            if !works || excessive_round_trip.is_some() {
                 reply.unreached.push(peer);
             }
         }

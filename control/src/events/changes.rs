@@ -1,4 +1,9 @@
 //! Events that follow from two states of the control group. Every node finds the same ones.
+//!
+//! A *standing rule* applies to mail until it expires. It may *shed* (turn away) some sessions,
+//! apply an *order* such as hold or bounce, make failures temporary (soft bounce, or the *grace*
+//! period after a push), or suspend deliveries. A node is *away* if it has been silent for so long
+//! that others take its votes.
 
 use ppsw_proto::control::{self as pb, activation::Kind as ActivationKind};
 
@@ -16,6 +21,7 @@ pub(super) fn between(
     events.extend(drain_events(before, after));
     events.extend(rule_events(before, after, before_ms, now_ms));
     events.extend(version_events(before, after));
+    // This marks the events as seen by all nodes, so that a watcher gets each of them only once.
     for event in &mut events {
         event.everywhere = true;
     }
@@ -29,6 +35,7 @@ fn member_events(before: &State, after: &State) -> Vec<pb::Event> {
         events.push(pb::Event { name, ..EventKind::NodeJoined.of(member.id) });
     }
 
+    // `removals` holds the removals in progress, and `removed` holds the finished ones.
     for removal in after.removals.values() {
         if !before.removals.contains_key(&removal.node) {
             events.push(removal_event(EventKind::NodeLeaving, removal));
@@ -81,7 +88,7 @@ fn rule_events(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Ve
         if was_in_force {
             continue;
         }
-        let (set, _) = kinds(rule);
+        let (set, _) = set_and_cleared_kinds(rule);
         events.push(pb::Event {
             event: set.name().to_owned(),
             by: rule.by.clone(),
@@ -95,7 +102,7 @@ fn rule_events(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Ve
         let expired = rule.until_ms <= now_ms;
         if expired || !after.standing.contains_key(&rule.id) {
             let text = if expired { "its time is over" } else { "by an operator" };
-            let (_, cleared) = kinds(rule);
+            let (_, cleared) = set_and_cleared_kinds(rule);
             let event = cleared.name().to_owned();
             events.push(pb::Event { event, text: text.to_owned(), ..describe_rule(rule) });
         }
@@ -104,7 +111,7 @@ fn rule_events(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Ve
 }
 
 /// Returns the events for setting and for clearing a rule.
-fn kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
+fn set_and_cleared_kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
     if rule.shed.is_some() {
         (EventKind::ShedSet, EventKind::ShedCleared)
     } else if rule.order.is_some() || rule.soft_bounce || rule.grace.is_some() {
@@ -138,13 +145,14 @@ fn describe_rule(rule: &pb::StandingRule) -> pb::Event {
 
 fn version_events(before: &State, after: &State) -> Vec<pb::Event> {
     let generation = before.versions.generation;
-    let new = after.versions.history.iter().filter(|done| done.generation > generation);
-    new.map(activation_event).collect()
+    let new_activations =
+        after.versions.history.iter().filter(|activation| activation.generation > generation);
+    new_activations.map(activation_event).collect()
 }
 
-fn activation_event(done: &pb::Activation) -> pb::Event {
-    let credit = done.credit.clone().unwrap_or_default();
-    let verb = match done.kind() {
+fn activation_event(activation: &pb::Activation) -> pb::Event {
+    let credit = activation.credit.clone().unwrap_or_default();
+    let verb = match activation.kind() {
         ActivationKind::Push => "push",
         ActivationKind::Rollback => "rollback",
         _ => "change",
@@ -153,8 +161,8 @@ fn activation_event(done: &pb::Activation) -> pb::Event {
         verb: verb.to_owned(),
         by: credit.by,
         reason: credit.reason,
-        version: Some(done.version),
-        generation: Some(done.generation),
+        version: Some(activation.version),
+        generation: Some(activation.generation),
         // The node is 0, because the event concerns the whole cluster.
         ..EventKind::VersionActivated.of(0)
     }

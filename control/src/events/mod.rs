@@ -27,7 +27,7 @@ use tonic::Status;
 
 use crate::limits;
 
-/// Past events that a node keeps in memory: some days of a quiet cluster, or one bad night.
+/// The number of past events that a node keeps in memory. It covers some days of a quiet cluster.
 const EVENTS_MAX: usize = 1_000;
 
 /// Events that wait for a slow watcher. Beyond this, the oldest are dropped.
@@ -152,7 +152,7 @@ impl EventLog {
         &self,
         request: &pb::EventsRequest,
     ) -> Result<BoxStream<'static, pb::EventsPage>, Status> {
-        let time = duration(request.for_ms)?;
+        let watch_duration = duration(request.for_ms)?;
         let permit = Arc::clone(&self.watchers).try_acquire_owned().map_err(|_| {
             let max = WATCHERS_MAX;
             Status::resource_exhausted(format!(
@@ -162,18 +162,19 @@ impl EventLog {
 
         let past = self.past.locked();
         let live = self.live.subscribe();
+        // Without a start time, the request asks for a number of the latest events.
         let events = match request.since_ms {
             0 => {
-                let last = usize::try_from(request.last).unwrap_or(usize::MAX);
-                past.iter().skip(past.len().saturating_sub(last)).cloned().collect()
+                let count = usize::try_from(request.last).unwrap_or(usize::MAX);
+                past.iter().skip(past.len().saturating_sub(count)).cloned().collect()
             }
             since => past.iter().filter(|event| event.time_ms >= since).cloned().collect(),
         };
         drop(past);
 
-        let first = pb::EventsPage { events, ..pb::EventsPage::default() };
-        let next = pages(live, permit).take_until(sleep(time));
-        Ok(stream::once(async { first }).chain(next).boxed())
+        let past_page = pb::EventsPage { events, ..pb::EventsPage::default() };
+        let live_pages = pages(live, permit).take_until(sleep(watch_duration));
+        Ok(stream::once(async { past_page }).chain(live_pages).boxed())
     }
 }
 

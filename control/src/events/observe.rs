@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn run(context: Arc<Context>) {
     let mut observer = Observer::default();
     let stop = context.stop.clone();
-    let mut view = context.state.subscribe();
+    let mut states = context.state.subscribe();
     let mut progress = context.drain_progress.subscribe();
     let text = format!("ppswd {}", env!("CARGO_PKG_VERSION"));
     context.emit(pb::Event { text, ..EventKind::NodeStarted.of(context.node) });
@@ -32,10 +32,10 @@ pub(crate) async fn run(context: Arc<Context>) {
         for event in observer.compare(Snapshot::take(&context)) {
             context.emit(event);
         }
-        // The senders live in `context`, so these only report changes.
+        // The senders live in `context`, so `changed` cannot fail.
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = view.changed() => {}
+            _ = states.changed() => {}
             _ = progress.changed() => {}
             () = ticks::pause(INTERVAL) => {}
         }
@@ -49,27 +49,28 @@ struct Snapshot {
     now_ms: u64,
     state: Arc<State>,
     /// Partitions that this node leads, with their terms. 0 is the control group.
-    led: BTreeMap<PartitionId, u64>,
+    led_terms: BTreeMap<PartitionId, u64>,
+    /// The phase of this node's drain.
     phase: Phase,
     not_ready: Vec<NotReady>,
     /// Why the disk is low, if it is.
-    disk: Option<String>,
+    disk_low_reason: Option<String>,
     /// The version and the generation that the node runs.
-    runs: (u64, u64),
+    running_version: (u64, u64),
     /// Why it cannot run the active version. Empty if it can.
-    trouble: String,
+    version_error: String,
 }
 
 impl Snapshot {
     fn take(context: &Context) -> Self {
         let partitions = context.led();
         let leads_control = context.control.leads();
-        let mut led = BTreeMap::new();
+        let mut led_terms = BTreeMap::new();
         for partition in &partitions {
-            led.insert(partition.id(), partition.group().status().term);
+            led_terms.insert(partition.id(), partition.group().status().term);
         }
         if leads_control {
-            led.insert(CONTROL_GROUP, context.control.status().term);
+            led_terms.insert(CONTROL_GROUP, context.control.status().term);
         }
 
         let running = context.store.running();
@@ -77,17 +78,17 @@ impl Snapshot {
             node: context.node,
             now_ms: context.now().0,
             state: context.state(),
-            led,
+            led_terms,
             phase: context.drain_progress.borrow().phase(),
-            not_ready: context.not_ready().into_iter().map(without_content).collect(),
-            disk: context.disk_low(),
-            runs: (running.version, running.generation),
-            trouble: context.store.error().unwrap_or_default(),
+            not_ready: context.not_ready().into_iter().map(without_version_error).collect(),
+            disk_low_reason: context.disk_low(),
+            running_version: (running.version, running.generation),
+            version_error: context.store.error().unwrap_or_default(),
         }
     }
 
     /// Returns why the node is not ready, without numbers that change all the time.
-    fn causes(&self) -> Vec<&str> {
+    fn not_ready_causes(&self) -> Vec<&str> {
         let causes = self.not_ready.iter().map(|reason| match reason {
             NotReady::DiskLow(_) => "disk low",
             NotReady::Behind { difference: text, .. } | NotReady::Other(text) => text,
@@ -97,7 +98,7 @@ impl Snapshot {
 }
 
 /// Removes the error of a version, which may quote tables. Viewers may see events, but no tables.
-fn without_content(mut reason: NotReady) -> NotReady {
+fn without_version_error(mut reason: NotReady) -> NotReady {
     if let NotReady::Behind { error, .. } = &mut reason {
         *error = None;
     }
@@ -112,33 +113,35 @@ struct Observer {
 
 impl Observer {
     /// Returns the events since the previous snapshot. The first one always reports the readiness.
-    fn compare(&mut self, now: Snapshot) -> Vec<pb::Event> {
+    fn compare(&mut self, current: Snapshot) -> Vec<pb::Event> {
         let before = self.before.take();
-        let first = before.is_none();
+        let is_first = before.is_none();
         let before = before.unwrap_or_default();
         let mut events = Vec::new();
         if before.state.known() {
-            events = changes::between(&before.state, &now.state, before.now_ms, now.now_ms);
+            events = changes::between(&before.state, &current.state, before.now_ms, current.now_ms);
         }
-        for (id, term) in &now.led {
-            if before.led.get(id) != Some(term) {
-                events.push(leader_event(now.node, *id, *term));
+        for (id, term) in &current.led_terms {
+            if before.led_terms.get(id) != Some(term) {
+                events.push(leader_event(current.node, *id, *term));
             }
         }
-        if now.phase != before.phase
-            && let Some(phase) = phase_name(now.phase)
+        if current.phase != before.phase
+            && let Some(phase) = phase_name(current.phase)
         {
-            events
-                .push(pb::Event { phase: phase.to_owned(), ..EventKind::DrainPhase.of(now.node) });
+            events.push(pb::Event {
+                phase: phase.to_owned(),
+                ..EventKind::DrainPhase.of(current.node)
+            });
         }
-        if first || now.causes() != before.causes() {
-            let reasons: Vec<_> = now.not_ready.iter().map(ToString::to_string).collect();
+        if is_first || current.not_ready_causes() != before.not_ready_causes() {
+            let reasons: Vec<_> = current.not_ready.iter().map(ToString::to_string).collect();
             let kind = if reasons.is_empty() { EventKind::Ready } else { EventKind::NotReady };
-            events.push(pb::Event { reasons, ..kind.of(now.node) });
+            events.push(pb::Event { reasons, ..kind.of(current.node) });
         }
-        events.extend(disk_event(&before, &now));
-        events.extend(version_events(&before, &now));
-        self.before = Some(now);
+        events.extend(disk_event(&before, &current));
+        events.extend(version_events(&before, &current));
+        self.before = Some(current);
         events
     }
 }
@@ -160,32 +163,32 @@ fn phase_name(phase: Phase) -> Option<&'static str> {
     }
 }
 
-fn disk_event(before: &Snapshot, now: &Snapshot) -> Option<pb::Event> {
-    match &now.disk {
-        Some(why) if before.disk.is_none() => {
-            Some(pb::Event { text: why.clone(), ..EventKind::DiskLow.of(now.node) })
+fn disk_event(before: &Snapshot, current: &Snapshot) -> Option<pb::Event> {
+    match &current.disk_low_reason {
+        Some(why) if before.disk_low_reason.is_none() => {
+            Some(pb::Event { text: why.clone(), ..EventKind::DiskLow.of(current.node) })
         }
-        None if before.disk.is_some() => Some(EventKind::DiskOk.of(now.node)),
+        None if before.disk_low_reason.is_some() => Some(EventKind::DiskOk.of(current.node)),
         _ => None,
     }
 }
 
-fn version_events(before: &Snapshot, now: &Snapshot) -> Vec<pb::Event> {
+fn version_events(before: &Snapshot, current: &Snapshot) -> Vec<pb::Event> {
     let mut events = Vec::new();
-    let (version, generation) = now.runs;
-    if now.runs != before.runs && generation > 0 {
+    let (version, generation) = current.running_version;
+    if current.running_version != before.running_version && generation > 0 {
         events.push(pb::Event {
             version: Some(version),
             generation: Some(generation),
-            ..EventKind::VersionRunning.of(now.node)
+            ..EventKind::VersionRunning.of(current.node)
         });
     }
-    if now.trouble != before.trouble && !now.trouble.is_empty() {
-        let active = &now.state.versions;
+    if current.version_error != before.version_error && !current.version_error.is_empty() {
+        let active = &current.state.versions;
         events.push(pb::Event {
             version: Some(active.active),
             generation: Some(active.generation),
-            ..EventKind::VersionTrouble.of(now.node)
+            ..EventKind::VersionTrouble.of(current.node)
         });
     }
     events
@@ -220,10 +223,10 @@ mod tests {
             "no member has joined just now"
         );
         assert_eq!(told(&mut observer, snapshot(|_| ())), Vec::<String>::new());
-        let leads = snapshot(|look| look.led = [(0, 4), (2, 7)].into());
+        let leads = snapshot(|look| look.led_terms = [(0, 4), (2, 7)].into());
         assert_eq!(told(&mut observer, leads.clone()), ["control_leader", "leader"]);
         assert_eq!(told(&mut observer, leads), Vec::<String>::new());
-        let again = snapshot(|look| look.led = [(2, 9)].into());
+        let again = snapshot(|look| look.led_terms = [(2, 9)].into());
         assert_eq!(observer.compare(again)[0].term, Some(9), "it was another's meanwhile");
         let drained = |phase| snapshot(|look| look.phase = phase);
         assert_eq!(told(&mut observer, drained(Phase::Sessions)), ["drain_phase"]);
@@ -238,7 +241,8 @@ mod tests {
         let low = |free: u32| {
             let why = format!("disk low: {free}M are free");
             snapshot(|look| {
-                (look.disk, look.not_ready) = (Some(why.clone()), vec![NotReady::DiskLow(why)])
+                (look.disk_low_reason, look.not_ready) =
+                    (Some(why.clone()), vec![NotReady::DiskLow(why)])
             })
         };
         assert_eq!(told(&mut observer, low(90)), ["not_ready", "disk_low"]);
@@ -250,10 +254,10 @@ mod tests {
     fn events_for_versions_do_not_quote_tables() {
         let mut observer = Observer::default();
         assert_eq!(told(&mut observer, snapshot(|_| ())), ["ready"]);
-        let runs = snapshot(|look| look.runs = (3, 5));
+        let runs = snapshot(|look| look.running_version = (3, 5));
         let event = observer.compare(runs.clone());
         assert_eq!((event[0].event.as_str(), event[0].version), ("version_running", Some(3)));
-        let trouble = Snapshot { trouble: "policy.kdl: spy@x.example".into(), ..runs };
+        let trouble = Snapshot { version_error: "policy.kdl: spy@x.example".into(), ..runs };
         let events = observer.compare(trouble.clone());
         assert_eq!(events[0].event, "version_trouble");
         assert!(!format!("{events:?}").contains("spy@"));

@@ -28,7 +28,9 @@ impl Census {
     pub async fn take(replicas: &[Arc<Replica>], now: UnixMs) -> Self {
         let mut census = Self::default();
         for replica in replicas {
-            replica.count(UnixMs(now.0.saturating_sub(AGE_MIN.as_millis() as u64))).await;
+            let received_until = UnixMs(now.0.saturating_sub(AGE_MIN.as_millis() as u64));
+            // This adds the messages to the replica's totals per class of similar mail.
+            replica.count(received_until).await;
             let mut totals = pin!(scan(replica.classes()));
             while let Some(total) = totals.next().await {
                 add_waiting(&mut census.waiting, &total, now);
@@ -38,7 +40,8 @@ impl Census {
         census
     }
 
-    /// Whether a partition has not been counted, although its mail could change the verdict.
+    /// Whether a partition has not been counted, although its mail has waited long enough to affect
+    /// the verdict on whether mail is flowing.
     pub(crate) fn lacks(&self, replica: &Replica, now: UnixMs) -> bool {
         !self.partitions.contains(&replica.id())
             && replica.oldest_queued().is_some_and(|received| now.since(received) >= LASTING)

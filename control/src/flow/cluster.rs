@@ -3,7 +3,8 @@
 //! [`problems`] covers availability. It is critical if no node accepts mail, or if a partition has
 //! lost its majority, so that its queue stands still. Single nodes that are down, drained or not
 //! ready cause warnings. [`faults`] adds warnings about nodes that still work. A *relay* is a node
-//! that answers and is not a witness.
+//! that answers and is not a witness, which only votes. [`Survival`] tells which Raft groups still
+//! work, and how many more nodes may be lost.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::state::{Survival, no_leader, placement::has_majority};
 /// A message that was accepted this recently proves that mail is stored, whatever the probes say.
 const ACCEPTED_RECENTLY_MS: u64 = 10_000;
 
-const MAJORITY: Advice = Advice {
+const MAJORITY_LOST: Advice = Advice {
     next_step: "Start the nodes that are down, or repair the network between them. Delete no data.",
     runbook: "PpswMajorityLost",
 };
@@ -90,7 +91,7 @@ fn leaderless_groups(facts: &Facts<'_>) -> Vec<Problem> {
         let Some(why) = no_leader(group, facts.status) else { continue };
         if lacks_majority(facts, group) {
             let text = format!("Queued mail is not being delivered, because {why}");
-            problems.push(MAJORITY.critical(text));
+            problems.push(MAJORITY_LOST.critical(text));
         } else {
             problems.push(LEADERLESS.warning(why));
         }
@@ -108,6 +109,7 @@ fn silent_nodes(facts: &Facts<'_>, has_no_spare: bool) -> Vec<Problem> {
         if node.report.is_some() || node.removal.is_some() || !member.started {
             continue;
         }
+        // An obstacle is the reason that a running process gives for being unable to start.
         if !node.obstacle.is_empty() {
             problems.push(DAMAGED.warning(node.obstacle.clone()));
             continue;
@@ -148,10 +150,10 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
         let asked = facts.name(facts.status.asked);
         let silent = facts.names(&silent);
         let text = format!("{headline}, as far as {asked} can tell: it cannot reach {silent}");
-        return Some(MAJORITY.critical(text));
+        return Some(MAJORITY_LOST.critical(text));
     }
 
-    let Some(report) = facts.relays().next() else { return Some(MAJORITY.critical(headline)) };
+    let Some(report) = facts.relays().next() else { return Some(MAJORITY_LOST.critical(headline)) };
     let name = facts.name(report.node);
     // A node that is not ready may still accept some mail.
     let text =
@@ -163,15 +165,16 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
 fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
     let flows = facts.relays().filter_map(|report| report.flow.as_ref());
     let steps = flows.flat_map(|flow| &flow.steps).filter(|it| it.step() == pb::FlowStep::Accept);
-    let last_success = steps.filter_map(|step| step.success_age_ms).min();
-    if last_success.is_some_and(|age_ms| age_ms < ACCEPTED_RECENTLY_MS)
+    let last_accept_age_ms = steps.filter_map(|step| step.success_age_ms).min();
+    if last_accept_age_ms.is_some_and(|age_ms| age_ms < ACCEPTED_RECENTLY_MS)
         || !facts.status.partitions.iter().all(|group| survival.is_stopped(group.id))
     {
         return None;
     }
 
-    let (node, defect) =
-        facts.members().find_map(|(it, _)| Some((it.id, survival.defects(it.id).pop()?)))?;
+    let (node, defect) = facts
+        .members()
+        .find_map(|(member, _)| Some((member.id, survival.defects(member.id).pop()?)))?;
     let name = facts.name(node);
     let text = format!("No mail is accepted, because too few nodes can store it: {name} {defect}");
     Some(DEFECT.critical(text))
@@ -180,9 +183,10 @@ fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
 /// Whether a group has no leader, and too few of its voters answer to elect one.
 fn lacks_majority(facts: &Facts<'_>, group: &pb::GroupStatus) -> bool {
     let answering = facts.members().filter(|(_, node)| node.report.is_some());
-    let up: BTreeSet<NodeId> = answering.map(|(member, _)| member.id).collect();
+    let answering_ids: BTreeSet<NodeId> = answering.map(|(member, _)| member.id).collect();
+    // If the actual voters are unknown, the planned ones are used.
     let voters = if group.voters.is_empty() { &group.wanted } else { &group.voters };
-    group.leader == 0 && !voters.is_empty() && !has_majority(voters, &up)
+    group.leader == 0 && !voters.is_empty() && !has_majority(voters, &answering_ids)
 }
 
 /// Explains why a node that is not down takes no mail.
@@ -222,7 +226,7 @@ pub(super) fn faults(facts: &Facts<'_>) -> Vec<Problem> {
         let Some(report) = &node.report else { continue };
         let name = facts.name(member.id);
         // Failing scanners are reported by `services`.
-        for fault in report.faults.iter().filter(|it| it.kind() != pb::FaultKind::Scanner) {
+        for fault in report.faults.iter().filter(|fault| fault.kind() != pb::FaultKind::Scanner) {
             problems.push(FAULT.warning(format!("{name} {}", fault.text)));
         }
         for defect in survival.defects(member.id) {

@@ -8,6 +8,11 @@
 //!
 //! Further warnings concern the queue as a whole: mail that has not been tried or is overdue, and
 //! an unusual share of bounced or discarded mail.
+//!
+//! The *spread* of failures is the number of different senders, messages or recipients that they
+//! affect. A `Victim` has failed in a way that no outsider can cause, and a `Proof` is a failure
+//! that no message can have caused. Failures count once they have lasted for [`LASTING`] (seconds)
+//! or, in less urgent cases, for [`STUCK`] (minutes).
 
 use std::time::Duration;
 
@@ -23,7 +28,7 @@ use super::{
 };
 
 /// Mail that has waited this long is reported, even if it has only one sender.
-const OLD: Duration = Duration::from_secs(30 * 60);
+const LONG_WAIT: Duration = Duration::from_secs(30 * 60);
 
 /// A foreign domain counts as large if it has at least one failure per this many deliveries of the
 /// whole site.
@@ -45,7 +50,7 @@ const MAYBE_JUNK: Advice = Advice {
     next_step: "If this is good mail, first run `ppswctl soft-bounce --for 4h --reason 'mail bounces'`. `grep -F ' ** ' /var/log/ppswd/mainlog` on each node shows what has bounced.",
     runbook: "PpswMailBounces",
 };
-const SOFTENED: Advice = Advice {
+const SOFT_BOUNCE_ON: Advice = Advice {
     next_step: "Soft bounce keeps further mail. Repair the server, and then run `ppswctl queue retry --all` and `ppswctl soft-bounce --end`.",
     runbook: "PpswMailBounces",
 };
@@ -89,6 +94,7 @@ struct Hop<'a> {
     facts: &'a Facts<'a>,
     kind: FlowStep,
     name: &'a str,
+    /// The successes and failures of this hop, merged from the reports of all nodes.
     step: &'a Step,
     /// The mail that has been deferred since the hop last accepted something.
     waiting: Failures,
@@ -111,22 +117,23 @@ impl<'a> Hop<'a> {
     fn problem(&self) -> Option<Problem> {
         let name = self.name;
         let since = self.facts.time(self.failed.first.0);
-        let bounces = self.is_bouncing();
-        let advice = if !bounces {
+        let is_bouncing = self.is_bouncing();
+        let advice = if !is_bouncing {
             self.advice_for_waiting()
         } else if self.is_down() {
-            unless_softened(self.facts, BOUNCING)
+            unless_soft_bounce_is_on(self.facts, BOUNCING)
         } else {
-            unless_softened(self.facts, MAYBE_JUNK)
+            unless_soft_bounce_is_on(self.facts, MAYBE_JUNK)
         };
 
-        let cited = if bounces || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
-        let why = &cited.detail;
+        let quoted_failures =
+            if is_bouncing || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
+        let why = &quoted_failures.detail;
         if self.is_down() {
             let text = format!("No mail has been delivered to {name} since {since}: {why}");
             return Some(advice.critical(text));
         }
-        if bounces && self.takes_nothing() {
+        if is_bouncing && self.takes_nothing() {
             let text = format!("the latest mail for {name} has all failed since {since}: {why}");
             return Some(advice.warning(text));
         }
@@ -134,7 +141,7 @@ impl<'a> Hop<'a> {
     }
 
     /// Whether several messages have bounced, or one has and none waits. The failures from a node
-    /// of 0.5.0 may be either, and never count here because they name no messages.
+    /// of version 0.5.0 may be bounces or deferrals. They name no messages, so they never count.
     fn is_bouncing(&self) -> bool {
         self.bounced.has_several(Kind::Message)
             || (self.waiting.is_empty() && self.bounced.spread(Kind::Message) > 0)
@@ -161,17 +168,18 @@ impl<'a> Hop<'a> {
     /// Whether the hop is proven to be down. This is never said of a single foreign domain, because
     /// anybody can register or mistype one.
     fn is_down(&self) -> bool {
-        let current =
+        // Bounces count only while the last one is recent.
+        let current_failures =
             if self.facts.are_current(&self.bounced) { &self.failed } else { &self.waiting };
         self.kind != FlowStep::ForeignDomain
-            && current.are_outage(self.kind)
-            && self.facts.have_lasted(current, LASTING)
+            && current_failures.are_outage(self.kind)
+            && self.facts.have_lasted(current_failures, LASTING)
     }
 
     /// Whether it has taken nothing, although it was offered enough mail to make that suspicious.
     fn takes_nothing(&self) -> bool {
         let is_ours = matches!(self.kind, FlowStep::Store | FlowStep::OwnDomain);
-        if is_ours && self.facts.have_lasted(&self.waiting, OLD) {
+        if is_ours && self.facts.have_lasted(&self.waiting, LONG_WAIT) {
             return true;
         }
         // Other domains greylist, so mail may wait for them a little.
@@ -179,7 +187,8 @@ impl<'a> Hop<'a> {
         let has_lasted =
             self.facts.have_lasted(&self.failed, if is_urgent { LASTING } else { STUCK });
         let is_spread = self.failed.has_several(Kind::Sender) || self.failed.are_outage(self.kind);
-        // Mail for mistyped domains waits at all times.
+        // Some mail always waits for mistyped domains, so a foreign domain matters only if it has
+        // accepted mail before or has many failures.
         let matters = self.kind != FlowStep::ForeignDomain
             || self.step.succeeded.is_some()
             || self.is_large(&self.failed);
@@ -209,8 +218,8 @@ impl<'a> Hop<'a> {
 }
 
 /// Replaces the advice to turn on soft bounce if that is on already.
-fn unless_softened(facts: &Facts<'_>, advice: Advice) -> Advice {
-    if facts.standing.iter().any(|rule| rule.soft_bounce) { SOFTENED } else { advice }
+fn unless_soft_bounce_is_on(facts: &Facts<'_>, advice: Advice) -> Advice {
+    if facts.standing.iter().any(|rule| rule.soft_bounce) { SOFT_BOUNCE_ON } else { advice }
 }
 
 fn describe_wait(facts: &Facts<'_>, waiting: &Failures, what: &str) -> String {
@@ -232,7 +241,7 @@ fn untried(facts: &Facts<'_>, waiting: &Failures) -> Option<Problem> {
 /// Finds mail that has long been due, but has not had its turn.
 fn overdue(facts: &Facts<'_>) -> Option<Problem> {
     let overdue_ms = facts.relays().filter_map(|it| Some(it.flow.as_ref()?.overdue_ms)).max()?;
-    if Duration::from_millis(overdue_ms) < OLD {
+    if Duration::from_millis(overdue_ms) < LONG_WAIT {
         return None;
     }
     let since = facts.time_ago(overdue_ms);
@@ -248,7 +257,8 @@ fn losses(facts: &Facts<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     if let Some(excess) = bounced {
         problems.push(
-            unless_softened(facts, MAYBE_JUNK).warning(describe_loss(facts, excess, "bounced")),
+            unless_soft_bounce_is_on(facts, MAYBE_JUNK)
+                .warning(describe_loss(facts, excess, "bounced")),
         );
     }
     if let Some(excess) = discarded {

@@ -41,21 +41,21 @@ pub(crate) async fn top(
 ) -> Result<(), Failure> {
     let mut poller = Poller::new(address::connect(cluster).await?);
     if as_json || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        return print(&mut poller, count.unwrap_or(1), as_json).await;
+        return print_snapshots(&mut poller, count.unwrap_or(1), as_json).await;
     }
     // Poll before switching the screen, so that an error stays visible.
     let view = poller.poll().await?;
     let mut terminal = ratatui::try_init()
         .map_err(|error| Failure::Usage(format!("cannot use this terminal: {error}")))?;
-    let ended = show(&mut poller, view, &mut terminal, count).await;
+    let outcome = run_interactive(&mut poller, view, &mut terminal, count).await;
     ratatui::restore();
-    ended
+    outcome
 }
 
 /// Polls the cluster, and keeps the last snapshot to compute rates.
 struct Poller {
     admin: Admin,
-    last: Option<Snapshot>,
+    last_snapshot: Option<Snapshot>,
     /// The latest summary of the queue, which is reused until `queue_due`.
     queue: QueueSummary,
     queue_due: Instant,
@@ -63,7 +63,12 @@ struct Poller {
 
 impl Poller {
     fn new(admin: Admin) -> Self {
-        Self { admin, last: None, queue: QueueSummary::default(), queue_due: Instant::now() }
+        Self {
+            admin,
+            last_snapshot: None,
+            queue: QueueSummary::default(),
+            queue_due: Instant::now(),
+        }
     }
 
     async fn poll(&mut self) -> Result<View, Failure> {
@@ -75,37 +80,37 @@ impl Poller {
             self.queue = queue.into_inner();
             self.queue_due = Instant::now() + QUEUE_PAUSE_FACTOR * start.elapsed();
         }
-        let now = Snapshot::new(start.into_std(), crate::age::now_ms(), status);
-        let view = View::new(self.last.as_ref(), &now, self.queue.clone());
-        self.last = Some(now);
+        let snapshot = Snapshot::new(start.into_std(), crate::age::now_ms(), status);
+        let view = View::new(self.last_snapshot.as_ref(), &snapshot, self.queue.clone());
+        self.last_snapshot = Some(snapshot);
         Ok(view)
     }
 }
 
 /// Prints snapshots. Rates need two polls, so the first snapshot comes after one interval.
-async fn print(poller: &mut Poller, count: u32, as_json: bool) -> Result<(), Failure> {
+async fn print_snapshots(poller: &mut Poller, count: u32, as_json: bool) -> Result<(), Failure> {
     let mut view = poller.poll().await?;
-    let mut next = Instant::now();
+    let mut next_poll = Instant::now();
     for _ in 0..count {
-        next += INTERVAL;
-        sleep_until(next).await;
+        next_poll += INTERVAL;
+        sleep_until(next_poll).await;
         view = poller.poll().await?;
         crate::print(&view.printout(), as_json);
     }
-    Failure::if_unknown(&view.unknown())
+    Failure::if_unknown(&view.unknown_partition_reasons())
 }
 
 /// Runs the interactive screen until the user quits, or for `count` refreshes.
-async fn show(
+async fn run_interactive(
     poller: &mut Poller,
     view: View,
     terminal: &mut ratatui::DefaultTerminal,
     count: Option<u32>,
 ) -> Result<(), Failure> {
-    let mut keys = keys();
+    let mut keys = spawn_key_reader();
     let mut screen = Screen::new(view);
-    let mut left = count;
-    let mut next = Instant::now() + INTERVAL;
+    let mut refreshes_left = count;
+    let mut next_refresh = Instant::now() + INTERVAL;
     loop {
         terminal
             .draw(|frame| screen.draw(frame))
@@ -116,10 +121,10 @@ async fn show(
                 Some(Key::Redraw) => {}
                 Some(Key::Quit) | None => return Ok(()),
             },
-            () = sleep_until(next) => {
-                match left.as_mut() {
-                    Some(0 | 1) => return Failure::if_unknown(&screen.unknown()),
-                    Some(left) => *left -= 1,
+            () = sleep_until(next_refresh) => {
+                match refreshes_left.as_mut() {
+                    Some(0 | 1) => return Failure::if_unknown(&screen.unknown_partition_reasons()),
+                    Some(refreshes_left) => *refreshes_left -= 1,
                     None => {}
                 }
                 // Keep running if a node does not answer: the next poll may succeed.
@@ -127,7 +132,7 @@ async fn show(
                     Ok(view) => screen.update(view),
                     Err(failure) => screen.show_error(failure.to_string()),
                 }
-                next = Instant::now() + INTERVAL;
+                next_refresh = Instant::now() + INTERVAL;
             }
         }
     }
@@ -140,7 +145,7 @@ enum Key {
 }
 
 /// Reads key presses on a separate thread, which ends with the program.
-fn keys() -> mpsc::Receiver<Key> {
+fn spawn_key_reader() -> mpsc::Receiver<Key> {
     let (sender, receiver) = mpsc::channel(KEYS_MAX);
     std::thread::spawn(move || {
         loop {

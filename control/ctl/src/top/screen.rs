@@ -1,4 +1,7 @@
 //! Draws the screen of `top`, and keeps its sort order and scroll position.
+//!
+//! A *group* is a Raft group: either the control group, which has the number 0, or a partition of
+//! the queue.
 
 use ppsw_base::units::counted;
 use ppsw_proto::control::{DomainSummary, GroupStatus, NodeStatus};
@@ -26,7 +29,7 @@ enum Order {
 }
 
 impl Order {
-    const fn word(self) -> &'static str {
+    const fn label(self) -> &'static str {
         match self {
             Self::Recipients => "recipients",
             Self::Deferred => "deferred",
@@ -75,9 +78,9 @@ impl Screen {
         self.sort();
     }
 
-    /// Returns a line for each unknown partition.
-    pub(super) fn unknown(&self) -> Vec<String> {
-        self.view.unknown()
+    /// Returns a line for each partition whose queue is unknown, because it has no leader.
+    pub(super) fn unknown_partition_reasons(&self) -> Vec<String> {
+        self.view.unknown_partition_reasons()
     }
 
     /// Shows the error of a failed poll below the last view.
@@ -102,13 +105,13 @@ impl Screen {
         let order = self.order;
         let domains = &mut self.view.queue.domains;
         domains.sort_by(|a, b| {
-            let first = match order {
+            let by_column = match order {
                 Order::Recipients => b.recipients.cmp(&a.recipients),
                 Order::Deferred => b.deferred.cmp(&a.deferred),
                 Order::Oldest => a.oldest_ms.cmp(&b.oldest_ms),
                 Order::Name => std::cmp::Ordering::Equal,
             };
-            first.then_with(|| a.domain.cmp(&b.domain))
+            by_column.then_with(|| a.domain.cmp(&b.domain))
         });
         self.scroll_offset = self.scroll_offset.min(domains.len().saturating_sub(1));
     }
@@ -116,30 +119,31 @@ impl Screen {
     pub(super) fn draw(&self, frame: &mut Frame<'_>) {
         let nodes = &self.view.status.nodes;
         let groups: Vec<&GroupStatus> = self.view.groups().collect();
-        let busy = self.view.busy().count();
-        let [head, nodes_area, groups_area, queue_area, senders, foot] = Layout::vertical([
-            Constraint::Length(1),
-            Constraint::Length(height(nodes.len())),
-            Constraint::Length(height(groups.len())),
-            Constraint::Min(3),
-            Constraint::Length(if busy > 0 { height(busy) } else { 0 }),
-            Constraint::Length(1),
-        ])
-        .areas(frame.area());
+        let sender_count = self.view.busiest_senders().count();
+        let [summary_area, nodes_area, groups_area, queue_area, senders_area, footer_area] =
+            Layout::vertical([
+                Constraint::Length(1),
+                Constraint::Length(table_height(nodes.len())),
+                Constraint::Length(table_height(groups.len())),
+                Constraint::Min(3),
+                Constraint::Length(if sender_count > 0 { table_height(sender_count) } else { 0 }),
+                Constraint::Length(1),
+            ])
+            .areas(frame.area());
 
-        frame.render_widget(self.head(), head);
+        frame.render_widget(self.summary_line(), summary_area);
         frame.render_widget(self.node_table(), nodes_area);
         frame.render_widget(group_table(&groups), groups_area);
         frame.render_widget(self.destination_table(), queue_area);
-        if busy > 0 {
-            frame.render_widget(self.sender_table(), senders);
+        if sender_count > 0 {
+            frame.render_widget(self.sender_table(), senders_area);
         }
-        frame.render_widget(self.foot(), foot);
+        frame.render_widget(self.footer(), footer_area);
     }
 
-    fn head(&self) -> Paragraph<'_> {
+    fn summary_line(&self) -> Paragraph<'_> {
         let queue = &self.view.queue;
-        let unknown = match self.view.unknown().len() {
+        let unknown = match self.view.unknown_partition_reasons().len() {
             0 => String::new(),
             1 => ", 1 partition unknown".to_owned(),
             partitions => format!(", {partitions} partitions unknown"),
@@ -157,7 +161,7 @@ impl Screen {
         Paragraph::new(line.style(Modifier::BOLD))
     }
 
-    fn foot(&self) -> Paragraph<'_> {
+    fn footer(&self) -> Paragraph<'_> {
         match &self.error {
             Some(error) => Paragraph::new(error.as_str()).style(Style::new().fg(Color::Red)),
             None => Paragraph::new("q quit   left/right sort   up/down scroll")
@@ -175,8 +179,8 @@ impl Screen {
             Constraint::Length(9),
             Constraint::Length(8),
         ];
-        let head = ["node", "state", " accept/s", " deliver/s", "  defer/s", "  fail/s"];
-        framed(Table::new(rows, widths).header(header(&head)), "nodes".to_owned())
+        let columns = ["node", "state", " accept/s", " deliver/s", "  defer/s", "  fail/s"];
+        with_title(Table::new(rows, widths).header(header(&columns)), "nodes".to_owned())
     }
 
     fn node_row(&self, node: &NodeStatus) -> Row<'static> {
@@ -198,12 +202,15 @@ impl Screen {
     }
 
     fn sender_table(&self) -> Table<'_> {
-        let rows = self.view.busy().map(|(kind, sender)| {
+        let rows = self.view.busiest_senders().map(|(kind, sender)| {
             Row::new([kind.to_owned(), sender.name.clone(), format!("{:>10}", sender.recipients)])
         });
         let widths = [Constraint::Length(7), Constraint::Fill(1), Constraint::Length(10)];
-        let head = ["by", "name", "recipients"];
-        framed(Table::new(rows, widths).header(header(&head)), "mail in the last hour".to_owned())
+        let columns = ["by", "name", "recipients"];
+        with_title(
+            Table::new(rows, widths).header(header(&columns)),
+            "mail in the last hour".to_owned(),
+        )
     }
 
     fn destination_table(&self) -> Table<'_> {
@@ -222,14 +229,14 @@ impl Screen {
             Constraint::Length(9),
             Constraint::Length(9),
         ];
-        let head = ["destination", "recipients", " deferred", "   oldest"];
-        let title = format!("queue by {}", self.order.word());
-        framed(Table::new(rows, widths).header(header(&head)), title)
+        let columns = ["destination", "recipients", " deferred", "   oldest"];
+        let title = format!("queue by {}", self.order.label());
+        with_title(Table::new(rows, widths).header(header(&columns)), title)
     }
 }
 
 /// Returns the height of a table, including its title and its header.
-fn height(rows: usize) -> u16 {
+fn table_height(rows: usize) -> u16 {
     u16::try_from(rows.min(ROWS_MAX) + 2).unwrap_or(u16::MAX)
 }
 
@@ -266,8 +273,8 @@ fn group_table(groups: &[&GroupStatus]) -> Table<'static> {
         Constraint::Length(6),
         Constraint::Length(9),
     ];
-    let head = ["group", "leader", "voters", "  term", " messages"];
-    framed(Table::new(rows, widths).header(header(&head)), "groups".to_owned())
+    let columns = ["group", "leader", "voters", "  term", " messages"];
+    with_title(Table::new(rows, widths).header(header(&columns)), "groups".to_owned())
 }
 
 fn header(names: &[&'static str]) -> Row<'static> {
@@ -275,7 +282,7 @@ fn header(names: &[&'static str]) -> Row<'static> {
 }
 
 /// Adds a title line above a table, and no borders at the sides, so that text can be copied.
-fn framed(table: Table<'_>, title: String) -> Table<'_> {
+fn with_title(table: Table<'_>, title: String) -> Table<'_> {
     table.block(Block::new().borders(Borders::TOP).title(title))
 }
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{age::span, names, non_empty, non_zero, queue, status::Busy};
 
 /// Senders of each kind to show.
-const BUSY_SHOWN: usize = 3;
+const SENDERS_SHOWN_PER_KIND: usize = 3;
 
 /// The state of the cluster at one moment.
 pub(super) struct Snapshot {
@@ -64,19 +64,19 @@ pub(super) struct View {
     pub(super) now_ms: u64,
     pub(super) status: StatusReply,
     pub(super) queue: QueueSummary,
-    /// By node. Missing for a node that did not answer both polls, or restarted in between.
+    /// The rates by node id. A node is missing if it missed a poll or restarted between the two.
     pub(super) rates: BTreeMap<u64, Rates>,
 }
 
 impl View {
-    pub(super) fn new(before: Option<&Snapshot>, now: &Snapshot, queue: QueueSummary) -> Self {
-        let members = now.status.nodes.iter().filter_map(|node| node.member.as_ref());
+    pub(super) fn new(before: Option<&Snapshot>, current: &Snapshot, queue: QueueSummary) -> Self {
+        let members = current.status.nodes.iter().filter_map(|node| node.member.as_ref());
         let rates = members.filter_map(|member| {
-            let rates = now.rates_since(before?, member.id)?;
+            let rates = current.rates_since(before?, member.id)?;
             Some((member.id, rates))
         });
         let rates = rates.collect();
-        Self { now_ms: now.now_ms, status: now.status.clone(), queue, rates }
+        Self { now_ms: current.now_ms, status: current.status.clone(), queue, rates }
     }
 
     /// All groups, the control group first.
@@ -85,12 +85,12 @@ impl View {
     }
 
     /// The busiest users, senders and clients, with their kinds.
-    pub(super) fn busy(&self) -> impl Iterator<Item = (&'static str, &BusySender)> {
+    pub(super) fn busiest_senders(&self) -> impl Iterator<Item = (&'static str, &BusySender)> {
         let kinds = self.status.busy.iter().flat_map(|busy| {
             [("user", &busy.users), ("sender", &busy.senders), ("client", &busy.clients)]
         });
         kinds.flat_map(|(kind, senders)| {
-            senders.iter().take(BUSY_SHOWN).map(move |sender| (kind, sender))
+            senders.iter().take(SENDERS_SHOWN_PER_KIND).map(move |sender| (kind, sender))
         })
     }
 
@@ -111,8 +111,8 @@ impl View {
         missing.map(|group| group.id).collect()
     }
 
-    /// Returns a line for each unknown partition.
-    pub(super) fn unknown(&self) -> Vec<String> {
+    /// Returns a line for each partition whose queue is unknown, because it has no leader.
+    pub(super) fn unknown_partition_reasons(&self) -> Vec<String> {
         unknown_partitions(&self.status)
     }
 }
@@ -181,7 +181,7 @@ impl fmt::Display for Printout<'_> {
                 counted(group.messages, "message")
             )?;
         }
-        for (kind, sender) in self.view.busy() {
+        for (kind, sender) in self.view.busiest_senders() {
             let name = sender.name.escape_debug();
             let recipients = counted(sender.recipients, "recipient");
             writeln!(f, "{kind} {name}: {recipients} in the last hour")?;
