@@ -61,7 +61,7 @@ pub trait DrainHooks: Send + Sync + 'static {
     fn attempts_before_handover(&self, partition: PartitionId) -> usize {
         self.attempts_in_flight(partition)
     }
-    /// Returns the deliveries that can no longer be stopped, of one message or of all.
+    /// Returns the deliveries that can no longer be stopped. `only` limits them to one message.
     fn unanswered(&self, _only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
         Vec::new()
     }
@@ -86,8 +86,8 @@ pub trait HealingHooks: Send + Sync + 'static {
     async fn check_services(&self, _scanners: &[String], _has_peers: bool) -> Vec<pb::SelfCheck> {
         Vec::new()
     }
-    /// Returns the faults that mail has revealed. Strangers can cause these, so the node does not
-    /// stand aside for them.
+    /// Returns the faults that mail has revealed. Strangers can cause these, so they do not make
+    /// the node defer new mail and hand over its partitions.
     fn faults(&self) -> Vec<pb::NodeFault> {
         Vec::new()
     }
@@ -167,11 +167,11 @@ pub trait StatusHooks: Send + Sync + 'static {
 /// The soft state that nodes share outside the replicated logs.
 #[async_trait]
 pub trait SharedStateHooks: Send + Sync + 'static {
-    /// Lends events of shared rate limits to another node.
+    /// Lends a part of this node's allowance under cluster-wide rate limits to another node.
     fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
         pb::BorrowReply { lent: vec![0; shares.len()], recent: Vec::new() }
     }
-    /// Takes what clients have done at another node.
+    /// Merges another node's news about what clients have done there into this node's state.
     fn apply_update(&self, update: pb::ClientNews) {
         let _ = update;
     }
@@ -222,7 +222,8 @@ pub trait QueueHooks: Send + Sync + 'static {
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
         Box::new(|_| None)
     }
-    /// Applies an operator's verb to these recipients of a message. This node leads the partition.
+    /// Applies an operator's action, such as a hold or a bounce, to these recipients of a message.
+    /// This node leads the partition.
     ///
     /// # Errors
     /// Why nothing was changed, for the operator.
@@ -303,9 +304,12 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     ) -> Result<pb::PushImpact, HookError> {
         Err(HookError::Starting)
     }
-    /// Defers the failures that `baseline` would not have. Without one, no queued mail fails.
+    /// Begins the grace period after a push of a new configuration. During it, failures that the
+    /// earlier configuration `baseline` would not have caused become deferrals. Without a baseline,
+    /// no queued mail fails.
     fn begin_grace(&self, _suspension: Suspension, _baseline: Option<Arc<dyn Compiled>>) {}
-    /// Makes failures permanent again, and retries the mail that has waited.
+    /// Ends the grace period: failures are permanent again, and the mail that has waited is
+    /// retried.
     fn end_grace(&self) {}
     /// Whether the grace period has deferred a failure on this node.
     fn grace_has_deferred(&self) -> bool {

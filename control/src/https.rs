@@ -211,10 +211,19 @@ mod tests {
 
     #[test]
     fn urls_need_https_and_no_password() {
-        let told = |url: &str| check(&request(url)).map(|url| url.to_string());
-        assert_eq!(told("https://www.x.example/a?b#c").unwrap(), "https://www.x.example/a?b");
-        assert_eq!(told("https://[2001:db8::1]:8443").unwrap(), "https://[2001:db8::1]:8443/");
-        assert_eq!(told("HTTPS://BÜCHER.example/").unwrap(), "https://xn--bcher-kva.example/");
+        let checked_url = |url: &str| check(&request(url)).map(|url| url.to_string());
+        assert_eq!(
+            checked_url("https://www.x.example/a?b#c").unwrap(),
+            "https://www.x.example/a?b"
+        );
+        assert_eq!(
+            checked_url("https://[2001:db8::1]:8443").unwrap(),
+            "https://[2001:db8::1]:8443/"
+        );
+        assert_eq!(
+            checked_url("HTTPS://BÜCHER.example/").unwrap(),
+            "https://xn--bcher-kva.example/"
+        );
         for (url, expected) in [
             ("http://www.x.example/", "begins with https://"),
             ("file:///etc/passwd", "begins with https://"),
@@ -224,10 +233,13 @@ mod tests {
             ("www.x.example/a", "not a valid URL"),
             ("https://", "not a valid URL"),
         ] {
-            let why = told(url).unwrap_err().to_string();
+            let why = checked_url(url).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("hunter2"), "{url}: {why}");
         }
-        assert!(told(&format!("https://x.example/{}", "a".repeat(limits::URL_BYTES_MAX))).is_err());
+        assert!(
+            checked_url(&format!("https://x.example/{}", "a".repeat(limits::URL_BYTES_MAX)))
+                .is_err()
+        );
     }
 
     #[test]

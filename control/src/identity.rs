@@ -48,14 +48,14 @@ pub struct AddressBook {
     pub drained: bool,
     /// This node has had replicas. Without its log, it must not start under the same number.
     pub started: bool,
-    /// This node has initialised its home partition. It must never do so again, because other nodes
-    /// may have the partition now.
+    /// This node has initialised its home partition, the one that has the node's number. It must
+    /// never do so again, because other nodes may have the partition now.
     #[serde(default)]
     pub home_made: bool,
     /// Revision of the newest known state. Older states are ignored.
     #[serde(default)]
     pub revision: u64,
-    /// When credentials were revoked, by name.
+    /// The time of revocation in Unix milliseconds, by the name of the credential.
     #[serde(default)]
     pub revoked: BTreeMap<String, u64>,
 }
@@ -326,12 +326,12 @@ mod tests {
             ..before.clone()
         };
         change("new").replace(&before, &data).unwrap();
-        let now = Identity::load(&data).unwrap();
-        assert_eq!((now.ca.as_str(), now.ca_key.as_deref()), ("new ca", Some("new key")));
-        assert_eq!((now.certificate.as_str(), now.key.as_str()), ("new certificate", "c"));
+        let loaded = Identity::load(&data).unwrap();
+        assert_eq!((loaded.ca.as_str(), loaded.ca_key.as_deref()), ("new ca", Some("new key")));
+        assert_eq!((loaded.certificate.as_str(), loaded.key.as_str()), ("new certificate", "c"));
         files::remove(&super::dir(&data).join("ca-key.pem")).unwrap();
-        change("newer").replace(&now, &data).unwrap();
-        let now = Identity::load(&data).unwrap();
-        assert_eq!((now.ca.as_str(), now.ca_key), ("newer ca", None));
+        change("newer").replace(&loaded, &data).unwrap();
+        let loaded = Identity::load(&data).unwrap();
+        assert_eq!((loaded.ca.as_str(), loaded.ca_key), ("newer ca", None));
     }
 }

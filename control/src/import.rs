@@ -27,7 +27,7 @@ use crate::{
     state::State,
 };
 
-/// Messages in one request.
+/// The most messages that one request may ask about.
 const MESSAGES_MAX: usize = 10_000;
 
 /// Time to commit a message, as for one that comes by SMTP.
@@ -48,29 +48,30 @@ pub(crate) async fn find(
     // Reject invalid ids before other nodes are asked.
     former_ids(&request)?;
 
-    let mut ids = BTreeSet::new();
+    let mut existing_ids = BTreeSet::new();
     let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let mut partitions = Vec::new();
     for reply in context.ask_all(&nodes, &request, QUEUE_TIMEOUT).await.by_node.into_values() {
-        ids.extend(reply.ids);
+        existing_ids.extend(reply.ids);
         partitions.extend(reply.partitions);
     }
+    // A partition is silent if no leader has answered for it.
     let mut silent: Vec<PartitionId> = state.partitions.keys().copied().collect();
     silent.retain(|id| partitions.iter().all(|found| found.partition != *id));
 
     // If the messages come from this very cluster, it has them already, unless a recovery has lost
     // them. Those of a partition that did not answer are imported anyway, as it delivers nothing.
     if request.cluster == context.identity().cluster && !request.diverged {
-        let known = request.messages.iter().filter(|message| {
+        let already_had = request.messages.iter().filter(|message| {
             let pb::FormerMessage { partition, term, index, .. } = **message;
             !silent.contains(&partition) && state.had(partition, Position { term, index })
         });
-        ids.extend(known.map(|message| message.id.clone()));
+        existing_ids.extend(already_had.map(|message| message.id.clone()));
     }
 
     let into = choose_partition(&state, &partitions)?;
     Ok(pb::FindImportedReply {
-        ids: ids.into_iter().collect(),
+        ids: existing_ids.into_iter().collect(),
         partitions: Vec::new(),
         into,
         silent,
@@ -111,19 +112,19 @@ impl Question for pb::FindImportedRequest {
     }
 }
 
-/// Answers for the partitions that this node leads.
+/// Finds which of the requested messages are already known to the partitions that this node leads.
 pub(crate) async fn find_here(
     context: &Context,
     request: &pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
     let formers = former_ids(request)?;
-    let is_own = request.cluster == context.identity().cluster;
+    let is_same_cluster = request.cluster == context.identity().cluster;
     let mut reply = pb::FindImportedReply::default();
-    // Without a lease, another node may have imported more.
+    // A leader without a lease may have been replaced by one that has imported more messages.
     for partition in context.led().into_iter().filter(|partition| partition.group().has_lease()) {
         for (former, message) in formers.iter().zip(&request.messages) {
             if partition.has_imported(former)
-                || (is_own && has_own_message(&partition, former.id, message).await)
+                || (is_same_cluster && has_own_message(&partition, former.id, message).await)
             {
                 reply.ids.push(message.id.clone());
             }
@@ -185,9 +186,9 @@ pub(crate) async fn relay(
     let first = pb::ImportPiece { head: Some(head), content: Default::default() };
     // If the operator's stream breaks, this one ends too early, and the leader refuses the message.
     let rest = pieces.take_while(|piece| futures::future::ready(piece.is_ok()));
-    let all =
+    let all_pieces =
         stream::iter([first]).chain(rest.filter_map(|piece| futures::future::ready(piece.ok())));
-    send(context, partition, all).await
+    send(context, partition, all_pieces).await
 }
 
 /// Sends the pieces of a message to the leader of a partition, which may be this node.
@@ -216,7 +217,7 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
     None
 }
 
-/// Reads the first piece.
+/// Reads the first piece of an upload, which describes the message and names its partition.
 pub(crate) async fn head(
     pieces: &mut Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportHead, Status> {
@@ -247,7 +248,7 @@ pub(crate) async fn here(
     }
 
     let mut writer = context.spool.begin_in(partition).map_err(not_accepted)?;
-    let new = writer.id();
+    let new_id = writer.id();
     let mut bytes = 0;
     while let Some(piece) = next_piece(&mut pieces).await? {
         bytes += piece.content.len() as u64;
@@ -265,8 +266,8 @@ pub(crate) async fn here(
 
     match writer.import(&import, COMMIT_TIMEOUT).await.map_err(not_accepted)? {
         Reply::Done | Reply::Value(_) => {
-            context.hooks.imported(new, &import);
-            Ok(pb::ImportReply { id: new.to_string() })
+            context.hooks.imported(new_id, &import);
+            Ok(pb::ImportReply { id: new_id.to_string() })
         }
         Reply::Refused(_) if replica.has_imported(import.former()) => {
             Ok(pb::ImportReply::default())

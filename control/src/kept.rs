@@ -1,5 +1,8 @@
 //! The copies that a node keeps of diverged replicas. They are the directories
 //! `log.kept-GROUP-TIME` in its data directory (docs/internals/consensus.md, "Diverged replicas").
+//!
+//! A replica has *diverged* if it has committed entries that the rest of its Raft group lacks. It
+//! is then replaced, and the copy allows the mail in those entries to be queued again.
 
 use std::{io, path::Path};
 
@@ -15,7 +18,7 @@ use crate::{
 const PREFIX: &str = "kept-";
 
 /// This file in a copy says that its mail is in the queue again.
-const QUEUED: &str = "QUEUED";
+const QUEUED_MARKER: &str = "QUEUED";
 
 /// Returns what a new copy appends to the name of the log.
 pub(crate) fn extension(group: GroupId, now: UnixMs) -> String {
@@ -38,7 +41,7 @@ pub fn list(data: &Path) -> io::Result<Vec<pb::KeptCopy>> {
     for name in files::names(data, &prefix)? {
         let Some(group) = group_in_name(&name, &prefix) else { continue };
         let path = data.join(name);
-        let has_mail = group != CONTROL_GROUP && !files::exists(&path.join(QUEUED));
+        let has_mail = group != CONTROL_GROUP && !files::exists(&path.join(QUEUED_MARKER));
         copies.push(pb::KeptCopy { group, path: path.display().to_string(), has_mail });
     }
     Ok(copies)
@@ -52,7 +55,7 @@ fn group_in_name(name: &str, prefix: &str) -> Option<GroupId> {
 /// Records that the mail of a copy is in the queue again.
 pub(crate) fn mark_queued(copy: &Path) -> io::Result<()> {
     let text = "The mail in this directory was added to the queue. You may delete the directory.\n";
-    files::write(&copy.join(QUEUED), text, Access::Public)
+    files::write(&copy.join(QUEUED_MARKER), text, Access::Public)
 }
 
 /// Tells an operator what a copy means, and what to do.

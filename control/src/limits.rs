@@ -74,8 +74,8 @@ pub const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// hang when a node is down.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but the timeout
-/// is generous because shares that arrive after it are lost.
+/// Time for a node to lend a share of its allowance under cluster-wide rate limits. Sessions do not
+/// wait this long, but the timeout is generous because shares that arrive after it are lost.
 pub const BORROW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for a voter to show that it stores entries and reaches the others. One that needs longer
@@ -126,7 +126,7 @@ pub const URL_BYTES_MAX: usize = 2048;
 /// Longest password for a web server.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// CA certificates of one domain: three or four of them fit.
+/// Largest file of CA certificates for one domain. Three or four certificates fit.
 pub const CA_PEM_BYTES_MAX: usize = 16 << 10;
 
 /// Longest text about the problems of a fetched file. A notification shows no more than this.
@@ -160,7 +160,8 @@ pub const JOURNAL_BYTES_MAX: usize = 1 << 20;
 /// Format of a backup: the one that is written, and the newest that is read.
 pub const BACKUP_VERSION: u32 = 1;
 
-/// Largest chunk of a blob on the wire: a compromise between wake-ups and memory.
+/// Largest chunk in which a blob (the content of a file) is sent. The size is a compromise between
+/// wake-ups and memory.
 pub const BLOB_CHUNK_BYTES: usize = 256 << 10;
 
 /// Time until the next chunk of a blob arrives.
@@ -198,5 +199,5 @@ const _: () = assert!(PREPARED_LIFETIME.as_secs() < BLOB_IDLE_MAX.as_secs());
 /// Addresses, and messages, that one node reports of its quarantine.
 pub const QUARANTINE_LISTED_MAX: usize = 2_000;
 
-/// Unanswered deliveries that the progress of a drain names.
+/// The most deliveries still awaiting their final reply that a drain's progress report names.
 pub(crate) const UNANSWERED_NAMED_MAX: usize = 20;

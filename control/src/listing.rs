@@ -16,7 +16,7 @@ use crate::{
 /// field `given_up` has the real time.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(5 * 24 * 3600);
 
-/// Reason of a message that the queue verb `hold` holds.
+/// The reason that is shown for a message which an operator has put on hold.
 const BY_OPERATOR: &str = "an operator holds it";
 
 /// Describes a message in the queue. `node` leads its partition, and `lock` is that of its user.
@@ -28,10 +28,10 @@ pub fn item(
     lock: Option<&pb::UserLock>,
 ) -> pb::QueueItem {
     let envelope = &message.envelope;
-    let held = lock.is_some() || message.state == MessageState::Held;
+    let is_held = lock.is_some() || message.state == MessageState::Held;
     let lock = lock.map(lock_text).unwrap_or_default();
-    let quarantine = envelope.quarantine.as_ref().filter(|_| held);
-    let reason = if !held {
+    let quarantine = envelope.quarantine.as_ref().filter(|_| is_held);
+    let reason = if !is_held {
         String::new()
     } else if !lock.is_empty() {
         lock.clone()
@@ -42,26 +42,30 @@ pub fn item(
     };
 
     // The next attempt is due with the earliest unfinished recipient. A held message has none.
-    let next = message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min();
-    let next = next.map(|due| due.max(message.not_before)).filter(|_| !held);
+    let next_attempt = message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min();
+    let next_attempt = next_attempt.map(|due| due.max(message.not_before)).filter(|_| !is_held);
     pb::QueueItem {
         id: message.id.to_string(),
         sender: envelope.sender.clone(),
         recipients: message.recipients.iter().map(recipient).collect(),
         received_ms: envelope.received.0,
-        next_retry_ms: next.map_or(0, |due| due.0),
+        next_retry_ms: next_attempt.map_or(0, |due| due.0),
         expires_ms: envelope.received.plus(MESSAGE_LIFETIME).0,
         // This depends on the policy, so a running node fills it in.
         given_up_ms: 0,
         size: message.size,
-        state: if held { "held" } else { "queued" }.to_owned(),
+        state: if is_held { "held" } else { "queued" }.to_owned(),
         node,
         partition,
         warned: message.warned,
         origin: Some(write_origin(envelope.origin.clone())),
-        sent_by: envelope.provenance.as_ref().map_or("", |known| known.kind.name()).to_owned(),
-        author: envelope.provenance.as_ref().map_or("", |known| &known.author).to_owned(),
-        signs: envelope.provenance.as_ref().is_some_and(|known| known.signs),
+        sent_by: envelope
+            .provenance
+            .as_ref()
+            .map_or("", |provenance| provenance.kind.name())
+            .to_owned(),
+        author: envelope.provenance.as_ref().map_or("", |provenance| &provenance.author).to_owned(),
+        signs: envelope.provenance.as_ref().is_some_and(|provenance| provenance.signs),
         label: envelope.label.clone(),
         lock,
         reason,
@@ -87,19 +91,19 @@ pub fn scheduler_state(item: &pb::QueueItem) -> Option<&'static str> {
     }
 }
 
-fn recipient(attempt: &RecipientEntry) -> pb::QueueRecipient {
-    let state = match attempt.state {
+fn recipient(entry: &RecipientEntry) -> pb::QueueRecipient {
+    let state = match entry.state {
         RecipientState::New => "new",
         RecipientState::Deferred => "deferred",
         RecipientState::Delivered => "delivered",
         RecipientState::Failed => "failed",
     };
     pb::QueueRecipient {
-        address: attempt.recipient.address.clone(),
+        address: entry.recipient.address.clone(),
         state: state.to_owned(),
-        attempts: attempt.attempts,
-        last_error: attempt.last_error.clone(),
-        next_due_ms: if attempt.is_open() { attempt.next_due.0 } else { 0 },
+        attempts: entry.attempts,
+        last_error: entry.last_error.clone(),
+        next_due_ms: if entry.is_open() { entry.next_due.0 } else { 0 },
     }
 }
 
@@ -155,12 +159,12 @@ pub fn address(client: &str) -> &str {
 }
 
 /// Describes a message for people, with a line for each recipient. A delivered recipient is shown
-/// only if it matches `asked`.
+/// only if it matches `recipient_filter`.
 #[must_use]
-pub fn item_lines(item: &pb::QueueItem, now_ms: u64, asked: Option<&Pattern>) -> String {
+pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&Pattern>) -> String {
     let shows_reason =
         item.lock.is_empty() && !item.reason.is_empty() && item.reason != BY_OPERATOR;
-    let held = if item.state != "held" {
+    let held_marker = if item.state != "held" {
         String::new()
     } else if shows_reason {
         format!(" *** held *** {}", item.reason)
@@ -174,11 +178,13 @@ pub fn item_lines(item: &pb::QueueItem, now_ms: u64, asked: Option<&Pattern>) ->
         item.size,
         item.id,
         item.sender,
-        held,
+        held_marker,
         if item.unconfirmed { " *** unconfirmed ***" } else { "" }
     );
     for pb::QueueRecipient { state, address, .. } in &item.recipients {
-        if state != "delivered" || asked.is_some_and(|asked| asked.matches(address)) {
+        if state != "delivered"
+            || recipient_filter.is_some_and(|recipient_filter| recipient_filter.matches(address))
+        {
             lines += &format!("\n{state:>18} {address}");
         }
     }

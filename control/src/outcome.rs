@@ -27,7 +27,7 @@ use tokio::time::sleep;
 use crate::context::Context;
 
 /// Time between two tries while the partition has no leader.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for one node to record an outcome.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,22 +71,22 @@ pub(crate) async fn forward(
     partition: PartitionId,
     outcome: &AttemptOutcome,
 ) -> Result<(), WireError> {
-    let wire = to_proto(outcome)?;
-    let mut hint = None;
+    let encoded = to_proto(outcome)?;
+    let mut leader_hint = None;
     loop {
-        let leader = hint.take().or_else(|| context.spool.get(partition)?.group().leader());
+        let leader = leader_hint.take().or_else(|| context.spool.get(partition)?.group().leader());
         let candidates =
             leader.map_or_else(|| wanted_voters(context, partition), |leader| vec![leader]);
         for node in candidates {
-            match record_at(context, node, partition, outcome, &wire).await {
+            match record_at(context, node, partition, outcome, &encoded).await {
                 Ok(()) => return Ok(()),
-                Err(NotRecorded { leader }) => hint = leader,
+                Err(NotRecorded { leader }) => leader_hint = leader,
             }
-            if hint.is_some() {
+            if leader_hint.is_some() {
                 break;
             }
         }
-        sleep(RETRY).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -119,17 +119,18 @@ fn wanted_voters(context: &Context, partition: PartitionId) -> Vec<NodeId> {
     context.state().partitions.get(&partition).cloned().unwrap_or_default()
 }
 
-/// Tries to record an outcome at one node, which may be this one.
+/// Tries to record an outcome at one node. This node uses `outcome` directly, while any other is
+/// sent `encoded`, which is the same outcome in the wire format.
 async fn record_at(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
     outcome: &AttemptOutcome,
-    wire: &pb::Outcome,
+    encoded: &pb::Outcome,
 ) -> Result<(), NotRecorded> {
     if node == context.node {
-        let here = context.spool.get(partition).ok_or(NotRecorded::WITHOUT_HINT)?;
-        return match here.record(outcome.clone(), RECORD_TIMEOUT).await {
+        let replica = context.spool.get(partition).ok_or(NotRecorded::WITHOUT_HINT)?;
+        return match replica.record(outcome.clone(), RECORD_TIMEOUT).await {
             Ok(()) => Ok(()),
             Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 Err(NotRecorded { leader: leader.filter(|leader| *leader != context.node) })
@@ -140,7 +141,7 @@ async fn record_at(
 
     let request = pb::RecordRequest {
         partition,
-        outcome: Some(wire.clone()),
+        outcome: Some(encoded.clone()),
         deadline_ms: u32::try_from(RECORD_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
     };
     let call = context
@@ -199,6 +200,8 @@ fn read_created(created: pb::CreatedMessage) -> Result<Created, WireError> {
     Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
 }
 
+/// Encodes a message that the attempt has created, such as a bounce. The wire format cannot express
+/// a long or held message, so those are refused.
 fn write_created(created: &Created) -> Result<pb::CreatedMessage, WireError> {
     let content = created.content().filter(|_| created.envelope.quarantine.is_none());
     let content = content.ok_or(WireError::NotForwardable)?;

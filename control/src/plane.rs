@@ -76,14 +76,14 @@ use crate::{
     },
 };
 
-/// Operators whose credentials wait to be recorded.
-const STRANGERS_MAX: usize = 16;
+/// The most operators that can wait for the control group to record their unknown credentials.
+const UNKNOWN_OPERATORS_MAX: usize = 16;
 
 /// Time for each part to finish its running work while the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// If the control group needs longer than this to start, a temporary server answers meanwhile.
-const START_TIME: Duration = Duration::from_secs(2);
+const TEMPORARY_SERVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The control plane of a node. Clones share it.
 #[derive(Clone)]
@@ -128,14 +128,14 @@ impl Plane {
         // Bind before any group runs, because a node that others cannot reach must not lead.
         let mut listener = serve::listen(options.listen)?;
         let machine = Arc::new(ControlMachine::default());
-        let (stranger_sender, strangers) = mpsc::channel(STRANGERS_MAX);
+        let (unknown_operator_sender, unknown_operators) = mpsc::channel(UNKNOWN_OPERATORS_MAX);
         let state = watch::Sender::default();
         let guard = Guard {
             cluster: identity.cluster.clone(),
             state: state.subscribe(),
             replica: machine.watch(),
             revoked: book.revoked.clone(),
-            strangers: stranger_sender,
+            strangers: unknown_operator_sender,
         };
         let guard = Arc::new(guard);
         let waiting =
@@ -143,14 +143,15 @@ impl Plane {
         let control = open_control(&groups, &machine, &waiting, &mut listener).await?;
 
         // The address book may be older than the log, and former members must not be contacted.
-        let known = machine.watch().borrow().clone();
-        let members = book.members.iter().filter(|member| !known.has_left(member.id));
+        let replica_state = machine.watch().borrow().clone();
+        let members = book.members.iter().filter(|member| !replica_state.has_left(member.id));
         dialer.update(members.map(|m| (m.id, m.control.clone())).collect());
         let partitions: Vec<PartitionId> =
             logged_groups.into_iter().filter(|id| *id != CONTROL_GROUP).collect();
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
-        let own = pb::Member { http, ..member(node, options.listen.to_string()) };
-        let recalled = Arc::new(recall(&control, &book, own, &partitions).await);
+        let own_member = pb::Member { http, ..member(node, options.listen.to_string()) };
+        // Reconstruct the cluster's state from the local log and the address book.
+        let recalled = Arc::new(recall(&control, &book, own_member, &partitions).await);
 
         let spool = Spool::with_options(
             node,
@@ -213,7 +214,7 @@ impl Plane {
             start::initialise_control(&context).await?;
         }
 
-        let mut tasks = spawn_tasks(&context, book, last_version, strangers);
+        let mut tasks = spawn_tasks(&context, book, last_version, unknown_operators);
         tasks.push(server);
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
@@ -317,8 +318,8 @@ impl Plane {
         Ok(pages.map_err(peer_error)?.into_inner().map_err(peer_error))
     }
 
-    /// Borrows events of shared rate limits from another node, and gives others back. Returns
-    /// `None` if it does not answer in time.
+    /// Borrows shares of another node's allowance under cluster-wide rate limits, and gives other
+    /// shares back. Returns `None` if the node does not answer in time.
     pub async fn borrow_shares(
         &self,
         node: NodeId,
@@ -372,8 +373,8 @@ impl Plane {
     }
 
     /// Reports to operators that the TLS certificates for SMTP were reloaded, or why not.
-    pub fn certificates_read(&self, done: Result<(), String>) {
-        self.context.emit(match done {
+    pub fn certificates_read(&self, reload_result: Result<(), String>) {
+        self.context.emit(match reload_result {
             Ok(()) => EventKind::CertificatesReloaded.of(self.context.node),
             Err(text) => pb::Event { text, ..EventKind::CertificatesRefused.of(self.context.node) },
         });
@@ -567,15 +568,15 @@ impl Plane {
         edit::edit(&self.context, new).await
     }
 
-    /// Whether a login at the web pages has ended that began at this revision of the state.
+    /// Whether a login at the web pages has ended. `revision` is that of the state when it began.
     #[must_use]
     pub fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool {
         self.context.last_state().ended_logins.contains(user, login, revision)
     }
 
-    /// Lists at most `most` held messages for a recipient, on all nodes that answer.
-    pub async fn held(&self, recipient: String, most: usize) -> Vec<pb::QueueItem> {
-        held::list(&self.context, recipient, most).await
+    /// Lists at most `limit` held messages for a recipient, on all nodes that answer.
+    pub async fn held(&self, recipient: String, limit: usize) -> Vec<pb::QueueItem> {
+        held::list(&self.context, recipient, limit).await
     }
 
     /// Whether each partition has a leader that answers now, so that [`Self::held`] misses nothing.
@@ -596,9 +597,9 @@ impl Plane {
         held::decide(&self.context, id, recipient, wanted).await.map_err(|error| error.to_string())
     }
 
-    /// Reads at most `most` bytes of a queued message, whichever node has it.
-    pub async fn read_message(&self, id: String, most: usize) -> Option<Vec<u8>> {
-        held::read(&self.context, id, most).await
+    /// Reads at most `limit` bytes of a queued message, whichever node has it.
+    pub async fn read_message(&self, id: String, limit: usize) -> Option<Vec<u8>> {
+        held::read(&self.context, id, limit).await
     }
 
     /// Whether a name means this node.
@@ -632,8 +633,8 @@ impl Plane {
         tunnel::run_program(&self.context, node, chunks).await.map_err(|error| error.to_string())
     }
 
-    /// Returns all fetched domains. On the leader of the control group, this includes everything
-    /// that was recorded before the call.
+    /// Returns the domains whose aliases are fetched from a web server. On the leader of the
+    /// control group, this includes everything that was recorded before the call.
     #[must_use]
     pub fn https_domains(&self) -> Vec<Arc<pb::HttpsDomain>> {
         self.context.newest_state().https_domains.values().cloned().collect()
@@ -685,7 +686,7 @@ fn spawn_tasks(
     context: &Arc<Context>,
     book: AddressBook,
     last_version: Option<RunningVersion>,
-    strangers: mpsc::Receiver<Peer>,
+    unknown_operators: mpsc::Receiver<Peer>,
 ) -> Vec<JoinHandle<()>> {
     vec![
         tokio::spawn(Agent::new(Arc::clone(context), book).run()),
@@ -698,7 +699,7 @@ fn spawn_tasks(
         tokio::spawn(reissued::run(Arc::clone(context))),
         tokio::spawn(observe::run(Arc::clone(context))),
         tokio::spawn(metrics::gauges::run(Arc::clone(context))),
-        tokio::spawn(certificates::run(Arc::clone(context), strangers)),
+        tokio::spawn(certificates::run(Arc::clone(context), unknown_operators)),
         tokio::spawn(witness::run(Arc::clone(context))),
         tokio::spawn(rescue::run(Arc::clone(context))),
         tokio::spawn(search::run(Arc::clone(context))),
@@ -736,7 +737,7 @@ async fn open_control(
             sleep(REPAIR_PAUSE).await;
         }
     });
-    match timeout(START_TIME, &mut opening).await {
+    match timeout(TEMPORARY_SERVER_DELAY, &mut opening).await {
         Ok(opened) => opened,
         Err(_) => waiting.during(listener, Some(groups), opening).await,
     }
@@ -768,9 +769,11 @@ async fn open_log(options: &PlaneOptions, disk: Arc<dyn Disk>) -> Result<Log, Pl
         .map_err(Into::into)
 }
 
-/// Tells the spool which entries every member can read. Its callers check the levels of earlier
-/// versions themselves. A node without a vote in the control group knows the level only from the
-/// state that it fetches.
+/// Returns a function that tells the spool the newest format of log entries that every member can
+/// read. For formats before `DERIVE_VERSION`, the spool's callers check the feature level
+/// themselves. `states` are the local replica's state and the one that the node uses. Both are
+/// needed, because a node without a vote in the control group learns the level only by fetching the
+/// state from others.
 fn entry_version(states: [watch::Receiver<Arc<State>>; 2]) -> EntryVersion {
     Arc::new(move || match states.iter().map(|state| state.borrow().settings.feature_level).max() {
         Some(WAITS_LEVEL..) => WAITS_VERSION,

@@ -19,13 +19,13 @@ static PADDING: [u8; 12 * 1024] = [0; 12 * 1024];
 /// Time for the result of a probe to get back to the node that asked.
 const REPLY_TIME: Duration = Duration::from_secs(1);
 
-/// Whether a long request gets an answer in time.
+/// Whether a padded request gets an answer in time. Without a client, the result is false.
 pub(crate) async fn answers(client: Option<NodeClient<Channel>>) -> bool {
     let Some(mut client) = client else { return false };
     let request = pb::TimeRequest { padding: Bytes::from_static(&PADDING) };
     match timeout(limits::PROBE_TIMEOUT, client.time(request)).await {
         Ok(Ok(_)) => true,
-        // An older version does not know the call.
+        // An older version does not know the call, but its refusal is an answer too.
         Ok(Err(status)) => status.code() == Code::Unimplemented,
         Err(_) => false,
     }
@@ -41,17 +41,17 @@ pub(crate) async fn reaches(dialer: &PeerDialer, node: NodeId) -> bool {
 pub(crate) async fn excessive_round_trip(dialer: &PeerDialer, node: NodeId) -> Option<Duration> {
     let mut client = dialer.node(node)?;
     let deadline = Instant::now() + limits::PROBE_TIMEOUT;
-    let mut took = Vec::new();
+    let mut round_trips = Vec::new();
     loop {
         let begun = Instant::now();
         let answer = timeout_at(deadline, client.time(pb::TimeRequest::default())).await;
         if !matches!(answer, Ok(Ok(_))) {
-            return took.into_iter().min();
+            return round_trips.into_iter().min();
         }
         if begun.elapsed() <= ROUND_TRIP_MAX {
             return None;
         }
-        took.push(begun.elapsed());
+        round_trips.push(begun.elapsed());
     }
 }
 
@@ -69,10 +69,11 @@ pub(crate) async fn probe(
 pub(crate) async fn is_running(dialer: &PeerDialer, node: NodeId) -> bool {
     let others = dialer.known().into_iter().filter(|other| *other != node);
     let request = pb::ProbeRequest { peers: vec![node], ..pb::ProbeRequest::default() };
-    let asked = join_all(others.map(|other| probe(dialer, other, request.clone())));
-    let (directly, replies) = join(reaches(dialer, node), asked).await;
+    let probes = join_all(others.map(|other| probe(dialer, other, request.clone())));
+    let (is_reached_directly, replies) = join(reaches(dialer, node), probes).await;
 
     // A node that is too far away is listed as unreached, although it has answered.
     let mut replies = replies.into_iter().flatten();
-    directly || replies.any(|reply| reply.unreached.is_empty() || !reply.too_far.is_empty())
+    is_reached_directly
+        || replies.any(|reply| reply.unreached.is_empty() || !reply.too_far.is_empty())
 }

@@ -1,10 +1,15 @@
-//! Turns waiting and bounced mail into evidence about its next hops. [`super::spread`] explains
-//! the *witnesses* of which this evidence consists.
+//! Turns waiting and bounced mail into evidence about its next hops.
+//!
+//! The evidence consists of *witnesses*, which are checksums of the affected senders, messages and
+//! recipients. The more different ones there are, the likelier an outage is ([`super::spread`]).
 //!
 //! An *obstacle* is what the deliverer has recorded about a failure: the hop, the status, and
 //! whether the hop or only a mailbox is to blame. Bounces are converted as they happen
 //! ([`of_bounce`]). Waiting mail is converted from the queue's totals at each census
 //! ([`add_waiting`]).
+//!
+//! A *step* is something that mail depends on. `Store` is a server or program that the policy
+//! names, and `Outbound` stands for all foreign domains together.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,7 +42,7 @@ struct Mail<'a> {
     user: &'a str,
     /// Whether the sender belongs to this site.
     is_own: bool,
-    first: MessageId,
+    first_id: MessageId,
     count: u64,
 }
 
@@ -59,7 +64,7 @@ impl Mail<'_> {
         }
 
         // Only the first id is known, so the other messages get the numbers after its checksum.
-        let MessageId { second, counter, node } = self.first;
+        let MessageId { second, counter, node } = self.first_id;
         let id =
             crc32c::crc32c([second, counter, node.into()].map(u64::to_be_bytes).as_flattened());
         for number in (0..).take(SEVERAL.min(self.count as usize)) {
@@ -72,6 +77,7 @@ impl Mail<'_> {
     fn evidence<'o>(&self, obstacle: &'o Obstacle) -> Vec<StepEvidence<'o>> {
         let step = step_of(obstacle.hop.kind);
         let name = obstacle.hop.name.as_str();
+        // If a hop that the policy names is itself to blame, one failure proves an outage.
         let is_proof = step == FlowStep::Store && obstacle.blame == Blame::Hop;
         if self.sender.is_empty() {
             // Strangers choose where bounces go, so their failures count only if they are proof.
@@ -81,17 +87,19 @@ impl Mail<'_> {
             return vec![StepEvidence { step, name, witnesses: vec![(Kind::Proof, 0)] }];
         }
 
-        let is_own = self.is_own && obstacle.status.subject_and_detail() != MAILBOX_FULL;
+        // A full mailbox says nothing about the hop, even if the sender belongs to this site.
+        let counts_own_recipient =
+            self.is_own && obstacle.status.subject_and_detail() != MAILBOX_FULL;
         let mut witnesses = self.witnesses();
         let mut steps = Vec::new();
         if step == FlowStep::ForeignDomain {
             // For outbound mail as a whole, each domain counts as one recipient.
             let mut outbound = witnesses.clone();
             let domain = checksum(name);
-            if is_own {
+            if counts_own_recipient {
                 outbound.push((Kind::OwnRecipient, domain));
             }
-            if is_own && obstacle.blame == Blame::Hop {
+            if counts_own_recipient && obstacle.blame == Blame::Hop {
                 outbound.push((Kind::Victim, domain));
             }
             steps.push(StepEvidence { step: FlowStep::Outbound, name: "", witnesses: outbound });
@@ -100,7 +108,7 @@ impl Mail<'_> {
         if is_proof {
             witnesses.push((Kind::Proof, 0));
         }
-        if is_own {
+        if counts_own_recipient {
             witnesses.push((Kind::OwnRecipient, obstacle.mailbox));
         }
         if obstacle.blame == Blame::Mailbox {
@@ -126,18 +134,19 @@ pub fn of_bounce(message: &QueuedMessage, obstacle: &Obstacle) -> ByStep {
         sender: &message.envelope.sender,
         user: &message.envelope.origin.authenticated,
         is_own: message.is_from_own_sender(),
-        first: message.id,
+        first_id: message.id,
         count: 1,
     };
-    let mut found = ByStep::new();
+    let mut by_step = ByStep::new();
     for StepEvidence { step, name, witnesses } in mail.evidence(obstacle) {
         let detail = format!("it bounces with the status {}", obstacle.status);
-        found.insert((step, name.to_owned()), Failures::one(obstacle.at, detail, &witnesses));
+        by_step.insert((step, name.to_owned()), Failures::one(obstacle.at, detail, &witnesses));
     }
-    found
+    by_step
 }
 
-/// Adds a class of queued messages to the mail that waits.
+/// Adds the failures of a class of queued messages to `waiting`. A class is a set of similar
+/// messages that the queue counts together. Held mail is ignored.
 pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
     let class = &*total.class;
     if class.is_held {
@@ -147,28 +156,30 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
         sender: &class.sender,
         user: &class.user,
         is_own: class.is_from_own_sender,
-        first: total.first,
+        first_id: total.first,
         count: total.messages,
     };
 
-    let mut found = ByStep::new();
+    let mut by_step = ByStep::new();
     for obstacle in &class.obstacles {
         for StepEvidence { step, name, witnesses } in mail.evidence(obstacle) {
             let failures = Failures::one(total.latest, describe(obstacle), &witnesses);
-            found.entry((step, name.to_owned())).or_default().add(&failures);
+            by_step.entry((step, name.to_owned())).or_default().add(&failures);
         }
     }
+
+    // Mail that has waited long for its first attempt counts as a failure too, except for bounces.
     let untried = class.recipients.iter().find(|(it, _)| it.state == RecipientState::New);
     if let Some((recipients, _)) = untried
         && !class.sender.is_empty()
         && now.since(total.first_received) >= STUCK
     {
         let failures = Failures::one(total.latest, recipients.domain.clone(), &mail.witnesses());
-        found.insert((FlowStep::FirstAttempt, String::new()), failures);
+        by_step.insert((FlowStep::FirstAttempt, String::new()), failures);
     }
 
     // Each message counts once for a step, however many of its recipients wait there.
-    for (step, mut failures) in found {
+    for (step, mut failures) in by_step {
         failures.count = total.messages;
         failures.first = total.first_received;
         waiting.entry(step).or_default().add(&failures);
@@ -178,7 +189,8 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
     }
 }
 
-/// Prefers the hops that the policy names, and then those for which most senders wait.
+/// Shrinks `waiting` to half of [`HOPS_MAX`]. It prefers to keep the hops that the policy names,
+/// and then those for which most senders wait.
 fn forget_smaller_half(waiting: &mut ByStep) {
     let mut all = Vec::from_iter(std::mem::take(waiting));
     all.sort_by_key(|((step, _), failures)| {

@@ -8,7 +8,7 @@ use ppsw_proto::control::{self as pb, flow_verdict::Level};
 
 use super::usual::Hours;
 
-/// An older time is shown with its date.
+/// A time that is at least this far from the present is shown with its date.
 const RECENT_MS: u64 = 20 * 3_600_000;
 
 /// A sentence names at most this many nodes.
@@ -18,8 +18,9 @@ const NODES_NAMED_MAX: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     pub status: &'a pb::StatusReply,
+    /// The rules that are in force, such as an operator's hold or a suspended destination.
     pub standing: &'a [pb::StandingRule],
-    /// When the other nodes last answered the one that was asked.
+    /// When each other node last answered the node that has collected `status`.
     pub last_heard: &'a BTreeMap<NodeId, UnixMs>,
     /// The traffic of the last week.
     pub hours: &'a Hours,
@@ -42,12 +43,12 @@ pub(super) struct Problem {
 }
 
 impl Advice {
-    /// Mail is affected. The text is a sentence without its full stop.
+    /// Creates a problem that affects mail. `text` is a sentence without its full stop.
     pub(super) const fn critical(self, text: String) -> Problem {
         Problem { level: Level::Critical, text, advice: self }
     }
 
-    /// The text continues "Mail is flowing, but".
+    /// Creates a problem that only needs attention. `text` continues "Mail is flowing, but".
     pub(super) const fn warning(self, text: String) -> Problem {
         Problem { level: Level::Warning, text, advice: self }
     }
@@ -74,6 +75,7 @@ impl<'a> Facts<'a> {
         }
     }
 
+    /// Lists nodes for a sentence, as in "node 1, node 2 and node 3". A long list is cut short.
     pub(super) fn names(self, nodes: &[NodeId]) -> String {
         let mut names: Vec<String> =
             nodes.iter().take(NODES_NAMED_MAX).map(|node| self.name(*node)).collect();
@@ -84,6 +86,7 @@ impl<'a> Facts<'a> {
         if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
     }
 
+    /// Formats a time in the local zone, with its date unless it is recent.
     pub(super) fn time(self, unix_ms: u64) -> String {
         let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let local = time.unwrap_or(Timestamp::MAX).to_zoned_datetime(self.zone.clone());

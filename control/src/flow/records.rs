@@ -25,7 +25,7 @@ use super::{
 /// Failures end after this time even without a success, because their step may no longer be used.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Names that are recorded for one step.
+/// The most names that are recorded for one step.
 const NAMES_MAX: usize = 2_000;
 
 /// How many failing and how many working names of one step are reported. The numbers are small,
@@ -33,7 +33,7 @@ const NAMES_MAX: usize = 2_000;
 const FAILING_REPORTED_MAX: usize = 8;
 const WORKING_REPORTED_MAX: usize = 32;
 
-/// The results of the steps. Clones share them.
+/// The records of this node, by step and then by name. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct FlowRecords(Arc<Mutex<BTreeMap<FlowStep, BTreeMap<String, Record>>>>);
 
@@ -97,10 +97,10 @@ impl Record {
     }
 
     fn report(&self, step: FlowStep, name: &str, now: UnixMs) -> pb::StepReport {
-        // A table source may run only once a day.
-        let is_over =
+        // The failures of a table source never expire, because it may run only once a day.
+        let has_expired =
             now.since(self.failures.last) > FORGOTTEN_AFTER && step != FlowStep::TableSource;
-        let is_failing = !self.failures.is_empty() && !is_over;
+        let is_failing = !self.failures.is_empty() && !has_expired;
         pb::StepReport {
             step: step.into(),
             name: name.to_owned(),
@@ -128,21 +128,22 @@ impl FlowRecords {
         });
     }
 
-    /// Records a failure that needs no further evidence.
+    /// Marks a name as broken, by recording a failure that proves an outage on its own.
     pub fn is_broken(&self, step: FlowStep, name: &str, now: UnixMs) {
         self.failed(step, name, &Failures::one(now, String::new(), &[(Kind::Proof, 0)]));
     }
 
-    /// Takes a round of self-tests, in which only these names have failed.
+    /// Records a round of self-tests in which only the names in `failed` have failed. The records
+    /// of the step's other names are removed.
     pub fn tested(&self, step: FlowStep, failed: &[String], now: UnixMs) {
         for name in failed {
             self.is_broken(step, name, now);
         }
         let mut steps = self.0.locked();
         let records = steps.entry(step).or_default();
-        let before = records.len();
+        let count_before = records.len();
         records.retain(|name, _| failed.contains(name));
-        if records.len() < before {
+        if records.len() < count_before {
             // The cause of the deferrals is gone. On a quiet night, no message would show that.
             for record in steps.entry(FlowStep::Accept).or_default().values_mut() {
                 record.failures = Failures::default();
@@ -155,16 +156,16 @@ impl FlowRecords {
     #[must_use]
     pub fn bouncing(&self, name: &str, forget: bool, now: UnixMs) -> Vec<pb::Remembered> {
         let mut steps = self.0.locked();
-        let mut found = Vec::new();
+        let mut hops = Vec::new();
         for step in [FlowStep::Store, FlowStep::OwnDomain, FlowStep::ForeignDomain] {
             for (hop, Record { failures, .. }) in steps.entry(step).or_default() {
                 let seconds_left = failures.last.plus(FORGOTTEN_AFTER).since(now).as_secs();
-                let is_meant = name.is_empty() || hop.eq_ignore_ascii_case(name);
-                let counts = failures.has_several(Kind::Sender) || failures.are_outage(step);
-                if !is_meant || !counts || seconds_left == 0 {
+                let matches_name = name.is_empty() || hop.eq_ignore_ascii_case(name);
+                let is_widespread = failures.has_several(Kind::Sender) || failures.are_outage(step);
+                if !matches_name || !is_widespread || seconds_left == 0 {
                     continue;
                 }
-                found.push(pb::Remembered {
+                hops.push(pb::Remembered {
                     kind: "bouncing".to_owned(),
                     subject: hop.clone(),
                     reason: failures.detail.clone(),
@@ -176,7 +177,7 @@ impl FlowRecords {
                 }
             }
         }
-        found
+        hops
     }
 
     /// Changes a record. If it is new, older ones may have to make room for it.
@@ -200,7 +201,7 @@ impl FlowRecords {
         let mut failing = BTreeMap::<FlowStep, Vec<_>>::new();
 
         // The waiting mail and the recorded failures compete for the same places in the report.
-        let mut all = Vec::new();
+        let mut reports = Vec::new();
         for ((step, name), failures) in waiting {
             let record = steps.get(step).and_then(|records| records.get(name));
             let succeeded = record.and_then(|record| record.succeeded);
@@ -225,23 +226,23 @@ impl FlowRecords {
             }
             working.sort_unstable_by_key(|(_, record)| Reverse(record.succeeded));
             for (name, record) in working.into_iter().take(WORKING_REPORTED_MAX) {
-                all.push(record.report(*step, name, now));
+                reports.push(record.report(*step, name, now));
             }
         }
 
         for (step, mut entries) in failing {
             entries.sort_by_cached_key(|entry| Reverse(entry.rank(step)));
             for entry in entries.iter().take(FAILING_REPORTED_MAX) {
-                all.push(entry.report(step, now));
+                reports.push(entry.report(step, now));
             }
         }
-        all
+        reports
     }
 
     /// Returns the records that no self-test would restore after a restart, with ages as of `now`.
     #[must_use]
     pub fn all(&self, now: UnixMs) -> Vec<pb::StepReport> {
-        let untested = [
+        let steps_without_self_test = [
             FlowStep::Accept,
             FlowStep::PassRules,
             FlowStep::Store,
@@ -250,23 +251,23 @@ impl FlowRecords {
             FlowStep::ForeignDomain,
         ];
         let steps = self.0.locked();
-        let mut all = Vec::new();
-        for step in untested {
+        let mut reports = Vec::new();
+        for step in steps_without_self_test {
             for (name, record) in steps.get(&step).into_iter().flatten() {
-                all.push(record.report(step, name, now));
+                reports.push(record.report(step, name, now));
             }
         }
-        all
+        reports
     }
 
-    /// Adds a record that [`Self::all`] has returned at `then`.
-    pub fn restore(&self, report: &pb::StepReport, then: UnixMs) {
+    /// Adds a record that [`Self::all`] has returned at the time `saved_at`.
+    pub fn restore(&self, report: &pb::StepReport, saved_at: UnixMs) {
         self.update(report.step(), &report.name, |record| {
             if let Some(age_ms) = report.success_age_ms {
-                record.note_success(time_of(age_ms, then));
+                record.note_success(time_of(age_ms, saved_at));
             }
             if let Some(failures) = &report.failures {
-                let failures = Failures::from_report(failures, then);
+                let failures = Failures::from_report(failures, saved_at);
                 record.failures.add(&failures.after(record.succeeded));
             }
         });

@@ -1,4 +1,8 @@
 //! The problems that come from operators' rules, from the policy, and from certificates.
+//!
+//! A *standing rule* stays in force and also applies to new mail. A *push* installs a new version
+//! of the policy and tables. If it affects many recipients, a *grace rule* turns the failures that
+//! it causes into deferrals for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +35,7 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     // The grace rule of a push is taken from the status, so skip it among the standing rules.
     let rules = facts.standing.iter().filter(|rule| rule.grace.is_none());
     let rules = facts.status.push_grace.iter().chain(rules);
-    let mut problems: Vec<Problem> = rules.filter_map(|rule| of_rule(facts, rule)).collect();
+    let mut problems: Vec<Problem> = rules.filter_map(|rule| rule_problem(facts, rule)).collect();
     for text in certificate_warnings(facts.status, facts.now) {
         problems.push(CERTIFICATE.warning(text));
     }
@@ -39,7 +43,7 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
 }
 
 /// Describes how a standing rule affects mail, if it does.
-fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
+fn rule_problem(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
     let since = facts.time(rule.since_ms);
     let until = facts.time(rule.until_ms);
     if let Some(pb::Shed { personality, percent }) = &rule.shed {
@@ -96,15 +100,15 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
 pub fn certificate_warnings(status: &pb::StatusReply, now: UnixMs) -> Vec<String> {
     // Nodes with the same warning share an entry. The entries are sorted by the time of expiry,
     // for which a problem that exists already has 0.
-    let mut found = BTreeMap::<(u64, String), BTreeSet<NodeId>>::new();
+    let mut nodes_by_warning = BTreeMap::<(u64, String), BTreeSet<NodeId>>::new();
     for (node, info) in expiry::public_certificates(status) {
         let Some(text) = expiry::warning(&info, now) else { continue };
         let urgency = if info.problem.is_empty() { info.expires_ms } else { 0 };
-        found.entry((urgency, text)).or_default().extend(node);
+        nodes_by_warning.entry((urgency, text)).or_default().extend(node);
     }
 
     let mut warnings = Vec::new();
-    for ((_, text), nodes) in found {
+    for ((_, text), nodes) in nodes_by_warning {
         let nodes = Vec::from_iter(nodes);
         warnings.push(if nodes.is_empty() {
             text

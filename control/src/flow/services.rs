@@ -1,7 +1,8 @@
 //! The problems of the services that the nodes need in order to accept mail.
 //!
-//! There are two sorts of steps here. Filters, the resolver and table sources are *causes*: they
-//! say what is broken. Failed logins, deferrals and refusals are *effects*, which clients see.
+//! A *step* is something that mail depends on, and there are two sorts here. Filters, the resolver
+//! and table sources are *causes*: they say what is broken. Failed logins, deferrals and refusals
+//! are *effects*, which clients see.
 //!
 //! Each step is judged by the [`StepAssessment`] method named after it. A problem is critical
 //! only if it stops mail or logins on every node that has tried. Otherwise it is a warning, whose
@@ -81,6 +82,7 @@ struct StepAssessment<'a> {
 impl StepAssessment<'_> {
     /// Whether failures are widely spread, have lasted for some time, and still go on.
     fn is_outage(&self, failures: &Failures) -> bool {
+        // A table source may run only once a day, so its failures count however old they are.
         let is_current = self.facts.are_current(failures) || self.kind == FlowStep::TableSource;
         failures.are_outage(self.kind) && self.facts.have_lasted(failures, LASTING) && is_current
     }
@@ -92,12 +94,12 @@ impl StepAssessment<'_> {
     }
 
     /// Returns when the last of the failing nodes began to fail.
-    fn began(&self) -> ppsw_base::UnixMs {
+    fn failing_since(&self) -> ppsw_base::UnixMs {
         self.step.by_node.values().map(|failures| failures.first).max().unwrap_or_default()
     }
 
-    fn began_text(&self) -> String {
-        self.facts.time(self.began().0)
+    fn failing_since_text(&self) -> String {
+        self.facts.time(self.failing_since().0)
     }
 
     /// Names the nodes on which the step fails, for a sentence with a negation.
@@ -115,13 +117,14 @@ impl StepAssessment<'_> {
         serving.all(|report| self.step.by_node.contains_key(&report.node))
     }
 
-    /// Describes the clients of whom all were refused since this step began to fail.
-    fn refused_mail(&self) -> Option<String> {
+    /// Returns a sentence that names the sources whose mail has all been deferred or refused since
+    /// this step began to fail, or `None` if there is no such source.
+    fn refused_mail_text(&self) -> Option<String> {
         let mut sources = Vec::new();
         for (&(kind, name), step) in self.steps {
             if matches!(kind, FlowStep::Accept | FlowStep::PassRules)
                 && !step.by_node.is_empty()
-                && step.succeeded <= Some(self.began())
+                && step.succeeded <= Some(self.failing_since())
                 && !sources.contains(&name)
             {
                 sources.push(name);
@@ -134,18 +137,19 @@ impl StepAssessment<'_> {
         Some(format!(
             "No {} is accepted since {}",
             mail_from(&sources.join(" or ")),
-            self.began_text()
+            self.failing_since_text()
         ))
     }
 
     fn required_filter(&self) -> Problem {
         let name = self.name;
-        let since = self.began_text();
+        let since = self.failing_since_text();
         if !self.fails_on_every_node() {
-            let place = self.failing_nodes_text();
-            return FILTER.warning(format!("{name} has not answered on {place} since {since}"));
+            let node_names = self.failing_nodes_text();
+            return FILTER
+                .warning(format!("{name} has not answered on {node_names} since {since}"));
         }
-        let effect = self.refused_mail();
+        let effect = self.refused_mail_text();
         let effect = effect.unwrap_or_else(|| {
             format!("Mail that must be filtered has been delayed since {since}")
         });
@@ -154,22 +158,23 @@ impl StepAssessment<'_> {
 
     fn optional_filter(&self) -> Problem {
         let name = self.name;
-        let since = self.began_text();
-        let place = self.failing_nodes_text();
+        let since = self.failing_since_text();
+        let node_names = self.failing_nodes_text();
         FILTER.warning(format!(
-            "it passes unchecked: {name} has not answered on {place} since {since}"
+            "it passes unchecked: {name} has not answered on {node_names} since {since}"
         ))
     }
 
-    /// A node whose resolver fails alone uses those of its peers, and reports a fault.
+    /// Judges the resolver, if it fails on every node. A node whose resolver fails alone uses those
+    /// of its peers, and reports a fault instead.
     fn resolver(&self) -> Option<Problem> {
         if !self.fails_on_every_node() {
             return None;
         }
-        if let Some(effect) = self.refused_mail() {
+        if let Some(effect) = self.refused_mail_text() {
             return Some(RESOLVER.critical(format!("{effect}: DNS lookups fail on every node")));
         }
-        let since = self.began_text();
+        let since = self.failing_since_text();
         if self.mail_still_passes() {
             return Some(
                 RESOLVER
@@ -187,7 +192,7 @@ impl StepAssessment<'_> {
         let mut is_accepted = false;
         for (&(kind, _), step) in self.steps {
             match kind {
-                FlowStep::Accept => is_accepted |= step.succeeded > Some(self.began()),
+                FlowStep::Accept => is_accepted |= step.succeeded > Some(self.failing_since()),
                 FlowStep::Store | FlowStep::Outbound | FlowStep::OwnDomain
                     if !step.waiting.after(step.succeeded).is_empty() =>
                 {
@@ -200,7 +205,7 @@ impl StepAssessment<'_> {
     }
 
     fn table_source(&self) -> Problem {
-        let since = self.began_text();
+        let since = self.failing_since_text();
         TABLE_SOURCE
             .warning(format!("updates of the table {} have been failing since {since}", self.name))
     }
@@ -208,11 +213,11 @@ impl StepAssessment<'_> {
     /// Judges a server that checks passwords. An outage without recent logins is only a warning.
     fn login(&self) -> Option<Problem> {
         let name = self.name;
-        let since = self.began_text();
-        let place = self.failing_nodes_text();
+        let since = self.failing_since_text();
+        let node_names = self.failing_nodes_text();
         if self.is_outage(&self.failures) {
             return Some(LOGIN.critical(format!(
-                "Users have been unable to log in since {since}: {name} does not answer on {place}"
+                "Users have been unable to log in since {since}: {name} does not answer on {node_names}"
             )));
         }
 
@@ -221,7 +226,11 @@ impl StepAssessment<'_> {
         if !was_outage && self.broken_nodes().is_empty() {
             return None;
         }
-        Some(LOGIN.warning(format!("{name} has not checked passwords for {place} since {since}")))
+        Some(
+            LOGIN.warning(format!(
+                "{name} has not checked passwords for {node_names} since {since}"
+            )),
+        )
     }
 
     /// Judges the temporary refusals that are due to this system.
@@ -243,13 +252,13 @@ impl StepAssessment<'_> {
             return Some(DEFERRING.warning(text));
         }
 
-        // What remains is an outage of single nodes.
+        // The only remaining case is an outage of single nodes.
         let nodes = self.broken_nodes();
         let reply = &self.step.by_node.get(nodes.first()?)?.detail;
-        let place = self.facts.names(&nodes);
-        let since = self.began_text();
+        let node_names = self.facts.names(&nodes);
+        let since = self.failing_since_text();
         Some(DEFERRING.warning(format!(
-            "all {mail} has been deferred on {place} since {since}, with {reply}"
+            "all {mail} has been deferred on {node_names} since {since}, with {reply}"
         )))
     }
 

@@ -19,7 +19,7 @@ use ppsw_proto::control::{self as pb, FlowStep};
 /// Failures of this many different senders or messages are no coincidence.
 pub(super) const SEVERAL: usize = 3;
 
-/// It takes more different recipients, because a few are always broken.
+/// An outage of deliveries needs this many different recipients, because a few are always broken.
 const MANY: usize = 5;
 
 /// Somebody or something that a failure has concerned, with the [`checksum`] of its name.
@@ -92,24 +92,25 @@ impl Failures {
 
     /// Adds an entry or updates its time, and keeps only the latest [`MANY`] of its kind.
     fn record(&mut self, new: Affected) {
-        let known = self.affected.iter_mut().find(|it| it.kind == new.kind && it.id == new.id);
-        match known {
-            Some(known) => known.at = known.at.max(new.at),
+        let existing = self.affected.iter_mut().find(|it| it.kind == new.kind && it.id == new.id);
+        match existing {
+            Some(existing) => existing.at = existing.at.max(new.at),
             None => self.affected.push(new),
         }
         self.affected.sort_by_key(|it| Reverse(it.at));
 
-        let mut of_same_kind = 0;
+        let mut same_kind_count = 0;
         self.affected.retain(|it| {
             if it.kind != new.kind {
                 return true;
             }
-            of_same_kind += 1;
-            of_same_kind <= MANY
+            same_kind_count += 1;
+            same_kind_count <= MANY
         });
     }
 
-    /// Returns the failures after a success. Their number is estimated from the share of the time.
+    /// Returns the failures that came after a success, or all of them if there was none. Their
+    /// number is estimated by assuming that the failures were evenly spread over time.
     #[must_use]
     pub fn after(&self, success: Option<UnixMs>) -> Self {
         let Some(success) = success.filter(|success| *success >= self.first) else {
@@ -141,11 +142,12 @@ impl Failures {
     #[must_use]
     pub fn are_outage(&self, step: FlowStep) -> bool {
         // Before a message is accepted, full or broken mailboxes have no influence.
-        let needed =
+        let recipients_needed =
             if matches!(step, FlowStep::Accept | FlowStep::Login) { SEVERAL } else { MANY };
-        let has_victims = self.spread(Kind::Victim) >= needed && self.has_several(Kind::Message);
-        let has_own_mail =
-            self.has_several(Kind::OwnSender) && self.spread(Kind::OwnRecipient) >= needed;
+        let has_victims =
+            self.spread(Kind::Victim) >= recipients_needed && self.has_several(Kind::Message);
+        let has_own_mail = self.has_several(Kind::OwnSender)
+            && self.spread(Kind::OwnRecipient) >= recipients_needed;
         self.spread(Kind::Proof) > 0 || has_victims || has_own_mail
     }
 
@@ -195,6 +197,7 @@ pub const fn age_ms(then: UnixMs, now: UnixMs) -> u64 {
     now.0.saturating_sub(then.0)
 }
 
+/// Converts an age back into a point in time. This is the inverse of [`age_ms`].
 #[must_use]
 pub const fn time_of(age_ms: u64, now: UnixMs) -> UnixMs {
     UnixMs(now.0.saturating_sub(age_ms))

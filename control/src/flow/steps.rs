@@ -1,4 +1,6 @@
 //! Merges what the nodes report about the steps on which mail depends.
+//!
+//! A step is, for example, a filter, the resolver or a next hop.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +16,7 @@ use super::{
 pub(super) const LASTING: Duration = Duration::from_secs(10);
 
 /// An older failure no longer shows that its step is still broken, unless mail waits because of it.
-const CURRENT: Duration = Duration::from_secs(15 * 60);
+const CURRENT_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// One step on all nodes.
 #[derive(Default)]
@@ -23,10 +25,11 @@ pub(super) struct Step {
     pub(super) succeeded: Option<UnixMs>,
     /// The mail that waits for this step, even if it failed before the last success.
     pub(super) waiting: Failures,
-    /// The other failures of each node, since its own last success.
+    /// Each node's failures since its own last success, without those of waiting mail.
     pub(super) by_node: BTreeMap<NodeId, Failures>,
 }
 
+/// All steps by their kind and their name, such as that of a filter or a next hop.
 pub(super) type Steps<'a> = BTreeMap<(FlowStep, &'a str), Step>;
 
 impl Step {
@@ -46,7 +49,7 @@ impl Facts<'_> {
     }
 
     pub(super) fn are_current(self, failures: &Failures) -> bool {
-        self.now.since(failures.last) < CURRENT
+        self.now.since(failures.last) < CURRENT_AGE_MAX
     }
 }
 
@@ -54,15 +57,15 @@ impl Facts<'_> {
 pub(super) fn collect<'a>(facts: &Facts<'a>) -> Steps<'a> {
     let mut steps = Steps::new();
     for report in facts.status.nodes.iter().filter_map(|node| node.report.as_ref()) {
-        for one in report.flow.iter().flat_map(|flow| &flow.steps) {
-            let step = steps.entry((one.step(), &one.name)).or_default();
-            let succeeded = one.success_age_ms.map(|age_ms| time_of(age_ms, facts.now));
+        for step_report in report.flow.iter().flat_map(|flow| &flow.steps) {
+            let step = steps.entry((step_report.step(), &step_report.name)).or_default();
+            let succeeded = step_report.success_age_ms.map(|age_ms| time_of(age_ms, facts.now));
             step.succeeded = step.succeeded.max(succeeded);
-            let Some(streak) = &one.failures else { continue };
+            let Some(streak) = &step_report.failures else { continue };
             let failures = Failures::from_report(streak, facts.now);
             if streak.is_waiting {
                 step.waiting.add(&failures);
-            } else if still_counts(facts, report, one.step(), streak) {
+            } else if still_counts(facts, report, step_report.step(), streak) {
                 step.by_node.insert(report.node, failures);
             }
         }
@@ -78,12 +81,13 @@ fn still_counts(
     streak: &pb::FailureStreak,
 ) -> bool {
     match step {
-        // A node that is not ready is expected to refuse mail.
+        // A node that is not ready is expected to refuse mail, so its failures count only if the
+        // last one came after it became ready.
         FlowStep::Accept => {
             let readiness_age_ms = report.flow.as_ref().map_or(0, |flow| flow.readiness_age_ms);
             report.not_ready.is_empty() && streak.last_age_ms < readiness_age_ms
         }
-        // The next leader runs the command itself.
+        // The control group's leader runs table sources, so a former leader's failures are stale.
         FlowStep::TableSource => {
             facts.status.control.as_ref().is_some_and(|group| group.leader == report.node)
         }

@@ -18,7 +18,7 @@ const HISTORY_MIN: u64 = 100;
 const RECENT_MIN: u64 = 20;
 
 /// The share of refusals that is assumed without a history.
-const REFUSED_AT_FIRST: f64 = 0.9;
+const DEFAULT_REFUSED_SHARE: f64 = 0.9;
 
 /// A series of refusals is not the usual junk if its probability is below this. The value is very
 /// low, because junk comes in bursts.
@@ -27,12 +27,14 @@ const UNLIKELY: f64 = 1e-6;
 /// A shorter series of refusals is never unusual.
 const IN_A_ROW_MIN: u64 = 10;
 
-/// A share of lost mail is unusual if it exceeds this, and also the usual one by this factor.
+/// A share of lost mail must exceed this to be unusual.
 const LOST_SHARE_MIN: f64 = 0.25;
+
+/// An unusual share of lost mail must also exceed the usual share by this factor.
 const LOST_FACTOR: f64 = 3.0;
 
-/// The limit for that share without a history.
-const LOST_AT_FIRST_MAX: f64 = 0.5;
+/// Without a history, a share of lost mail is unusual if it exceeds this.
+const DEFAULT_LOST_SHARE_MAX: f64 = 0.5;
 
 /// The outcomes of all nodes in each hour. The key counts hours since the Unix epoch.
 pub type Hours = BTreeMap<u64, Outcomes>;
@@ -55,13 +57,13 @@ fn sum(hours: &Hours, range: impl RangeBounds<u64>) -> Outcomes {
     sum
 }
 
-/// Returns the deliveries from the beginning of an hour on.
+/// Counts the deliveries since the beginning of the hour that contains `time`.
 pub(super) fn delivered_since(time: UnixMs, hours: &Hours) -> u64 {
     sum(hours, time.0 / HOUR_MS..).delivered
 }
 
 /// Counts the addresses whose mail has ended. Mail that a router discards also counts as delivered.
-fn ended(outcomes: &Outcomes) -> u64 {
+fn finished_addresses(outcomes: &Outcomes) -> u64 {
     outcomes.delivered.max(outcomes.discarded) + outcomes.failed
 }
 
@@ -84,7 +86,7 @@ impl Usual {
 
         // A series of n refusals has the probability usual^n, so solve usual^n = UNLIKELY for n.
         // Dividing by `all + 1` keeps the base of the logarithm below 1.
-        let usual = if all < HISTORY_MIN { REFUSED_AT_FIRST } else { share(refused, all + 1) };
+        let usual = if all < HISTORY_MIN { DEFAULT_REFUSED_SHARE } else { share(refused, all + 1) };
         (UNLIKELY.log(usual).ceil() as u64).max(IN_A_ROW_MIN)
     }
 }
@@ -101,25 +103,30 @@ impl Excess {
     /// Compares the recent share of the outcomes that `lost` counts with that of all earlier hours.
     /// "Recent" means this hour, and also the previous one while this one has seen little mail.
     pub(super) fn find(hours: &Hours, now: UnixMs, lost: fn(&Outcomes) -> u64) -> Option<Self> {
-        let current = now.0 / HOUR_MS;
-        let first = [current, current.saturating_sub(1)]
+        let current_hour = now.0 / HOUR_MS;
+        let first_hour = [current_hour, current_hour.saturating_sub(1)]
             .into_iter()
-            .find(|first| ended(&sum(hours, first..)) >= RECENT_MIN)?;
+            .find(|first_hour| finished_addresses(&sum(hours, first_hour..)) >= RECENT_MIN)?;
 
-        let recent = sum(hours, first..);
-        let earlier = sum(hours, ..first);
-        let present = share(lost(&recent), ended(&recent));
-        let has_history = ended(&earlier) >= HISTORY_MIN;
-        let usual = if has_history { Some(share(lost(&earlier), ended(&earlier))) } else { None };
-        let limit = usual.map_or(LOST_AT_FIRST_MAX, |it| (LOST_FACTOR * it).max(LOST_SHARE_MIN));
-        if present <= limit {
+        let recent = sum(hours, first_hour..);
+        let earlier = sum(hours, ..first_hour);
+        let recent_share = share(lost(&recent), finished_addresses(&recent));
+        let has_history = finished_addresses(&earlier) >= HISTORY_MIN;
+        let usual_share = if has_history {
+            Some(share(lost(&earlier), finished_addresses(&earlier)))
+        } else {
+            None
+        };
+        let limit =
+            usual_share.map_or(DEFAULT_LOST_SHARE_MAX, |it| (LOST_FACTOR * it).max(LOST_SHARE_MIN));
+        if recent_share <= limit {
             return None;
         }
 
         Some(Self {
-            since: UnixMs(first * HOUR_MS),
-            percent: 100.0 * present,
-            usual_percent: usual.map(|usual| 100.0 * usual),
+            since: UnixMs(first_hour * HOUR_MS),
+            percent: 100.0 * recent_share,
+            usual_percent: usual_share.map(|usual_share| 100.0 * usual_share),
         })
     }
 }

@@ -17,31 +17,32 @@ use tokio::task::spawn_blocking;
 
 use crate::{context::Context, state::CONTROL_GROUP};
 
-/// How often a node looks for groups without a leader.
+/// The pause between two rounds. Each round updates the gauges that are cheap to compute.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The expensive gauges are updated once in this many rounds, which is about as often as Prometheus
 /// reads them.
-const LONG_INTERVAL: u32 = 15;
+const ROUNDS_PER_FULL_UPDATE: u32 = 15;
 
 /// Kinds of certificates.
-const CERTIFICATES: [&str; 7] = ["node", "ca", "credential", "smtp", "acme", "clients", "domain"];
+const CERTIFICATE_KINDS: [&str; 7] =
+    ["node", "ca", "credential", "smtp", "acme", "clients", "domain"];
 
 /// Updates the gauges until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut published = BTreeSet::new();
+    let mut published_lags = BTreeSet::new();
     let stop = context.stop.clone();
     for round in 0_u32.. {
         update_leaderless(&context);
         update_soft_bounce(&context);
         update_push_grace(&context);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
-        if round % LONG_INTERVAL == 0 {
-            update_lags(&context, &mut published);
+        if round % ROUNDS_PER_FULL_UPDATE == 0 {
+            update_lags(&context, &mut published_lags);
             update_certificates(&context);
-            let asked = Arc::clone(&context);
+            let task_context = Arc::clone(&context);
             // Finding the oldest messages decodes them, which is too slow for an async task.
-            if spawn_blocking(move || update_ages(&asked)).await.is_err() {
+            if spawn_blocking(move || update_ages(&task_context)).await.is_err() {
                 return;
             }
         }
@@ -52,6 +53,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     }
 }
 
+/// Sets the remaining time of soft bounce, during which rejections and bounces become deferrals.
 fn update_soft_bounce(context: &Context) {
     let now = context.now();
     let until = context.rules.compile(&context.last_state()).soft_bounce_until(now);
@@ -59,25 +61,28 @@ fn update_soft_bounce(context: &Context) {
     gauge!("ppsw_soft_bounce_remaining_seconds").set(left.as_secs_f64());
 }
 
+/// Sets the remaining time of the grace period that follows a push of new policy or tables. During
+/// that period, the failures that the push causes are only temporary.
 fn update_push_grace(context: &Context) {
     let now = context.now();
     let state = context.last_state();
     // A grace period counts only if mail is failing. A new route that works needs no alert.
-    let failing = state.grace(now).filter(|rule| {
+    let grace_rule = state.grace(now).filter(|rule| {
         rule.grace.is_some_and(|grace| grace.refuses) || context.hooks.grace_has_deferred()
     });
-    let left_ms = failing.map_or(0, |rule| rule.until_ms.saturating_sub(now.0));
+    let left_ms = grace_rule.map_or(0, |rule| rule.until_ms.saturating_sub(now.0));
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 
 /// Sets the earliest expiry for each kind of certificate, or infinity if none needs replacing.
 fn update_certificates(context: &Context) {
-    let all = [context.certificates(), context.shared_certificates()].concat();
-    for kind in CERTIFICATES {
-        let known =
-            all.iter().filter(|info| info.kind == kind && crate::expiry::needs_replacing(info));
-        let first = known.map(|info| info.expires_ms).min();
-        let seconds = first.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0);
+    let certificates = [context.certificates(), context.shared_certificates()].concat();
+    for kind in CERTIFICATE_KINDS {
+        let to_replace = certificates
+            .iter()
+            .filter(|info| info.kind == kind && crate::expiry::needs_replacing(info));
+        let earliest_expiry_ms = to_replace.map(|info| info.expires_ms).min();
+        let seconds = earliest_expiry_ms.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0);
         gauge!("ppsw_certificate_expiry_timestamp_seconds", "kind" => kind).set(seconds);
     }
 }
@@ -93,19 +98,19 @@ fn update_leaderless(context: &Context) {
 /// Sets the lag of each replica of the groups that this node leads. `published` has the group and
 /// node of each gauge that the last call has set, so that those no longer led can be reset to 0.
 fn update_lags(context: &Context, published: &mut BTreeSet<(u32, NodeId)>) {
-    let mut now = BTreeSet::new();
-    update_group_lags(&context.control, None, &mut now);
+    let mut still_published = BTreeSet::new();
+    update_group_lags(&context.control, None, &mut still_published);
     for partition in context.spool.partitions() {
-        update_group_lags(&partition.group(), Some(&partition), &mut now);
+        update_group_lags(&partition.group(), Some(&partition), &mut still_published);
     }
 
-    for (group, node) in published.difference(&now) {
+    for (group, node) in published.difference(&still_published) {
         entries_gauge(*group, *node).set(0.0);
         if *group != CONTROL_GROUP {
             bytes_gauge(*group, *node).set(0.0);
         }
     }
-    *published = now;
+    *published = still_published;
 }
 
 /// Sets the gauges of a group's replicas if this node leads it, and adds them to `published`.
@@ -127,7 +132,7 @@ fn update_group_lags(
     }
 }
 
-/// Returns how many entries a replica has not confirmed.
+/// Returns how many entries a replica has not confirmed. `matched` is its last confirmed index.
 fn entries_behind(status: &GroupStatus, matched: Option<u64>) -> u64 {
     log_length(status.last_index).saturating_sub(log_length(matched))
 }
@@ -148,7 +153,7 @@ fn bytes_gauge(group: u32, node: NodeId) -> metrics::Gauge {
 /// Sets the age of the oldest queued and the oldest held message of each partition. For a partition
 /// without a leader, it also sets the numbers of these messages.
 fn update_ages(context: &Context) {
-    let now = context.now().0;
+    let now_ms = context.now().0;
     for partition in context.spool.partitions() {
         let leads = partition.group().leads();
         let is_leaderless = !partition.group().is_led();
@@ -158,22 +163,24 @@ fn update_ages(context: &Context) {
             (MessageState::Held, "held", summary.held),
         ] {
             let is_needed = (leads || is_leaderless) && count > 0;
-            let since = if is_needed { oldest(&partition, state) } else { None };
-            let age = since.map_or(0, |since| now.saturating_sub(since)) as f64 / 1000.0;
+            let received_ms = if is_needed { oldest_received_ms(&partition, state) } else { None };
+            let age_seconds =
+                received_ms.map_or(0, |received_ms| now_ms.saturating_sub(received_ms)) as f64
+                    / 1000.0;
 
             gauge!("ppsw_queue_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
-                .set(if leads { age } else { 0.0 });
+                .set(if leads { age_seconds } else { 0.0 });
             // Without these, mail would vanish from the dashboard just when it is stuck.
             gauge!("ppsw_leaderless_messages", "state" => label, "partition" => partition.id().to_string())
                 .set(if is_leaderless { count as f64 } else { 0.0 });
             gauge!("ppsw_leaderless_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
-                .set(if is_leaderless { age } else { 0.0 });
+                .set(if is_leaderless { age_seconds } else { 0.0 });
         }
     }
 }
 
 /// Returns when the oldest message of a state was received.
-fn oldest(partition: &Partition, state: MessageState) -> Option<u64> {
+fn oldest_received_ms(partition: &Partition, state: MessageState) -> Option<u64> {
     match state {
         MessageState::Held => partition.held().next().map(|message| message.envelope.received.0),
         MessageState::Queued => partition.oldest_queued().map(|received| received.0),

@@ -17,10 +17,10 @@ use crate::{
 /// Time for a node to sign a certificate before the next one is asked.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The certificate with which a node asks for a new one.
+/// A node that asks for a new certificate, as identified by its present one.
 pub(crate) struct Caller {
     pub(crate) node: NodeId,
-    /// The [`pki::key_hash`] of that certificate.
+    /// The [`pki::key_hash`] of its present certificate.
     pub(crate) key_hash: Vec<u8>,
 }
 
@@ -117,14 +117,15 @@ fn sign_node(
     let key_hash =
         pki::request_key_hash(csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
     // The first node has never joined, so only its present certificate can vouch for its key.
-    let renews = caller.is_some_and(|caller| caller.node == node && caller.key_hash == key_hash);
+    let is_callers_key =
+        caller.is_some_and(|caller| caller.node == node && caller.key_hash == key_hash);
 
     // Either state may be the newer one: the context lags a moment behind the replica, but the
     // replica of a node without a vote is not updated at all.
-    let replica = context.machine.watch().borrow().clone();
-    let state = std::cmp::max_by_key(context.state(), replica, |state| state.revision);
+    let replica_state = context.machine.watch().borrow().clone();
+    let state = std::cmp::max_by_key(context.state(), replica_state, |state| state.revision);
     match state.members.get(&node) {
-        Some(member) if member.key_hash == key_hash || renews => {}
+        Some(member) if member.key_hash == key_hash || is_callers_key => {}
         Some(_) => {
             return Err(Status::permission_denied(format!("node {node} joined with another key")));
         }

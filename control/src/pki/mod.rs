@@ -46,7 +46,7 @@ const CA_YEARS: i16 = 30;
 const CERTIFICATE_YEARS: i16 = 10;
 
 /// A certificate is renewed when less than its lifetime divided by this is left.
-const RENEWAL_PART: i64 = 3;
+const RENEWAL_DIVISOR: i64 = 3;
 
 /// Last line of a certificate in a PEM file.
 const PEM_END: &str = "-----END CERTIFICATE-----";
@@ -113,7 +113,7 @@ pub(crate) struct Successor {
     /// Common name of the certificate.
     pub(crate) name: String,
     pub(crate) certificate: String,
-    /// The same key, signed by the CA before it.
+    /// A second certificate for the new CA's key, signed by the old CA.
     pub(crate) link: String,
     pub(crate) key: String,
 }
@@ -161,8 +161,8 @@ impl Authority {
         let key = generate_key()?;
         let params = ca_params(cluster, &format!("ppswitch cluster {cluster}"), now);
         let certificate = params.self_signed(&key)?.pem();
-        let text = key.serialize_pem();
-        Ok((Self::load(&certificate, &text, cluster)?, text))
+        let key_pem = key.serialize_pem();
+        Ok((Self::load(&certificate, &key_pem, cluster)?, key_pem))
     }
 
     /// Loads a CA. `certificates` may contain others, too.
@@ -340,7 +340,9 @@ pub(crate) fn ca_name(pem: &str) -> Result<String, PkiError> {
 /// # Errors
 /// If it is malformed.
 pub(crate) fn expires(pem: &str) -> Result<UnixMs, PkiError> {
-    inspect_first(pem, |certificate| milliseconds(certificate.validity().not_after.timestamp()))
+    inspect_first(pem, |certificate| {
+        from_unix_seconds(certificate.validity().not_after.timestamp())
+    })
 }
 
 /// Returns from when the first certificate of a PEM text is valid.
@@ -348,7 +350,9 @@ pub(crate) fn expires(pem: &str) -> Result<UnixMs, PkiError> {
 /// # Errors
 /// If it is malformed.
 pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
-    inspect_first(pem, |certificate| milliseconds(certificate.validity().not_before.timestamp()))
+    inspect_first(pem, |certificate| {
+        from_unix_seconds(certificate.validity().not_before.timestamp())
+    })
 }
 
 /// Whether a node has to renew its certificate, because it ends soon, because it was made while the
@@ -359,13 +363,14 @@ pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
 pub(crate) fn is_due(pem: &str, ca: Option<&str>, now: UnixMs) -> Result<bool, PkiError> {
     inspect_first(pem, |certificate| {
         let validity = certificate.validity();
-        let from = validity.not_before.timestamp();
-        let to = validity.not_after.timestamp();
+        let not_before = validity.not_before.timestamp();
+        let not_after = validity.not_after.timestamp();
         let now = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
-        let foreign = ca.is_some_and(|ca| common_name(certificate.issuer()).as_deref() != Some(ca));
-        let lifetime = to.saturating_sub(from);
-        let ends_soon = to.saturating_sub(now) < lifetime / RENEWAL_PART;
-        foreign || now < from || ends_soon
+        let is_from_other_ca =
+            ca.is_some_and(|ca| common_name(certificate.issuer()).as_deref() != Some(ca));
+        let lifetime = not_after.saturating_sub(not_before);
+        let ends_soon = not_after.saturating_sub(now) < lifetime / RENEWAL_DIVISOR;
+        is_from_other_ca || now < not_before || ends_soon
     })
 }
 
@@ -374,19 +379,20 @@ pub(crate) fn is_due(pem: &str, ca: Option<&str>, now: UnixMs) -> Result<bool, P
 /// # Errors
 /// If the subject does not have the form that our CA writes.
 pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|_| unfit("cannot be parsed"))?;
+    let (_, certificate) =
+        X509Certificate::from_der(der).map_err(|_| unfit_peer("cannot be parsed"))?;
     let subject = certificate.subject();
     let role = text_of(subject.iter_organization().next())
         .and_then(|text| Role::parse(&text))
-        .ok_or_else(|| unfit("has no role (O=node, O=admin, O=operator or O=viewer)"))?;
+        .ok_or_else(|| unfit_peer("has no role (O=node, O=admin, O=operator or O=viewer)"))?;
     let cluster = text_of(subject.iter_organizational_unit().next())
-        .ok_or_else(|| unfit("names no cluster (OU)"))?;
-    let name = common_name(subject).ok_or_else(|| unfit("has no name (CN)"))?;
+        .ok_or_else(|| unfit_peer("names no cluster (OU)"))?;
+    let name = common_name(subject).ok_or_else(|| unfit_peer("has no name (CN)"))?;
     let node = match role {
         Role::Node => Some(
             name.strip_prefix("node-")
                 .and_then(|number| number.parse().ok())
-                .ok_or_else(|| unfit("has role node but no node number"))?,
+                .ok_or_else(|| unfit_peer("has role node but no node number"))?,
         ),
         Role::Admin | Role::Operator | Role::Viewer => None,
     };
@@ -398,11 +404,11 @@ pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
         node,
         issuer: common_name(certificate.issuer()).unwrap_or_default(),
         created: UnixMs(created.and_then(|text| text.parse().ok()).unwrap_or(0)),
-        expires: milliseconds(certificate.validity().not_after.timestamp()),
+        expires: from_unix_seconds(certificate.validity().not_after.timestamp()),
     })
 }
 
-fn unfit(what: &str) -> PkiError {
+fn unfit_peer(what: &str) -> PkiError {
     PkiError::Unfit(format!("the peer's certificate {what}"))
 }
 
@@ -456,7 +462,7 @@ fn text_of(attribute: Option<&AttributeTypeAndValue<'_>>) -> Option<String> {
     attribute.and_then(|attribute| attribute.as_str().ok()).map(str::to_owned)
 }
 
-fn milliseconds(seconds: i64) -> UnixMs {
+fn from_unix_seconds(seconds: i64) -> UnixMs {
     UnixMs(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
 }
 

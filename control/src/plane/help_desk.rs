@@ -51,7 +51,8 @@ impl Plane {
         }
     }
 
-    /// Applies a verb to a message or one of its recipients. Returns false if that is not queued.
+    /// Applies an action, such as a hold or a bounce, to a message or one of its recipients.
+    /// Returns false if the message or recipient is not in the queue.
     ///
     /// # Errors
     /// The operation was refused, or its outcome is unknown. The text says which.
@@ -59,11 +60,11 @@ impl Plane {
         &self,
         id: String,
         recipient: Option<String>,
-        wanted: &QueueAction,
+        action: &QueueAction,
     ) -> Result<bool, PlaneError> {
         self.require_accounts()?;
         let filter = pb::QueueFilter { ids: vec![id], recipient, ..pb::QueueFilter::default() };
-        let applied = held::apply(&self.context, filter, wanted).await;
+        let applied = held::apply(&self.context, filter, action).await;
         applied.map_err(|error| PlaneError::Refused(error.to_string()))
     }
 

@@ -1,4 +1,4 @@
-//! Steps of the start that bring up the groups in the log.
+//! The steps of a node's start-up that open the Raft groups stored in its log.
 
 use ppsw_base::{NodeId, PartitionId};
 use ppsw_spool::{log::LogError, queue::Spool};
@@ -27,11 +27,12 @@ pub(super) async fn open_partitions(
 ) -> Result<(), LogError> {
     for id in partitions {
         let partition = match spool.open(id).await {
-            // The agent tries again, and `status` shows the entry.
+            // The node's main loop tries again later, and `ppswctl status` shows the damaged entry.
             Err(LogError::AwaitsEntry(_)) => continue,
             opened => opened?,
         };
-        // A partition accepts no new mail until it is known that its home is still a member.
+        // A partition accepts no new mail until its home node (the one with the same number) is
+        // known to be still a member. So only this node's own partition can accept mail yet.
         partition.set_open(NodeId::from(id) == node && !book.drained);
     }
     Ok(())

@@ -17,7 +17,8 @@ impl Plane {
         if self.is_self_healing() { self.context.lenders() } else { Lenders::default() }
     }
 
-    /// Whether this node leads a partition only because the partition's own node stands aside.
+    /// Whether this node has to lead a partition in place of the partition's home node, which hands
+    /// over its work because of a fault.
     #[must_use]
     pub fn stands_in_for(&self, partition: PartitionId) -> bool {
         self.context.stands_in_for(partition)

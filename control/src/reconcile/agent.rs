@@ -57,18 +57,18 @@ pub(crate) struct Agent {
     /// The running change of each group, at most one at a time.
     group_tasks: HashMap<PartitionId, JoinHandle<()>>,
     /// The task that announces this node's addresses.
-    announcing: Option<JoinHandle<()>>,
+    announce_task: Option<JoinHandle<()>>,
     /// When this node last announced its name.
-    name_announced: Option<Instant>,
+    name_announced_at: Option<Instant>,
     /// The task that hands over what this node leads.
-    drain: Option<JoinHandle<()>>,
+    handover_task: Option<JoinHandle<()>>,
     /// Whether the node was last told to drain.
     was_told_to_drain: bool,
     /// The addresses and other facts that the node keeps on disk for its next start.
     book: AddressBook,
     /// When the address book was last stored.
-    book_stored: Option<Instant>,
-    /// A request for the state of another node, although this node has its own.
+    book_stored_at: Option<Instant>,
+    /// The running request for another node's state, by which a voter notices a lost vote.
     state_request: Option<JoinHandle<Option<State>>>,
     /// When the last `state_request` was started.
     last_request: Instant,
@@ -88,12 +88,12 @@ impl Agent {
             state_request: None,
             context,
             group_tasks: HashMap::new(),
-            announcing: None,
-            name_announced: None,
-            drain: None,
+            announce_task: None,
+            name_announced_at: None,
+            handover_task: None,
             was_told_to_drain: book.drained,
             book,
-            book_stored: None,
+            book_stored_at: None,
             replayed: false,
             replay_target: None,
             round: 0,
@@ -120,7 +120,9 @@ impl Agent {
         if let Some(request) = &self.state_request {
             request.abort();
         }
-        for task in self.group_tasks.into_values().chain(self.announcing).chain(self.drain) {
+        for task in
+            self.group_tasks.into_values().chain(self.announce_task).chain(self.handover_task)
+        {
             task.abort();
         }
     }
@@ -175,31 +177,35 @@ impl Agent {
     /// replayed its log and has a vote, and otherwise from another node.
     async fn follow_state(&mut self) {
         self.track_replay();
-        let fresh = if self.replayed && self.context.has_control_vote() {
-            let own = self.context.machine.watch().borrow().clone();
+        let new_state = if self.replayed && self.context.has_control_vote() {
+            let own_state = self.context.machine.watch().borrow().clone();
             // A voter is not told when it loses its vote. Its replica then just stops changing.
-            let other = self.poll_peer_state().await.filter(|other| other.revision > own.revision);
-            Some(other.map_or(own, Arc::new))
+            let peer_state = self
+                .poll_peer_state()
+                .await
+                .filter(|peer_state| peer_state.revision > own_state.revision);
+            Some(peer_state.map_or(own_state, Arc::new))
         } else {
             fetch_state(&self.context, self.round).await.map(Arc::new)
         };
-        let Some(fresh) = fresh.filter(|fresh| fresh.known()) else { return };
+        let Some(new_state) = new_state.filter(|new_state| new_state.known()) else { return };
 
-        if !self.context.state().known() && fresh.revision < self.book.revision {
+        if !self.context.state().known() && new_state.revision < self.book.revision {
             self.follow_rollback().await;
         }
         let known_revision = self.context.state().revision.max(self.book.revision);
-        if fresh.revision < known_revision {
+        if new_state.revision < known_revision {
             return;
         }
 
-        if self.context.state().revision != fresh.revision {
-            self.context.state.send_replace(Arc::clone(&fresh));
+        if self.context.state().revision != new_state.revision {
+            self.context.state.send_replace(Arc::clone(&new_state));
         }
+        // From now on the state says whether this node is drained, not the flag from the last run.
         self.context.was_drained.store(false, Ordering::Relaxed);
-        let lost = fresh.removals.keys().copied().filter(|node| fresh.is_lost(*node));
+        let lost = new_state.removals.keys().copied().filter(|node| new_state.is_lost(*node));
         self.context.dialer.set_lost(lost.collect());
-        self.update_book(&fresh).await;
+        self.update_book(&new_state).await;
     }
 
     /// Forgets the revision that this node knew before it started, if the control group has gone
@@ -214,7 +220,8 @@ impl Agent {
         }
     }
 
-    /// Requests another node's state from time to time, unless this node leads the control group.
+    /// Requests another node's state in the background from time to time, unless this node leads
+    /// the control group. A later call returns the answer.
     async fn poll_peer_state(&mut self) -> Option<State> {
         if self.state_request.as_ref().is_some_and(JoinHandle::is_finished) {
             return self.state_request.take()?.await.ok()?;
@@ -237,18 +244,19 @@ impl Agent {
         book.home_made = self.book.home_made;
         book.started = self.context.has_replicas(state);
 
+        // Compare the new book with the stored one, ignoring the revision.
         let mut stored = self.book.clone();
         stored.revision = book.revision;
         if stored == book {
             // Each edit of a table is a revision, and does not deserve a write of its own.
             let is_recent =
-                self.book_stored.is_some_and(|at| self.context.elapsed(at) < REVISION_INTERVAL);
+                self.book_stored_at.is_some_and(|at| self.context.elapsed(at) < REVISION_INTERVAL);
             if book.revision == self.book.revision || is_recent {
                 return;
             }
         }
 
-        self.book_stored = Some(self.context.clock.instant());
+        self.book_stored_at = Some(self.context.clock.instant());
         let addresses = book.members.iter().map(|m| (m.id, m.control.clone())).collect();
         self.context.dialer.update(addresses);
         self.store_book(book).await;
@@ -284,7 +292,7 @@ impl Agent {
             self.abort_handovers();
         }
         self.was_told_to_drain = drained;
-        if must_not_lead && self.drain.is_none() {
+        if must_not_lead && self.handover_task.is_none() {
             let context = Arc::clone(&self.context);
             let task = if drained {
                 tokio::spawn(drain::run(context, notice))
@@ -292,7 +300,7 @@ impl Agent {
                 // A drain would wait for sessions, which a node with a fault cannot serve properly.
                 tokio::spawn(drain::lead_nothing(context))
             };
-            self.drain = Some(task);
+            self.handover_task = Some(task);
         }
 
         metrics::gauge!("ppsw_drained").set(u8::from(drained));
@@ -302,7 +310,7 @@ impl Agent {
 
     /// Stops the task that hands over this node's groups, if there is one, and resumes deliveries.
     fn abort_handovers(&mut self) {
-        let Some(task) = self.drain.take() else { return };
+        let Some(task) = self.handover_task.take() else { return };
         task.abort();
         self.context.drain_progress.send_replace(pb::DrainProgress::default());
         self.context.spool.partitions().iter().for_each(|partition| partition.resume());
@@ -315,36 +323,41 @@ impl Agent {
         let control = options.listen.to_string();
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let signs = self.context.identity().ca_key.is_some();
-        let running = self.announcing.as_ref().is_some_and(|task| !task.is_finished());
-        let has_addresses = member.started
+        let is_announcing = self.announce_task.as_ref().is_some_and(|task| !task.is_finished());
+        let are_addresses_current = member.started
             && member.signs == signs
             && member.control == control
             && member.http == http;
         let now = self.context.clock.instant();
-        let was_name_sent =
-            self.name_announced.is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
+        let was_name_sent = self
+            .name_announced_at
+            .is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
         // All replicas have to store the same state, and older programs know no names.
-        let has_name = member.host_name == options.name
+        let can_skip_name = member.host_name == options.name
             || state.require_level(NAMES_LEVEL).is_err()
             || was_name_sent;
         let supports_sites = state.require_level(SITE_LEVEL).is_ok();
         let location = if supports_sites { Some(options.location.clone()) } else { None };
-        let has_location = location
+        let is_location_current = location
             .as_ref()
             .is_none_or(|own| own.site == member.site && own.witness == member.witness);
-        // A new witness waits until it can say what it is, or else it would get a partition.
+        // A new witness (a node that votes but handles no mail) waits until the cluster supports
+        // locations, which mark it as a witness. Otherwise it would get a partition.
         let awaits_sites = self.context.is_witness() && location.is_none() && !member.started;
-        if running || awaits_sites || (has_addresses && has_name && has_location) {
+        if is_announcing
+            || awaits_sites
+            || (are_addresses_current && can_skip_name && is_location_current)
+        {
             return;
         }
 
         let mut host_name = String::new();
         if state.require_level(NAMES_LEVEL).is_ok() {
             host_name.clone_from(&options.name);
-            self.name_announced = Some(now);
+            self.name_announced_at = Some(now);
         }
         let context = Arc::clone(&self.context);
-        self.announcing = Some(tokio::spawn(async move {
+        self.announce_task = Some(tokio::spawn(async move {
             let node = context.node;
             let announce = pb::Announce { node, control, http, signs, host_name, location };
             if let Err(error) = context.command(Change::Announce(announce)).await {
@@ -356,7 +369,9 @@ impl Agent {
     /// Tries again to start the replicas that lacked an entry. Like all replicas in the log, they
     /// must run even if the state is unknown or no longer wants them.
     async fn open_damaged(&self) {
-        for id in self.unstarted().into_iter().filter(|id| !self.group_tasks.contains_key(id)) {
+        for id in
+            self.unstarted_partitions().into_iter().filter(|id| !self.group_tasks.contains_key(id))
+        {
             match self.context.spool.open(id).await {
                 Ok(partition) => partition.set_open(false),
                 // The repair has logged what the replica waits for.
@@ -367,7 +382,7 @@ impl Agent {
     }
 
     /// Returns the partitions that cannot start because of a damaged entry.
-    fn unstarted(&self) -> BTreeSet<PartitionId> {
+    fn unstarted_partitions(&self) -> BTreeSet<PartitionId> {
         let awaited =
             self.context.groups.damage().into_iter().filter(|it| it.stage == Stage::Awaited);
         awaited.map(|it| it.group).filter(|id| self.context.groups.get(*id).is_none()).collect()
@@ -376,7 +391,7 @@ impl Agent {
     /// Starts the replicas that are placed on this node, and sets which of them accept mail.
     async fn open_partitions(&mut self, state: &State) {
         let node = self.context.node;
-        let unstarted = self.unstarted();
+        let unstarted = self.unstarted_partitions();
         for (id, voters) in &state.partitions {
             if !voters.contains(&node)
                 || self.group_tasks.contains_key(id)
@@ -392,17 +407,18 @@ impl Agent {
                 }
             };
             if *id == self.context.home() && !self.book.home_made {
-                self.make_home(&partition).await;
+                self.initialise_home(&partition).await;
             }
         }
         for partition in self.context.spool.partitions() {
-            // A partition without a home has to become empty.
+            // A partition whose home node is leaving or gone has to become empty.
             partition.set_open(!state.is_orphan(partition.id()));
         }
     }
 
-    /// Initialises the home partition. This happens only once, as other nodes may have it later.
-    async fn make_home(&mut self, partition: &Partition) {
+    /// Initialises the home partition, which is the one with this node's number. This happens only
+    /// once, as other nodes may have it later.
+    async fn initialise_home(&mut self, partition: &Partition) {
         if let Err(error) = partition.group().initialise(&[self.context.node]).await {
             tracing::warn!(partition = partition.id(), %error, "cannot initialise the partition");
             return;
@@ -448,7 +464,7 @@ impl Agent {
     /// Starts a task for each replica that has to be removed, or whose partition this node leads.
     fn reconcile_partitions(&mut self, state: &Arc<State>) {
         let node = self.context.node;
-        let drained = state.drained(node) || self.context.wrong_clock().is_some();
+        let is_handing_over = state.drained(node) || self.context.wrong_clock().is_some();
         for partition in self.context.spool.partitions() {
             let id = partition.id();
             if self.group_tasks.contains_key(&id) {
@@ -456,8 +472,8 @@ impl Agent {
             }
             let context = Arc::clone(&self.context);
             let state = Arc::clone(state);
-            let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
-            let unwanted = !wanted.is_empty() && !wanted.contains(&node);
+            let wanted_voters = state.partitions.get(&id).cloned().unwrap_or_default();
+            let is_unwanted_here = !wanted_voters.is_empty() && !wanted_voters.contains(&node);
             let task = if state.is_retired(id) {
                 tokio::spawn(async move {
                     remove_replica(&context, id, "the partition is retired").await
@@ -465,15 +481,16 @@ impl Agent {
             } else if partition.group().leads() {
                 // A drain hands partitions over, and a change of voters would get in its way. A
                 // witness changes the voters only if none of them could take over.
-                if drained
-                    || (self.context.is_witness() && has_successor(&partition, &wanted, &state))
+                if is_handing_over
+                    || (self.context.is_witness()
+                        && has_successor(&partition, &wanted_voters, &state))
                 {
                     continue;
                 }
-                tokio::spawn(reconcile(context, partition, state, wanted, self.round))
-            } else if unwanted && !state.away.contains_key(&node) {
+                tokio::spawn(reconcile(context, partition, state, wanted_voters, self.round))
+            } else if is_unwanted_here && !state.away.contains_key(&node) {
                 // A node that is away keeps its replicas for when it gets its votes back.
-                tokio::spawn(retire_replica(context, id, wanted))
+                tokio::spawn(retire_replica(context, id, wanted_voters))
             } else {
                 continue;
             };
@@ -485,10 +502,11 @@ impl Agent {
     async fn truncate_control_log(&self) {
         let status = self.context.control.status();
         let purged = status.purged_index.unwrap_or(0);
-        let behind = status.applied_index.unwrap_or(0).saturating_sub(purged);
-        if behind > CHECKPOINT_ENTRIES
-            && let Err(error) = self.context.control.checkpoint().await
-        {
+        let retained_entries = status.applied_index.unwrap_or(0).saturating_sub(purged);
+        if retained_entries <= CHECKPOINT_ENTRIES {
+            return;
+        }
+        if let Err(error) = self.context.control.checkpoint().await {
             tracing::warn!(%error, "cannot truncate the log of the control group");
         }
     }
