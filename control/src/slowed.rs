@@ -39,7 +39,8 @@ impl Slowed {
     #[must_use]
     pub fn empty_in(&self) -> Option<Duration> {
         let pb::SlowedDestination { waiting, allowed_per_hour, delivered_per_hour, .. } = self.0;
-        // Below one message a second, the measured rate is mostly chance.
+        // A limit of 0 means none. With a limit, the measured rate is taken to be at least one
+        // message a second, because lower measurements are mostly chance.
         let per_hour = match allowed_per_hour {
             0 => delivered_per_hour,
             allowed => allowed.min(delivered_per_hour.max(SECONDS_PER_HOUR)),

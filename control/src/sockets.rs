@@ -1,4 +1,5 @@
-//! Opens the TCP connections to other nodes. tonic's own connector cannot set these options.
+//! Opens the TCP connections to other nodes. tonic's own connector cannot set the socket options
+//! that they need: the TCP user timeout and the maximum segment size.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -23,11 +24,12 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Packets {
     Full,
-    /// They cross an MTU black hole, so that a node can still report it.
+    /// Small packets cross a path that silently drops large ones, so a node can report that fault.
     Small,
 }
 
-/// Connects to `HOST:PORT`.
+/// Connects to `HOST:PORT`. The host's addresses are tried concurrently, and the first to connect
+/// wins.
 pub(crate) async fn connect(address: String, packets: Packets) -> io::Result<TokioIo<TcpStream>> {
     let mut attempts = Vec::new();
     for (position, to) in (0..).zip(lookup_host(&address).await?) {

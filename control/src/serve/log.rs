@@ -1,4 +1,4 @@
-//! Reports about the size of the logs, and what keeps old segments in them.
+//! Reports the size of each node's Raft log, and why its old segments cannot be deleted yet.
 
 use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, kept_log::Reason};
@@ -14,7 +14,7 @@ use crate::{
 /// Reports the log of this node.
 pub(super) fn here(context: &Context) -> pb::NodeLog {
     let report = context.spool.log_report();
-    let now = context.now().0;
+    let now_ms = context.now().0;
     pb::NodeLog {
         node: context.node,
         segments: report.usage.segments,
@@ -22,7 +22,7 @@ pub(super) fn here(context: &Context) -> pb::NodeLog {
         free_bytes: report.usage.free_bytes,
         live_bytes: report.live_bytes,
         bound_bytes: report.bound_bytes,
-        kept: report.kept.into_iter().map(|kept| kept_to_proto(kept, now)).collect(),
+        kept: report.kept.into_iter().map(|kept| pinned_range_to_proto(kept, now_ms)).collect(),
     }
 }
 
@@ -45,8 +45,9 @@ pub(super) async fn everywhere(context: &Context) -> pb::LogReply {
     pb::LogReply { nodes: answers.by_node.into_values().collect(), silent: answers.silent }
 }
 
-fn kept_to_proto(kept: PinnedRange, now_ms: u64) -> pb::KeptLog {
-    let reason = match kept.reason {
+/// Describes the part of the log that one Raft group still needs, and the reason for that.
+fn pinned_range_to_proto(range: PinnedRange, now_ms: u64) -> pb::KeptLog {
+    let reason = match range.reason {
         PinReason::Message { id, received } => Some(Reason::Message(pb::KeptMessage {
             id: id.to_string(),
             received_ms: received.0,
@@ -61,10 +62,10 @@ fn kept_to_proto(kept: PinnedRange, now_ms: u64) -> pb::KeptLog {
         PinReason::Other => None,
     };
     pb::KeptLog {
-        group: kept.group,
-        first_index: kept.first,
-        segments: kept.segments,
-        bytes: kept.bytes,
+        group: range.group,
+        first_index: range.first,
+        segments: range.segments,
+        bytes: range.bytes,
         reason,
     }
 }

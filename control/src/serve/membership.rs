@@ -89,8 +89,9 @@ pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> R
     Ok(())
 }
 
-/// Tells a node to stop standing aside. This fails if the node is down or too old. The operator
-/// notices that, because `ppswctl undrain` waits for the node to lead its partition.
+/// Tells a node that stands aside after failed health checks to return to service at once. This
+/// fails if the node is down or runs an old release. The operator notices that, because `ppswctl
+/// undrain` waits for the node to lead its partition.
 async fn end_standing_aside(context: &Context, node: NodeId) {
     if node == context.node {
         return context.return_to_service();
@@ -103,8 +104,8 @@ async fn end_standing_aside(context: &Context, node: NodeId) {
     }
 }
 
-/// Checks that the caller may drain `node`, and returns the name to record. That of a node
-/// contains a space, so no credential can have it.
+/// Checks that the caller may drain `node`, and returns the name to record. If the caller is a
+/// node, the name contains a space, so that it cannot be mistaken for an operator's credential.
 fn authorise_drain(caller: &Peer, node: NodeId) -> Result<String, Status> {
     match caller.node {
         None => Ok(caller.name.clone()),
@@ -134,6 +135,7 @@ pub(super) async fn remove(
         check_removal(context, &state, node, force).await?;
     }
 
+    // Log entries that are damaged on the other nodes may be lost together with this one.
     let mut given_up = String::new();
     if force && !state.is_lost(node) {
         given_up = safety::entries_that_depend_on(node, &context.survey(&state).await).join("\n");
@@ -178,13 +180,13 @@ async fn check_removal(
 /// Runs a check on a fresh survey of the cluster, and retries briefly if the obstacle may pass.
 async fn check_with_retries(
     context: &Context,
-    verdict: impl Fn(&State, &pb::StatusReply) -> Result<(), UnsafeStop>,
+    check: impl Fn(&State, &pb::StatusReply) -> Result<(), UnsafeStop>,
 ) -> Result<(), UnsafeStop> {
-    let end = context.clock.instant() + SETTLE_TIME;
+    let deadline = context.clock.instant() + SETTLE_TIME;
     loop {
         let state = context.last_state();
-        match verdict(&state, &context.survey(&state).await) {
-            Err(UnsafeStop::Unsettled(_)) if context.clock.instant() < end => {}
+        match check(&state, &context.survey(&state).await) {
+            Err(UnsafeStop::Unsettled(_)) if context.clock.instant() < deadline => {}
             verdict => return verdict,
         }
         sleep(SETTLE_PAUSE).await;
@@ -240,24 +242,25 @@ async fn ask_to_rebuild(
 
 /// Makes this node the only voter of a partition. The leader then adds the wanted voters as usual.
 pub(super) async fn rebuild(context: Arc<Context>, id: PartitionId) -> Result<(), Status> {
-    // A task, so that the replica starts again even if the caller gives up.
-    let rebuilt = tokio::spawn(async move {
+    // This runs as a task, so that the replica starts again even if the caller gives up.
+    let task = tokio::spawn(async move {
         if context.groups.get(id).is_some_and(|group| group.is_led()) {
             return Err(Status::failed_precondition("the partition has a leader"));
         }
-        let continued = context.spool.while_stopped(id, go_on_alone(&context, id)).await;
+        let continued = context.spool.while_stopped(id, become_only_voter(&context, id)).await;
         let partition = context.spool.open(id).await.map_err(internal)?;
+        // A partition whose home node is leaving or gone accepts no new mail.
         partition.set_open(!context.state().is_orphan(id));
         continued
     });
-    rebuilt.await.map_err(internal)?
+    task.await.map_err(internal)?
 }
 
 /// Records which entries a stopped replica has, and makes it the only voter in its log.
-async fn go_on_alone(context: &Context, id: PartitionId) -> Result<(), Status> {
+async fn become_only_voter(context: &Context, id: PartitionId) -> Result<(), Status> {
     let log = context.groups.log();
-    let known = context.state().lineage(id).terms().last().map_or(0, |last| last.term);
-    let lineage = dormant::continued(log, id, known).map_err(internal)?;
+    let highest_known_term = context.state().lineage(id).terms().last().map_or(0, |last| last.term);
+    let lineage = dormant::continued(log, id, highest_known_term).map_err(internal)?;
     // This comes first, or `ppswd salvage` could skip messages that the partition has lost.
     context.command(Change::RecordRebuild(lineage_to_proto(id, &lineage))).await?;
     let groups = BTreeMap::from([(id, Continuation { lineage, state: None })]);
@@ -270,6 +273,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
+/// Returns the error for a node that is not a member.
 pub(super) fn unknown(node: NodeId) -> Status {
     Status::not_found(format!("there is no node {node}: `ppswctl node list` shows all"))
 }

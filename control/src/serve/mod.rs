@@ -1,4 +1,7 @@
 //! The gRPC server of a node, with services for Raft, other nodes, operators and joining machines.
+//!
+//! In the modules below, a function named `here` answers for this node alone, and one named
+//! `everywhere` asks the nodes of the cluster and combines their answers.
 
 mod admin;
 mod admission;
@@ -115,8 +118,8 @@ fn encrypt(
         let accepted = ReadAhead::new(accepted);
         async move { timeout(limits::CONNECT_TIMEOUT, acceptor.accept(accepted)).await.ok() }
     });
-    let done = handshakes.buffer_unordered(usize::MAX);
-    done.filter_map(|encrypted| {
+    let finished_handshakes = handshakes.buffer_unordered(usize::MAX);
+    finished_handshakes.filter_map(|encrypted| {
         if let Some(Err(error)) = &encrypted {
             tracing::debug!(%error, "TLS handshake failed");
         }
@@ -165,8 +168,11 @@ fn routes(context: &Arc<Context>, guard: Arc<Guard>) -> Routes {
         .max_encoding_message_size(limit);
     let join = JoinServer::new(join::Service(Arc::clone(context)))
         .max_decoding_message_size(2 * limits::CSR_BYTES_MAX);
-    let own = Routes::new(nodes).add_service(admin).add_service(join).into_axum_router();
+    let control_routes = Routes::new(nodes).add_service(admin).add_service(join).into_axum_router();
     // Only one of two merged routers may have a fallback for unknown paths.
-    let groups = context.groups.service().into_axum_router().reset_fallback();
-    own.merge(groups).layer(middleware::from_fn_with_state(guard, access::check)).into()
+    let raft_routes = context.groups.service().into_axum_router().reset_fallback();
+    control_routes
+        .merge(raft_routes)
+        .layer(middleware::from_fn_with_state(guard, access::check))
+        .into()
 }

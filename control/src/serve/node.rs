@@ -38,6 +38,7 @@ impl Node for Service {
         Ok(Response::new(self.0.propose_if_leader(command, deadline).await))
     }
 
+    /// Records the outcome of a delivery attempt, if this node leads its partition.
     async fn record(
         &self,
         request: Request<pb::RecordRequest>,
@@ -55,6 +56,7 @@ impl Node for Service {
         Ok(Response::new(self.0.report()))
     }
 
+    /// Tests this node's disk, replicas and links now.
     async fn probe(
         &self,
         request: Request<pb::ProbeRequest>,
@@ -62,6 +64,7 @@ impl Node for Service {
         Ok(Response::new(self.0.probe(request.get_ref()).await))
     }
 
+    /// Returns the results of this node's last checks of itself.
     async fn checkup(
         &self,
         request: Request<pb::CheckupRequest>,
@@ -117,6 +120,7 @@ impl Node for Service {
         )))
     }
 
+    /// Returns how this node appears to other mail servers.
     async fn appearance(
         &self,
         _: Request<pb::ReportRequest>,
@@ -176,6 +180,7 @@ impl Node for Service {
         standing::cat_here(&self.0, request.get_ref()).await.map(Response::new)
     }
 
+    /// Signs a member's certificate, if this node has the CA's key.
     async fn sign(
         &self,
         request: Request<pb::SignRequest>,
@@ -188,6 +193,7 @@ impl Node for Service {
 
     type ReachStream = BoxStream<'static, Result<pb::ReachPiece, Status>>;
 
+    /// Opens a tunnel to a server that only this machine can reach.
     async fn reach(
         &self,
         request: Request<Streaming<pb::ReachPiece>>,
@@ -202,6 +208,7 @@ impl Node for Service {
         tunnel::serve_program(&self.0, request.into_inner()).await.map(Response::new)
     }
 
+    /// Decrypts the mail secrets for a node that lacks the CA's key.
     async fn open_secrets(
         &self,
         _: Request<pb::OpenSecretsRequest>,
@@ -216,6 +223,7 @@ impl Node for Service {
         secrets::certificates::open(&self.0).map(Response::new).map_err(Status::failed_precondition)
     }
 
+    /// Claims an OAuth refresh token for a node that lacks the CA's key.
     async fn open_grant(
         &self,
         request: Request<pb::OpenGrantRequest>,
@@ -223,6 +231,7 @@ impl Node for Service {
         secrets::grants::open(&self.0, request.into_inner()).await.map(Response::new)
     }
 
+    /// Releases the claim that `open_grant` has made.
     async fn close_grant(
         &self,
         request: Request<pb::CloseGrantRequest>,
@@ -230,14 +239,15 @@ impl Node for Service {
         secrets::grants::close(&self.0, request.into_inner()).await.map(Response::new)
     }
 
+    /// Gives a new node number to a member that has lost its log.
     async fn rejoin(
         &self,
         request: Request<pb::RejoinRequest>,
     ) -> Result<Response<pb::EnrolReply>, Status> {
         let caller = calling_node(&request);
-        let old = caller.ok_or_else(|| Status::unauthenticated("only a node can rejoin"))?;
+        let old_number = caller.ok_or_else(|| Status::unauthenticated("only a node can rejoin"))?;
         let pb::RejoinRequest { csr, control } = request.into_inner();
-        join::readmit(&self.0, old, csr, control).await.map(Response::new)
+        join::readmit(&self.0, old_number, csr, control).await.map(Response::new)
     }
 
     async fn state(
@@ -245,9 +255,10 @@ impl Node for Service {
         request: Request<pb::StateRequest>,
     ) -> Result<Response<pb::StateReply>, Status> {
         let state = self.0.state();
-        // The caller goes on to another node if this one knows nothing.
-        let is_news = state.revision > request.get_ref().known || !state.known();
-        let state = if is_news { Some(state.to_proto()) } else { None };
+        // The request's `known` is the caller's revision. A node that has not learned the state yet
+        // sends its empty one, which makes the caller go on to another node.
+        let should_send = state.revision > request.get_ref().known || !state.known();
+        let state = if should_send { Some(state.to_proto()) } else { None };
         Ok(Response::new(pb::StateReply { state }))
     }
 
@@ -270,6 +281,7 @@ impl Node for Service {
         Ok(Response::new(pb::AwaitEditReply {}))
     }
 
+    /// Gets a version of the policy and tables ready for activation.
     async fn prepare(
         &self,
         request: Request<pb::PrepareRequest>,
@@ -278,6 +290,7 @@ impl Node for Service {
         Ok(Response::new(pb::PrepareReply { result }))
     }
 
+    /// Tries a prepared version on the mail of this node.
     async fn assess(
         &self,
         request: Request<pb::PrepareRequest>,
@@ -287,6 +300,7 @@ impl Node for Service {
 
     type FetchStream = BoxStream<'static, Result<pb::BlobChunk, Status>>;
 
+    /// Streams the requested policy and table files, as far as this node has them.
     async fn fetch(
         &self,
         request: Request<pb::FetchRequest>,
@@ -332,6 +346,7 @@ impl Node for Service {
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 
+    /// Lends the caller part of this node's allowance under cluster-wide rate limits.
     async fn borrow(
         &self,
         request: Request<pb::BorrowRequest>,
@@ -339,6 +354,7 @@ impl Node for Service {
         Ok(Response::new(self.0.hooks.lend(&request.into_inner().shares)))
     }
 
+    /// Takes note of what mail clients have done at the calling node.
     async fn learn_clients(
         &self,
         request: Request<pb::ClientNews>,
@@ -349,6 +365,7 @@ impl Node for Service {
 
     type SnapshotStream = BoxStream<'static, Result<pb::ClientNews, Status>>;
 
+    /// Streams one topic of the state that nodes share outside the replicated logs.
     async fn snapshot(
         &self,
         request: Request<pb::SnapshotRequest>,
@@ -384,7 +401,7 @@ fn calling_node<T>(request: &Request<T>) -> Option<ppsw_base::NodeId> {
     request.extensions().get::<Peer>().and_then(|peer| peer.node)
 }
 
-/// Returns the time that the caller allows, up to that of a command.
-fn deadline(asked_ms: u32) -> Duration {
-    Duration::from_millis(u64::from(asked_ms)).min(limits::COMMAND_TIMEOUT)
+/// Returns the time that the caller allows, capped at [`limits::COMMAND_TIMEOUT`].
+fn deadline(requested_ms: u32) -> Duration {
+    Duration::from_millis(u64::from(requested_ms)).min(limits::COMMAND_TIMEOUT)
 }

@@ -65,9 +65,9 @@ fn on_node(
     let silent = pb::OperatePage { silent: vec![node], ..pb::OperatePage::default() };
     if node == context.node {
         if let Ok(filter) = context.filter(request.filter.clone())
-            && let Ok(wanted) = QueueAction::new(&request)
+            && let Ok(action) = QueueAction::new(&request)
         {
-            return here(context, filter, wanted).boxed();
+            return here(context, filter, action).boxed();
         }
         return stream::once(async move { silent }).boxed();
     }
@@ -79,31 +79,33 @@ fn on_node(
 pub(super) fn here(
     context: Arc<Context>,
     filter: Filter,
-    wanted: QueueAction,
+    action: QueueAction,
 ) -> impl Stream<Item = pb::OperatePage> + Send + 'static {
-    let QueueAction { verb, by, reason } = &wanted;
+    let QueueAction { verb, by, reason } = &action;
     tracing::info!(?verb, by, reason, "operator changes messages");
     if matches!(verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
+        // Hosts that were unreachable are to be tried again.
         context.hooks.forget_hosts();
     }
 
     let led = context.led();
     // Without the lease, a newer leader may have messages that this node has not seen.
-    let searched = led.iter().filter(|it| it.may_deliver() && filter.can_search(it.id()));
+    let searched =
+        led.iter().filter(|partition| partition.may_deliver() && filter.can_search(partition.id()));
     let searched = searched.map(|partition| partition.id()).collect();
-    let last = pb::OperatePage { searched, ..pb::OperatePage::default() };
+    let final_page = pb::OperatePage { searched, ..pb::OperatePage::default() };
 
     let targets = select(led, filter);
-    let wanted = Arc::new(wanted);
+    let action = Arc::new(action);
     targets
         // Each change is a task, so that it is completed and logged if the operator disconnects.
-        .map(move |target| tokio::spawn(apply(Arc::clone(&context), target, Arc::clone(&wanted))))
+        .map(move |target| tokio::spawn(apply(Arc::clone(&context), target, Arc::clone(&action))))
         .buffered(CONCURRENT_MAX)
         // A panic ends the process, so there are no errors to handle.
-        .filter_map(async |done| done.ok())
+        .filter_map(async |joined| joined.ok())
         .ready_chunks(PAGE_MESSAGES_MAX)
         .map(|items| pb::OperatePage { items, ..pb::OperatePage::default() })
-        .chain(stream::once(ready(last)))
+        .chain(stream::once(ready(final_page)))
 }
 
 /// Streams the messages that match a filter. If it names ids, only those messages are read.
@@ -125,7 +127,7 @@ fn select(partitions: Vec<Partition>, filter: Filter) -> impl Stream<Item = Targ
 }
 
 /// Explains why a partition that this node leads cannot be changed now.
-fn no_majority(partition: &Partition) -> Option<String> {
+fn explain_missing_majority(partition: &Partition) -> Option<String> {
     let group = partition.group();
     if group.is_led() {
         return None;
@@ -141,19 +143,19 @@ fn no_majority(partition: &Partition) -> Option<String> {
 }
 
 /// Applies the verb to one message, and counts the deliveries that it came too late for.
-async fn apply(context: Arc<Context>, target: Target, wanted: Arc<QueueAction>) -> pb::Operated {
+async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) -> pb::Operated {
     let Target { partition, message, recipients } = target;
     let key = (partition.id(), message.id);
-    let done = match no_majority(&partition) {
+    let outcome = match explain_missing_majority(&partition) {
         // The change would wait in vain.
         Some(why) => Err(why),
-        None => context.hooks.operate(partition, message.id, &recipients, &wanted).await,
+        None => context.hooks.operate(partition, message.id, &recipients, &action).await,
     };
 
     // A verb that is meant to stop delivery cannot stop transactions that await the server's reply.
-    let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
+    let stops_delivery = action.verb == Verb::Hold || action.verb.is_about_recipients();
     let mut under_way = 0;
-    if stops {
+    if stops_delivery {
         // An address is parked while a former leader awaits such a reply. Several addresses may
         // share a transaction, so together they count as one.
         let parked = message.parked(&recipients, context.now()).take(1).count();
@@ -164,6 +166,6 @@ async fn apply(context: Arc<Context>, target: Target, wanted: Arc<QueueAction>) 
         id: message.id.to_string(),
         node: context.node,
         recipients: u32::try_from(recipients.len()).unwrap_or(u32::MAX),
-        refused: done.err().unwrap_or_default(),
+        refused: outcome.err().unwrap_or_default(),
     }
 }

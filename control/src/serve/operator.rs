@@ -19,7 +19,7 @@ use crate::{
     state::overview,
 };
 
-/// Somebody with the role `operator`.
+/// A handle that runs commands on behalf of one user of the console.
 #[derive(Clone)]
 pub struct Operator {
     pub(crate) context: Arc<Context>,
@@ -30,11 +30,13 @@ pub struct Operator {
 /// The result of an action on queued messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operated {
+    /// The number of messages that were changed.
     pub done: u64,
+    /// The number of messages that could not be changed.
     pub refused: u64,
     /// The reason for the first refusal.
     pub why: String,
-    /// Every partition that was meant has been searched.
+    /// Whether all partitions that the request covers have been searched.
     pub is_complete: bool,
 }
 
@@ -67,7 +69,7 @@ impl Operator {
         &self,
         request: pb::BrowseRequest,
     ) -> Result<(QueueGroups, Vec<pb::QueueItem>), HookError> {
-        let mut reply = browse::everywhere(&self.context, request).await.map_err(explain)?;
+        let mut reply = browse::everywhere(&self.context, request).await.map_err(console_error)?;
         let items = std::mem::take(&mut reply.items);
         Ok((reply.into(), items))
     }
@@ -78,8 +80,9 @@ impl Operator {
         state.require_level(CONSOLE_LEVEL).map_err(|why| HookError::Unavailable(why.into()))?;
         let is_for_one_node = request.filter.as_ref().is_some_and(|filter| filter.node != 0);
         let service = Service(Arc::clone(&self.context));
-        let mut pages =
-            service.operate_as(self.name.clone(), Role::Operator, request).map_err(explain)?;
+        let mut pages = service
+            .operate_as(self.name.clone(), Role::Operator, request)
+            .map_err(console_error)?;
 
         let mut result = Operated::default();
         let mut searched = Vec::new();
@@ -88,6 +91,7 @@ impl Operator {
             searched.extend(page.searched);
             all_answered &= page.silent.is_empty();
             for item in page.items {
+                // `refused` holds the reason for a refusal, and is empty after a success.
                 if item.refused.is_empty() {
                     result.done += 1;
                 } else {
@@ -99,21 +103,22 @@ impl Operator {
             }
         }
 
-        let has_all = state.partitions.keys().all(|partition| searched.contains(partition));
-        result.is_complete = if is_for_one_node { all_answered } else { has_all };
+        let all_partitions_searched =
+            state.partitions.keys().all(|partition| searched.contains(partition));
+        result.is_complete = if is_for_one_node { all_answered } else { all_partitions_searched };
         Ok(result)
     }
 
     /// Returns what the nodes have learned about a destination, or about all if `name` is empty.
     pub async fn destinations(&self, name: &str) -> Destinations {
         let request = pb::DestinationRequest { name: name.to_owned() };
-        let asking = destination::everywhere(
+        let replies = destination::everywhere(
             &self.context,
             request,
             DestinationAction::Show,
             limits::REPORT_TIMEOUT,
         );
-        Destinations::new(asking.await, DestinationAction::Show)
+        Destinations::new(replies.await, DestinationAction::Show)
     }
 
     /// Returns the destinations to which the nodes have slowed down their deliveries.
@@ -131,6 +136,7 @@ impl Operator {
         rules
     }
 
+    /// Adds a standing rule that pauses deliveries to a destination.
     pub async fn suspend(
         &self,
         destination: &str,
@@ -143,26 +149,36 @@ impl Operator {
             duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
             ..Default::default()
         };
-        standing::add(&self.context, self.name.clone(), request).await.map(drop).map_err(explain)
+        standing::add(&self.context, self.name.clone(), request)
+            .await
+            .map(drop)
+            .map_err(console_error)
     }
 
     /// Ends one suspension. A newer one of the same destination stays.
     pub async fn resume(&self, rule: u64) -> Result<(), HookError> {
         let request = pb::CancelStandingRequest { ids: vec![rule], ..Default::default() };
-        standing::cancel(&self.context, &self.name, request).await.map(drop).map_err(explain)
+        standing::cancel(&self.context, &self.name, request).await.map(drop).map_err(console_error)
     }
 
+    /// Locks a user until an operator unlocks them.
     pub async fn lock(&self, user: &str, reason: &str) -> Result<(), HookError> {
         let request = pb::LockUserRequest {
             user: user.to_owned(),
             reason: reason.to_owned(),
             duration_ms: 0,
         };
-        users::lock(&self.context, self.name.clone(), request).await.map(drop).map_err(explain)
+        users::lock(&self.context, self.name.clone(), request)
+            .await
+            .map(drop)
+            .map_err(console_error)
     }
 
     pub async fn unlock(&self, user: &str) -> Result<(), HookError> {
-        users::unlock(&self.context, &self.name, user.to_owned()).await.map(drop).map_err(explain)
+        users::unlock(&self.context, &self.name, user.to_owned())
+            .await
+            .map(drop)
+            .map_err(console_error)
     }
 
     #[must_use]
@@ -172,7 +188,7 @@ impl Operator {
 }
 
 /// Converts the gRPC status of a command into an error for the console.
-fn explain(status: Status) -> HookError {
+fn console_error(status: Status) -> HookError {
     let text = status.message().to_owned();
     match status.code() {
         Code::InvalidArgument => HookError::Invalid(text),

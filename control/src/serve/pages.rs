@@ -1,4 +1,4 @@
-//! Streams of pages from other nodes.
+//! Reads another node's streamed answer page by page, and turns a failure into a final page.
 
 use std::future::Future;
 
@@ -8,35 +8,38 @@ use tonic::{Response, Status, Streaming};
 
 use crate::limits;
 
-/// Streams the pages with which a node answers the call `asked`, which is `None` if its address is
-/// unknown. If the node does not answer, or stops, the stream ends with the page `silent`.
-pub(super) fn of_node<Page, Asked>(asked: Option<Asked>, silent: Page) -> BoxStream<'static, Page>
+/// Streams the pages with which a node answers `call`, which is `None` if its address is
+/// unknown. If the node does not answer, or stops, the stream ends with `failure_page`.
+pub(super) fn of_node<Page, Call>(
+    call: Option<Call>,
+    failure_page: Page,
+) -> BoxStream<'static, Page>
 where
     Page: Clone + Send + 'static,
-    Asked: Future<Output = Result<Response<Streaming<Page>>, Status>> + Send + 'static,
+    Call: Future<Output = Result<Response<Streaming<Page>>, Status>> + Send + 'static,
 {
     let opened = async move {
-        let answer = timeout(limits::QUEUE_TIMEOUT, asked?).await;
+        let answer = timeout(limits::QUEUE_TIMEOUT, call?).await;
         Some(answer.ok()?.ok()?.into_inner())
     };
     let pages = stream::once(opened).flat_map(move |pages| match pages {
-        Some(pages) => until_silent(pages, silent.clone()).left_stream(),
-        None => stream::iter([silent.clone()]).right_stream(),
+        Some(pages) => forward_until_failure(pages, failure_page.clone()).left_stream(),
+        None => stream::iter([failure_page.clone()]).right_stream(),
     });
     pages.boxed()
 }
 
-/// Passes pages on. After an error or a timeout, it ends with `silent`.
-fn until_silent<Page: Send + 'static>(
+/// Passes pages on. After an error or a timeout, it ends with `failure_page`.
+fn forward_until_failure<Page: Send + 'static>(
     pages: Streaming<Page>,
-    silent: Page,
+    failure_page: Page,
 ) -> impl Stream<Item = Page> + Send {
-    stream::unfold(Some((pages, silent)), |open| async move {
-        let (mut pages, silent) = open?;
+    stream::unfold(Some((pages, failure_page)), |open| async move {
+        let (mut pages, failure_page) = open?;
         match timeout(limits::QUEUE_TIMEOUT, pages.message()).await {
-            Ok(Ok(Some(page))) => Some((page, Some((pages, silent)))),
+            Ok(Ok(Some(page))) => Some((page, Some((pages, failure_page)))),
             Ok(Ok(None)) => None,
-            Ok(Err(_)) | Err(_) => Some((silent, None)),
+            Ok(Err(_)) | Err(_) => Some((failure_page, None)),
         }
     })
 }

@@ -18,10 +18,10 @@ use crate::{
 };
 
 /// The most recipients without an owner that are listed for one message.
-const GROUPS_MAX: usize = 3;
+const OWNERLESS_RECIPIENTS_MAX: usize = 3;
 
 /// Recipients that are decoded before other tasks may run.
-const RECIPIENTS_AT_ONCE: usize = 1_000;
+const RECIPIENTS_PER_YIELD: usize = 1_000;
 
 /// A message that the index has for one of the requested addresses.
 struct Hit<'a> {
@@ -36,16 +36,16 @@ pub(crate) async fn everywhere(
     request: &pb::QuarantineRequest,
 ) -> (pb::QuarantineReply, bool) {
     let asking = context.ask_leaders(request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
-    let (replies, missing) = asking.await;
-    let is_complete = missing.is_empty() && !replies.is_empty();
-    let mut all = pb::QuarantineReply::default();
+    let (replies, unsearched_partitions) = asking.await;
+    let is_complete = unsearched_partitions.is_empty() && !replies.is_empty();
+    let mut merged = pb::QuarantineReply::default();
     for reply in replies {
-        all.addresses.extend(reply.addresses);
-        all.messages.extend(reply.messages);
-        all.searched.extend(reply.searched);
-        all.more |= reply.more;
+        merged.addresses.extend(reply.addresses);
+        merged.messages.extend(reply.messages);
+        merged.searched.extend(reply.searched);
+        merged.more |= reply.more;
     }
-    (all, is_complete)
+    (merged, is_complete)
 }
 
 impl Question for pb::QuarantineRequest {
@@ -71,7 +71,8 @@ pub(super) async fn here(
     search(&led, request).await
 }
 
-/// Like [`everywhere`], while older nodes cannot be asked: searches the replicas of this node.
+/// Searches the replicas on this node, in place of [`everywhere`] while older nodes cannot be
+/// asked. Also returns whether every partition was searched.
 pub(crate) async fn in_replicas(
     context: &Context,
     request: &pb::QuarantineRequest,
@@ -90,15 +91,15 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
 
     // Find the requested messages. Hits in the index are only collected here, and read below.
     let id: Option<MessageId> = request.id.as_ref().and_then(|id| id.parse().ok());
-    let mut found = Vec::new();
+    let mut hits = Vec::new();
     for partition in partitions {
         reply.searched.push(partition.id());
         if let Some(message) = id.and_then(|id| partition.get(id)) {
-            reply.messages.extend(items(&message, None));
+            reply.messages.extend(describe_recipients(&message, None));
         }
         for address in &request.addresses {
             for id in partition.spam_for(address, LISTED_MAX) {
-                found.push(Hit { id, partition, address });
+                hits.push(Hit { id, partition, address });
             }
         }
     }
@@ -114,18 +115,18 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
         let later = partitions.iter().flat_map(|it| it.spam_recipients_after(last, LISTED_MAX));
         reply.addresses.extend(BTreeSet::from_iter(later).into_iter().take(LISTED_MAX));
     }
-    reply.more = found.len().max(reply.addresses.len()) >= LISTED_MAX;
+    reply.more = hits.len().max(reply.addresses.len()) >= LISTED_MAX;
 
     // Only the newest messages are read.
-    found.sort_unstable_by_key(|hit| Reverse(hit.id));
-    found.truncate(LISTED_MAX);
-    let mut decoded = 0;
-    for Hit { id, partition, address } in found {
+    hits.sort_unstable_by_key(|hit| Reverse(hit.id));
+    hits.truncate(LISTED_MAX);
+    let mut recipients_since_yield = 0;
+    for Hit { id, partition, address } in hits {
         let Some(message) = partition.get(id) else { continue };
-        reply.messages.extend(items(&message, Some(address)));
-        decoded += message.recipients.len();
-        if decoded >= RECIPIENTS_AT_ONCE {
-            decoded = 0;
+        reply.messages.extend(describe_recipients(&message, Some(address)));
+        recipients_since_yield += message.recipients.len();
+        if recipients_since_yield >= RECIPIENTS_PER_YIELD {
+            recipients_since_yield = 0;
             yield_now().await;
         }
     }
@@ -133,7 +134,7 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
 }
 
 /// Describes a held message for each open recipient, or for those with the quarantine key `only`.
-fn items(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
+fn describe_recipients(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
     let Some(hold) = &message.envelope.quarantine else { return Vec::new() };
     if !message.is_held_as_spam() {
         return Vec::new();
@@ -141,19 +142,23 @@ fn items(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
 
     let limit = match only {
         None => usize::MAX,
-        Some("") => GROUPS_MAX,
+        Some("") => OWNERLESS_RECIPIENTS_MAX,
         // A person gets one copy, however many of their addresses the sender has used.
         Some(_) => 1,
     };
-    let open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    open.map(|attempt| &attempt.recipient)
+    let open = message.recipients.iter().filter(|entry| entry.is_open());
+    open.map(|entry| &entry.recipient)
         .filter(|recipient| only.is_none_or(|only| quarantine_key(recipient) == only))
         .take(limit)
-        .map(|recipient| item(message, recipient, &hold.reason))
+        .map(|recipient| describe_recipient(message, recipient, &hold.reason))
         .collect()
 }
 
-fn item(message: &QueuedMessage, recipient: &Recipient, reason: &str) -> pb::HeldSpam {
+fn describe_recipient(
+    message: &QueuedMessage,
+    recipient: &Recipient,
+    reason: &str,
+) -> pb::HeldSpam {
     let envelope = &message.envelope;
     pb::HeldSpam {
         id: message.id.to_string(),

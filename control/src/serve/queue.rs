@@ -16,7 +16,7 @@ use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientSt
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::reasons::{Errors, public_error};
+use super::reasons::{FrequentErrors, public_error};
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
@@ -88,31 +88,32 @@ async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
     sources
 }
 
-/// Finds the partitions that no node leads, and the nodes to ask about them. Unless `only` is 0, it
-/// limits the search to the home partition of that node.
+/// Finds the partitions that no node leads, and the nodes to ask about them. Unless `only_node` is
+/// 0, it limits the search to the home partition of that node.
 pub(super) fn replicas_to_ask(
     context: &Context,
     reports: &Reports,
-    only: NodeId,
+    only_node: NodeId,
 ) -> BTreeMap<NodeId, Vec<PartitionId>> {
-    let mut found: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+    let mut partitions_by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
     for (partition, node) in overview::leaderless(&context.last_state(), reports) {
-        if only == 0 || only == NodeId::from(partition) {
-            found.entry(node).or_default().push(partition);
+        if only_node == 0 || only_node == NodeId::from(partition) {
+            partitions_by_node.entry(node).or_default().push(partition);
         }
     }
-    found
+    partitions_by_node
 }
 
-/// Whether a recipient has no error that still holds. A suspension or a lock has ended when its
-/// mail is due again.
+/// Whether a recipient waits only for the scheduler. Either it has never been tried, or it was
+/// paused by a suspension or a user lock and is due again, which means that the pause has ended.
 fn only_waits_for_its_turn(recipient: &RecipientEntry, now: UnixMs) -> bool {
     let was_paused = matches!(recipient.reason, Reason::Suspended { .. } | Reason::Locked);
     let is_due = recipient.is_open() && recipient.next_due <= now;
     recipient.state == RecipientState::New || (was_paused && is_due)
 }
 
-/// Returns a function that describes a message with what only its leader knows.
+/// Returns a function that describes a message for a listing. It adds what the partition's leader
+/// knows beyond the stored message: its expiry, its state in the scheduler, and why it waits.
 pub(super) fn describer(
     context: &Context,
 ) -> impl Fn(PartitionId, &QueuedMessage) -> pb::QueueItem + Send + use<> {
@@ -214,20 +215,21 @@ pub(crate) async fn summary_of(
 }
 
 /// Requests a summary of each partition that no node leads. Late answers are left out.
+/// `only_node` limits the partitions as in [`replicas_to_ask`].
 pub(crate) async fn unconfirmed_summaries(
     context: &Context,
     request: &pb::QueueRequest,
     reports: &Reports,
-    only: NodeId,
+    only_node: NodeId,
     max_wait: Duration,
 ) -> Vec<(PartitionId, pb::QueueSummary)> {
-    let replicas = replicas_to_ask(context, reports, only);
+    let replicas = replicas_to_ask(context, reports, only_node);
     let replicas = replicas.iter().flat_map(|(node, ids)| ids.iter().map(move |id| (*node, *id)));
-    let asked = replicas.map(|(node, partition)| async move {
+    let calls = replicas.map(|(node, partition)| async move {
         let request = pb::QueueRequest { replicas: vec![partition], ..request.clone() };
         Some((partition, context.ask(node, request, max_wait).await.ok()?))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(calls).await.into_iter().flatten().collect()
 }
 
 impl Question for pb::QueueRequest {
@@ -253,7 +255,7 @@ pub(crate) fn merge(parts: Vec<pb::QueueSummary>) -> pb::QueueSummary {
         sum.total.bytes += part.bytes;
         sum.total.unconfirmed += part.unconfirmed;
         sum.total.bounces += part.bounces;
-        // An older node counts only recipients.
+        // An older node counts only deferred recipients, so its deferred messages are estimated.
         let deferred = part.deferred.unwrap_or_else(|| {
             let recipients: u64 = part.domains.iter().map(|domain| domain.deferred).sum();
             recipients.min(part.messages.saturating_sub(part.held))
@@ -280,8 +282,8 @@ struct Summary {
     /// The counts for the whole queue. [`Self::finish`] adds the maps below to them.
     total: pb::QueueSummary,
     /// The counts of each recipient domain, and its most frequent errors.
-    domains: BTreeMap<String, (pb::DomainSummary, Errors)>,
-    /// Number of messages in each of the `AGE_STEPS`, by their milliseconds.
+    domains: BTreeMap<String, (pb::DomainSummary, FrequentErrors)>,
+    /// Maps the lower bound of each of the `AGE_STEPS`, in milliseconds, to its message count.
     ages: BTreeMap<u64, u64>,
     locks: Locks,
     /// Number of messages by locked user.
@@ -337,6 +339,7 @@ impl Summary {
                 part.next_retry_ms =
                     if held { 0 } else { entry.next_due.max(message.not_before).0 };
                 part.last_error = public_error(entry.reason, &entry.last_error, address);
+                // The errors of bounces have no weight in the choice of the most frequent one.
                 part.last_error_recipients = u64::from(!is_bounce);
             }
             self.add_domain(part);
@@ -347,8 +350,8 @@ impl Summary {
 
     /// Adds to the counts of a domain, or to those of `*` if there is no room for another one.
     fn add_domain(&mut self, part: pb::DomainSummary) {
-        let full = self.domains.len() >= SUMMARY_DOMAINS_MAX;
-        let name = if full && !self.domains.contains_key(&part.domain) {
+        let is_full = self.domains.len() >= SUMMARY_DOMAINS_MAX;
+        let name = if is_full && !self.domains.contains_key(&part.domain) {
             "*".to_owned()
         } else {
             part.domain

@@ -1,4 +1,7 @@
-//! Rates of mail, from the totals that nodes report for each view of the cluster.
+//! Computes how much mail the cluster accepts and delivers per second.
+//!
+//! Each *view*, a snapshot of the cluster such as the status page shows, has the running totals of
+//! the nodes. The rates come from the difference between two views.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,7 +38,7 @@ struct Sample {
 impl Sample {
     /// Adds up what the nodes have done since an earlier sample. A node that is missing there is
     /// left out, because its totals may be older. Returns `None` if no node is in both samples.
-    fn since(&self, earlier: &Self) -> Option<pb::Totals> {
+    fn increase_since(&self, earlier: &Self) -> Option<pb::Totals> {
         let mut sum: Option<pb::Totals> = None;
         for (node, (started_ms, new)) in &self.nodes {
             let Some((earlier_start_ms, old)) = earlier.nodes.get(node) else { continue };
@@ -62,22 +65,22 @@ impl History {
         self.0.push_back(Sample { at, nodes });
 
         // Keep one sample from before the window, to compare with.
-        while let Some(second) = self.0.get(1)
-            && at.saturating_duration_since(second.at) >= WINDOW
+        while let Some(second_oldest) = self.0.get(1)
+            && at.saturating_duration_since(second_oldest.at) >= WINDOW
         {
             self.0.pop_front();
         }
 
-        let first = self.0.front()?;
-        let over = at.saturating_duration_since(first.at);
+        let oldest = self.0.front()?;
+        let over = at.saturating_duration_since(oldest.at);
         if over.is_zero() {
             return None;
         }
-        let done = self.0.back()?.since(first)?;
+        let increase = self.0.back()?.increase_since(oldest)?;
         Some(MailRates {
             over,
-            accepted: done.accepted as f64 / over.as_secs_f64(),
-            delivered: done.delivered as f64 / over.as_secs_f64(),
+            accepted: increase.accepted as f64 / over.as_secs_f64(),
+            delivered: increase.delivered as f64 / over.as_secs_f64(),
         })
     }
 }

@@ -18,10 +18,11 @@ const HIDDEN: &str = "***";
 /// It holds a few errors with their counts. When it is full, a new error replaces the rarest one
 /// and inherits its count, so counts can be too high.
 #[derive(Debug, Default)]
-pub(super) struct Errors(Vec<(String, u64)>);
+pub(super) struct FrequentErrors(Vec<(String, u64)>);
 
-impl Errors {
-    /// Counts an error for so many recipients. With 0, it counts only if there is no other.
+impl FrequentErrors {
+    /// Adds `recipients` to the count of an error. With 0 recipients, the error is only a fallback
+    /// and never displaces another one.
     pub(super) fn add(&mut self, error: String, recipients: u64) {
         if error.is_empty() {
             return;
@@ -62,26 +63,26 @@ pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) ->
 
 /// Hides mail addresses, single words in angle brackets, and the local part of the recipient.
 pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
-    let local_part = bare(AddrSpec::new(recipient).local());
+    let local_part = trim_punctuation(AddrSpec::new(recipient).local());
 
     // Split the text into words, each with the separator that ends it. A quoted local part may
     // contain spaces, so quoted text stays in one piece if there is such an address.
-    let has_quoted = text.contains("\"@");
+    let has_quoted_address = text.contains("\"@");
     let mut in_quotes = false;
     let chunks = text.split_inclusive(|c: char| {
-        in_quotes ^= has_quoted && c == '"';
+        in_quotes ^= has_quoted_address && c == '"';
         !in_quotes && is_separator(c)
     });
 
     let mut shown = String::with_capacity(text.len());
     let mut follows_bracket = false;
     for chunk in chunks {
-        let (word, end) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
-        let is_bracketed = follows_bracket && end == ">";
-        let hidden = !word.is_empty() && (is_bracketed || reveals_address(word, local_part));
-        shown.push_str(if hidden { HIDDEN } else { word });
-        shown.push_str(end);
-        follows_bracket = end == "<";
+        let (word, separator) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
+        let is_bracketed = follows_bracket && separator == ">";
+        let must_hide = !word.is_empty() && (is_bracketed || reveals_address(word, local_part));
+        shown.push_str(if must_hide { HIDDEN } else { word });
+        shown.push_str(separator);
+        follows_bracket = separator == "<";
     }
     shown
 }
@@ -92,7 +93,7 @@ fn reveals_address(word: &str, local_part: &str) -> bool {
         return true;
     }
     !local_part.is_empty()
-        && word.split('=').any(|part| bare(part).eq_ignore_ascii_case(local_part))
+        && word.split('=').any(|part| trim_punctuation(part).eq_ignore_ascii_case(local_part))
 }
 
 /// Characters that cannot be in an address, unless they are quoted.
@@ -101,7 +102,7 @@ fn is_separator(c: char) -> bool {
 }
 
 /// Removes the punctuation around a word.
-fn bare(word: &str) -> &str {
+fn trim_punctuation(word: &str) -> &str {
     word.trim_matches(|c: char| !c.is_alphanumeric())
 }
 
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn most_frequent_error_is_found() {
-        let mut errors = Errors::default();
+        let mut errors = FrequentErrors::default();
         errors.add("bounce".to_owned(), 0);
         for number in 0..1_000 {
             errors.add(format!("451 try again, id {number}"), 1);
@@ -147,9 +148,9 @@ mod tests {
         }
         let (error, recipients) = errors.most_frequent();
         assert!(error == "refused" && recipients >= 1_000, "{error}: {recipients}");
-        let mut bounces = Errors::default();
+        let mut bounces = FrequentErrors::default();
         bounces.add("bounce".to_owned(), 0);
         assert_eq!(bounces.most_frequent().0, "bounce");
-        assert_eq!(Errors::default().most_frequent().0, "");
+        assert_eq!(FrequentErrors::default().most_frequent().0, "");
     }
 }

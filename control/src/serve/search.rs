@@ -1,5 +1,7 @@
 //! Searches the mail logs of all nodes, first for the ids of matching messages and then for their
 //! lines. If a node does not answer, the message histories of the others replace its log.
+//!
+//! A *message history* is the record of accepted mail that the replicas of a partition keep.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,6 +28,7 @@ const CANDIDATES_MAX: u32 = 200_000;
 
 /// Connections to the other nodes. They are new ones, because a slow operator must not fill the
 /// flow-control window of a connection that Raft uses.
+/// A client is `None` if the node's address is unknown.
 type Clients = BTreeMap<NodeId, Option<NodeClient<Channel>>>;
 
 /// Messages and problems that the nodes have reported.
@@ -38,6 +41,7 @@ struct Matches {
     /// Whether a node has more matches than it has reported.
     more: bool,
     problems: BTreeSet<String>,
+    /// The nodes that did not answer.
     silent: BTreeSet<NodeId>,
     /// Pages with the lines of refusals.
     rejected: Vec<pb::MailLogPage>,
@@ -48,7 +52,7 @@ pub(crate) async fn everywhere(
     context: &Arc<Context>,
     query: pb::MailLogQuery,
 ) -> Result<BoxStream<'static, pb::MailLogPage>, Status> {
-    let query = checked(query)?;
+    let query = validate_with_defaults(query)?;
     // The addresses are known even if this node has not reached the control group yet.
     let others = context.dialer.known().into_iter().filter(|node| *node != context.node);
     let mut clients: Clients = others.map(|node| (node, context.dialer.transfer(node))).collect();
@@ -57,9 +61,9 @@ pub(crate) async fn everywhere(
     let state = context.state();
     let must_match_both = query.recipient.is_some() && is_about_arrival(&query);
     let limit = if must_match_both { CANDIDATES_MAX } else { query.limit };
-    let logs = pb::MailLogQuery { log: true, limit, ..query.clone() };
+    let log_query = pb::MailLogQuery { log: true, limit, ..query.clone() };
     let mut found = Matches::default();
-    found.add_all(ask(context, &clients, &logs)?).await;
+    found.add_all(query_nodes(context, &clients, &log_query)?).await;
     clients.retain(|node, _| !found.silent.contains(node));
 
     // Ask the message histories too if a log is missing, because its node is silent or was removed
@@ -71,18 +75,20 @@ pub(crate) async fn everywhere(
         found.note_missing_rejections();
     }
     if history {
-        let histories = pb::MailLogQuery { log: false, history, rejected: false, ..logs };
-        found.add_all(ask(context, &clients, &histories)?).await;
+        let history_query = pb::MailLogQuery { log: false, history, rejected: false, ..log_query };
+        found.add_all(query_nodes(context, &clients, &history_query)?).await;
     }
 
     // Report a silent node only if the histories cannot replace its log: they may not reach back
     // far enough, or not cover its partitions.
     let answered: BTreeSet<NodeId> = clients.keys().copied().chain([context.node]).collect();
-    let is_old = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
+    let predates_histories = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
     let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
-    silent.retain(|node| is_old || !is_replaced(*node, &state.partitions, &answered));
+    silent.retain(|node| {
+        predates_histories || !is_covered_by_histories(*node, &state.partitions, &answered)
+    });
     let (ids, more) = found.newest(must_match_both, query.limit as usize);
-    let first = pb::MailLogPage {
+    let first_page = pb::MailLogPage {
         more,
         problems: found.problems.into_iter().collect(),
         silent,
@@ -93,9 +99,12 @@ pub(crate) async fn everywhere(
     let lines = if ids.is_empty() {
         stream::empty().boxed()
     } else {
-        ask(context, &clients, &query_for_lines(query, ids, history))?.boxed()
+        query_nodes(context, &clients, &query_for_lines(query, ids, history))?.boxed()
     };
-    Ok(stream::once(async move { first }).chain(stream::iter(found.rejected)).chain(lines).boxed())
+    Ok(stream::once(async move { first_page })
+        .chain(stream::iter(found.rejected))
+        .chain(lines)
+        .boxed())
 }
 
 /// Returns the query for the lines of these messages. With `history`, the histories are read too.
@@ -107,11 +116,11 @@ fn query_for_lines(search: pb::MailLogQuery, ids: Vec<String>, history: bool) ->
 }
 
 /// Checks a query, and adds the defaults.
-fn checked(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
+fn validate_with_defaults(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
     if query.ids.len() > MESSAGES_MAX as usize {
         return Err(Status::invalid_argument(format!("expected at most {MESSAGES_MAX} ids")));
     }
-    let mut first = None;
+    let mut earliest_received_ms = None;
     for text in &query.ids {
         let Ok(id) = text.parse::<MessageId>() else {
             return Err(Status::invalid_argument(format!(
@@ -119,7 +128,7 @@ fn checked(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
             )));
         };
         let received_ms = id.second.saturating_mul(1000);
-        first = Some(first.unwrap_or(received_ms).min(received_ms));
+        earliest_received_ms = Some(earliest_received_ms.unwrap_or(received_ms).min(received_ms));
     }
     if query.until_ms != 0 && query.until_ms < query.since_ms {
         return Err(Status::invalid_argument("expected --since before --until"));
@@ -127,7 +136,7 @@ fn checked(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
 
     let limit = if query.limit == 0 { MESSAGES_DEFAULT } else { query.limit.min(MESSAGES_MAX) };
     // Ids tell the time of reception, so earlier logs need not be read.
-    let since_ms = query.since_ms.max(first.unwrap_or(0));
+    let since_ms = query.since_ms.max(earliest_received_ms.unwrap_or(0));
     Ok(pb::MailLogQuery { limit, since_ms, ..query })
 }
 
@@ -137,34 +146,34 @@ const fn is_about_arrival(query: &pb::MailLogQuery) -> bool {
 }
 
 /// Sends a query to this node and the others.
-fn ask(
+fn query_nodes(
     context: &Context,
     clients: &Clients,
     query: &pb::MailLogQuery,
 ) -> Result<impl Stream<Item = pb::MailLogPage> + Send + use<>, Status> {
     // This node checks the patterns, so that a mistake causes one error.
-    let own = context.hooks.search_mail_log(query)?;
+    let local_pages = context.hooks.search_mail_log(query)?;
 
     let mut streams = Vec::new();
     for (node, client) in clients {
         let silent = pb::MailLogPage { silent: vec![*node], ..pb::MailLogPage::default() };
         let query = query.clone();
-        let asked =
+        let call =
             client.clone().map(|mut client| async move { client.search_mail_log(query).await });
-        streams.push(labelled(pages::of_node(asked, silent), *node, client.clone()));
+        streams.push(label_problems(pages::of_node(call, silent), *node, client.clone()));
     }
-    streams.push(labelled(own, context.node, None));
+    streams.push(label_problems(local_pages, context.node, None));
     Ok(stream::select_all(streams))
 }
 
 /// Adds the node's number to the problems that it reports, and keeps its connection open.
-fn labelled(
+fn label_problems(
     pages: BoxStream<'static, pb::MailLogPage>,
     node: NodeId,
     client: Option<NodeClient<Channel>>,
 ) -> BoxStream<'static, pb::MailLogPage> {
     let pages = pages.map(move |mut page| {
-        // The connection lasts as long as a client for it.
+        // Capturing the client keeps its connection open for as long as the stream exists.
         let _open = &client;
         for problem in &mut page.problems {
             *problem = format!("node {node}: {problem}");
@@ -213,7 +222,7 @@ impl Matches {
 
 /// Whether the message histories of the nodes that answered replace the log of a node. For that,
 /// they need a replica of every partition that the node could have led.
-fn is_replaced(
+fn is_covered_by_histories(
     node: NodeId,
     partitions: &BTreeMap<PartitionId, Vec<NodeId>>,
     answered: &BTreeSet<NodeId>,
@@ -245,7 +254,7 @@ mod tests {
     fn log_is_replaced_if_all_its_partitions_have_another_voter() {
         let partitions = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![2, 3, 4]), (4, vec![4, 5])]);
         let replaced = |node, answered: &[NodeId]| {
-            is_replaced(node, &partitions, &answered.iter().copied().collect())
+            is_covered_by_histories(node, &partitions, &answered.iter().copied().collect())
         };
         assert!(replaced(2, &[3]) && replaced(1, &[2]));
         assert!(!replaced(2, &[1]), "nobody else has partition 2");
@@ -256,13 +265,13 @@ mod tests {
     fn queries_get_defaults() {
         let ids = vec!["1vN3kq-000001-02".to_owned(), "1vN3kp-000001-02".to_owned()];
         let second = ids[1].parse::<MessageId>().unwrap().second;
-        let query = checked(pb::MailLogQuery { ids, ..Default::default() }).unwrap();
+        let query = validate_with_defaults(pb::MailLogQuery { ids, ..Default::default() }).unwrap();
         assert_eq!((query.since_ms, query.limit), (second * 1000, MESSAGES_DEFAULT));
         for (wrong, expected) in [
             (pb::MailLogQuery { ids: vec!["x".into()], ..Default::default() }, "not `x`"),
             (pb::MailLogQuery { since_ms: 2, until_ms: 1, ..Default::default() }, "before --until"),
         ] {
-            assert!(checked(wrong).unwrap_err().message().contains(expected));
+            assert!(validate_with_defaults(wrong).unwrap_err().message().contains(expected));
         }
     }
 }

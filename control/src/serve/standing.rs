@@ -4,7 +4,7 @@
 //!
 //! * an *order* applies a queue verb, such as hold, to future messages that match a filter;
 //! * a *suspension* pauses deliveries to a destination;
-//! * a *shed* refuses a share of the sessions of a personality;
+//! * a *shed* refuses a share of the sessions of a personality (an SMTP service in the policy);
 //! * *soft bounce* turns permanent failures into temporary ones.
 //!
 //! `cat` does not know where a message is. It looks on this node, then on each other member, and
@@ -93,8 +93,8 @@ pub(super) async fn add(
 }
 
 fn check_duration(duration_ms: u64) -> Result<(), Status> {
-    let longest = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
-    if duration_ms == 0 || duration_ms > longest {
+    let max_ms = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
+    if duration_ms == 0 || duration_ms > max_ms {
         return Err(Status::invalid_argument(format!(
             "expected a duration of up to {} days",
             LIFETIME_MAX.as_secs() / 86_400
@@ -115,11 +115,11 @@ fn check_shed(shed: &pb::Shed, context: &Context) -> Result<(), Status> {
     if !(1..=100).contains(percent) {
         return Err(Status::invalid_argument("expected a share from 1% to 100%"));
     }
-    let known = context.hooks.personalities();
-    if !known.contains(personality) {
+    let personalities = context.hooks.personalities();
+    if !personalities.contains(personality) {
         return Err(Status::invalid_argument(format!(
             "no personality `{personality}`; there are {}",
-            known.join(", ")
+            personalities.join(", ")
         )));
     }
     Ok(())
@@ -146,10 +146,11 @@ fn checked_order(
     let filter = filter::read(order.filter.clone())?;
     filter::check_filter_supported(&filter, &context.state().settings)
         .map_err(Status::failed_precondition)?;
+    // The filter is compiled only to find errors in it before it is stored.
     Filter::from_normalised(filter.clone(), context.now())?;
     let order = pb::OperateRequest { filter: Some(filter.clone()), ..order };
-    let wanted = QueueAction::new(&order)?;
-    if matches!(wanted.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
+    let action = QueueAction::new(&order)?;
+    if matches!(action.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         return Err(Status::invalid_argument(
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",
         ));
@@ -227,11 +228,13 @@ fn nothing_to_cancel(request: &pb::CancelStandingRequest, destination: &str) -> 
 
 /// Whether a request names a rule by its number, by its personality, or as soft bounce.
 fn is_named(rule: &pb::StandingRule, request: &pb::CancelStandingRequest) -> bool {
-    let sheds = rule
+    let matches_personality = rule
         .shed
         .as_ref()
         .is_some_and(|shed| request.personality == "*" || request.personality == shed.personality);
-    request.ids.contains(&rule.id) || sheds || (request.soft_bounce && rule.soft_bounce)
+    request.ids.contains(&rule.id)
+        || matches_personality
+        || (request.soft_bounce && rule.soft_bounce)
 }
 
 /// Whether a rule suspends a destination, in any spelling.
@@ -281,15 +284,15 @@ pub(super) async fn cat_anywhere(
     context: &Arc<Context>,
     request: pb::CatRequest,
 ) -> Result<Chunks, Status> {
-    let mut answer = match cat_here(context, &request).await {
+    let mut not_found = match cat_here(context, &request).await {
         Err(status) if status.code() == tonic::Code::NotFound => status,
-        answer => return answer,
+        result => return result,
     };
     let mut silent = Vec::new();
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
-        match cat_at(context, node, request.clone()).await {
+        match cat_on_node(context, node, request.clone()).await {
             Ok(chunks) => return Ok(chunks),
-            Err(status) if status.code() == tonic::Code::NotFound => answer = status,
+            Err(status) if status.code() == tonic::Code::NotFound => not_found = status,
             _ => silent.push(node),
         }
     }
@@ -299,12 +302,12 @@ pub(super) async fn cat_anywhere(
         return Ok(chunks);
     }
     if silent.is_empty() {
-        return Err(answer);
+        return Err(not_found);
     }
     let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
     Err(Status::unavailable(format!(
         "{}, but nodes {} do not answer",
-        answer.message(),
+        not_found.message(),
         silent.join(", ")
     )))
 }
@@ -312,6 +315,7 @@ pub(super) async fn cat_anywhere(
 /// Looks for a message in the partitions that no node leads.
 async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Option<Chunks> {
     let reports = context.reports(&context.last_state()).await;
+    // The node number 0 selects the partitions of all nodes.
     for (node, replicas) in queue::replicas_to_ask(context, &reports, 0) {
         let request = pb::CatRequest { replicas, ..request.clone() };
         if node == context.node {
@@ -320,7 +324,7 @@ async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Op
                 Err(_) => continue,
             }
         }
-        if let Ok(chunks) = cat_at(context, node, request).await {
+        if let Ok(chunks) = cat_on_node(context, node, request).await {
             return Some(chunks);
         }
     }
@@ -328,7 +332,7 @@ async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Op
 }
 
 /// Asks another node to run [`cat_here`].
-async fn cat_at(
+async fn cat_on_node(
     context: &Context,
     node: NodeId,
     request: pb::CatRequest,
@@ -345,18 +349,18 @@ fn stream_body(
     body: BodyReader,
     unconfirmed: bool,
 ) -> impl Stream<Item = Result<pb::CatChunk, Status>> + Send {
-    stream::try_unfold((body, Bytes::new()), move |(mut body, mut left)| async move {
-        while left.is_empty() {
+    stream::try_unfold((body, Bytes::new()), move |(mut body, mut unsent)| async move {
+        while unsent.is_empty() {
             match body.next().await {
-                Ok(Some(bytes)) => left = bytes,
+                Ok(Some(bytes)) => unsent = bytes,
                 Ok(None) => return Ok(None),
                 Err(error) => {
                     return Err(Status::internal(format!("the message cannot be read: {error}")));
                 }
             }
         }
-        let content = left.split_to(left.len().min(CAT_CHUNK_BYTES));
-        Ok(Some((pb::CatChunk { content, unconfirmed }, (body, left))))
+        let content = unsent.split_to(unsent.len().min(CAT_CHUNK_BYTES));
+        Ok(Some((pb::CatChunk { content, unconfirmed }, (body, unsent))))
     })
 }
 

@@ -4,6 +4,10 @@
 //! A push takes three calls. [`offer`] gets the hashes of all files and returns those that this
 //! node lacks, [`upload`] receives their contents, and [`push()`] activates them. Changes and
 //! restores also name their files by hash after an upload. Downloads are streams of chunks.
+//!
+//! A *blob* is the content of a file, stored under its hash, and a *manifest* lists the files of a
+//! pushed version. Tables that were changed since are named in the *listing*. The *journal* holds
+//! edits that have not been written into those files yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::BoxStream};
 use ppsw_base::levels::BACKUP_LEVEL;
 use ppsw_mail::canonical_path;
-use ppsw_proto::control::{self as pb, activate_reply::Result as Wire, file_diff::Kind};
+use ppsw_proto::control::{self as pb, activate_reply::Result as ActivateResult, file_diff::Kind};
 use tokio::task::spawn_blocking;
 use tonic::{Status, Streaming};
 
@@ -55,16 +59,16 @@ pub(super) async fn offer(
         )));
     }
 
-    let active = &state.versions;
-    let unchanged = active.manifest(active.active) == Some(BlobHash::of(&manifest.encode()));
+    let versions = &state.versions;
+    let unchanged = versions.manifest(versions.active) == Some(BlobHash::of(&manifest.encode()));
     let blobs = context.store.blobs.clone();
     let now = context.now();
-    let asked = spawn_blocking(move || blobs.missing(manifest.hashes(), now)).await;
-    let lacking = asked.map_err(|error| Status::internal(error.to_string()))?;
+    let lookup = spawn_blocking(move || blobs.missing(manifest.hashes(), now)).await;
+    let lacking = lookup.map_err(|error| Status::internal(error.to_string()))?;
     Ok(pb::OfferReply {
         lacking: lacking.into_iter().map(BlobHash::to_bytes).collect(),
-        generation: active.generation,
-        version: active.active,
+        generation: versions.generation,
+        version: versions.active,
         unchanged,
     })
 }
@@ -101,8 +105,9 @@ pub(super) async fn push(
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
     tracing::info!(by = credit.by, reason = credit.reason, force, allow_open_relay, "push");
     let by = credit.by.clone();
-    let done = push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
-    activation_reply(context, "push", by, done)
+    let outcome =
+        push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
+    activation_reply(context, "push", by, outcome)
 }
 
 pub(super) async fn roll_back(
@@ -114,8 +119,8 @@ pub(super) async fn roll_back(
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
     tracing::info!(by = credit.by, reason = credit.reason, version, "rollback");
     let by = credit.by.clone();
-    let done = push::roll_back(context, version, credit, asks_first).await;
-    activation_reply(context, "rollback", by, done)
+    let outcome = push::roll_back(context, version, credit, asks_first).await;
+    activation_reply(context, "rollback", by, outcome)
 }
 
 /// Replaces single tables. An empty hash resets a table to its pushed content.
@@ -129,7 +134,7 @@ pub(super) async fn change(
         let max = limits::CHANGE_PATHS_MAX;
         return Err(Status::invalid_argument(format!("at most {max} tables at once")));
     }
-    let mut new = Vec::new();
+    let mut contents = Vec::new();
     for file in files {
         let content = match BlobHash::from_bytes(&file.sha256) {
             Some(hash) => Some(read_uploaded(context, hash).await?),
@@ -137,11 +142,11 @@ pub(super) async fn change(
             None => return Err(Status::invalid_argument("expected a SHA-256")),
         };
         let path = canonical_path(&file.path).into_owned();
-        new.push(NewContent { path, content, expected: Expected::Anything });
+        contents.push(NewContent { path, content, expected: Expected::Anything });
     }
-    tracing::info!(by, reason, tables = new.len(), "user tables changed");
+    tracing::info!(by, reason, tables = contents.len(), "user tables changed");
     let source = pb::Source::Edit;
-    let new = NewContents { files: new, by: by.clone(), author, reason, source, force };
+    let new = NewContents { files: contents, by: by.clone(), author, reason, source, force };
     activation_reply(context, "change", by, change::change(context, new).await)
 }
 
@@ -157,23 +162,27 @@ fn activation_reply(
     context: &Context,
     kind: &'static str,
     by: String,
-    done: Result<ActivationOutcome, VersionError>,
+    outcome: Result<ActivationOutcome, VersionError>,
 ) -> Result<pb::ActivateReply, Status> {
-    let open_relay = matches!(done, Err(VersionError::OpenRelay(_)));
-    let done = done.map_err(|error| match error {
+    let open_relay = matches!(outcome, Err(VersionError::OpenRelay(_)));
+    let outcome = outcome.map_err(|error| match error {
         VersionError::OpenRelay(lines) => VersionError::Refused { lines, forcible: true },
         VersionError::Changed(why) => VersionError::refused(why),
         other => other,
     });
-    let (metric_label, answer) = match done {
-        Ok(ActivationOutcome::Activated(activated)) => ("done", Ok(Wire::Activated(activated))),
-        Ok(ActivationOutcome::Unchanged(active)) => ("unchanged", Ok(Wire::Unchanged(active))),
+    let (metric_label, answer) = match outcome {
+        Ok(ActivationOutcome::Activated(activated)) => {
+            ("done", Ok(ActivateResult::Activated(activated)))
+        }
+        Ok(ActivationOutcome::Unchanged(active)) => {
+            ("unchanged", Ok(ActivateResult::Unchanged(active)))
+        }
         Ok(ActivationOutcome::Unconfirmed(revived)) => {
-            return Ok(pb::ActivateReply { result: Some(Wire::Unconfirmed(revived)) });
+            return Ok(pb::ActivateReply { result: Some(ActivateResult::Unconfirmed(revived)) });
         }
         Err(VersionError::Refused { lines, forcible }) => {
             emit_refusal(context, kind, by, lines.len());
-            ("refused", Ok(Wire::Refused(pb::Refusal { lines, forcible, open_relay })))
+            ("refused", Ok(ActivateResult::Refused(pb::Refusal { lines, forcible, open_relay })))
         }
         Err(error) => ("failed", Err(status(error))),
     };
@@ -249,12 +258,14 @@ async fn file_diff(
     after: Option<BlobHash>,
     limit: usize,
 ) -> Result<pb::FileDiff, Status> {
-    let a = read_if_present(context, before).await?;
-    let b = read_if_present(context, after).await?;
+    let old_content = read_if_present(context, before).await?;
+    let new_content = read_if_present(context, after).await?;
     let hooks = Arc::clone(&context.hooks);
     let name = path.to_owned();
-    let compared =
-        spawn_blocking(move || hooks.diff(&name, a.as_deref(), b.as_deref(), limit)).await;
+    let compared = spawn_blocking(move || {
+        hooks.diff(&name, old_content.as_deref(), new_content.as_deref(), limit)
+    })
+    .await;
     let diff = compared.map_err(|error| Status::internal(error.to_string()))?;
     let kind = if before.is_none() {
         Kind::Added
@@ -276,7 +287,7 @@ async fn read_if_present(
     }
 }
 
-/// Checks the list of a directory's files.
+/// Validates the list of files in an operator's directory, and returns their hashes by path.
 pub(super) fn files_of_directory(
     files: Vec<pb::FileRef>,
 ) -> Result<BTreeMap<String, BlobHash>, Status> {
@@ -285,14 +296,15 @@ pub(super) fn files_of_directory(
     Ok(manifest.with(&BTreeMap::new()))
 }
 
-/// Returns the wanted files of a version, or the active ones for 0.
+/// Returns the hashes of the `wanted` files of version `number`, by path. Number 0 stands for the
+/// active files, with all changes and edits since the push.
 pub(super) async fn files_of(
     context: &Arc<Context>,
     number: u64,
     wanted: impl Fn(&str) -> bool + Send,
 ) -> Result<BTreeMap<String, BlobHash>, Status> {
     let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
-    let mut all = if number == 0 {
+    let mut hashes = if number == 0 {
         active.manifest.with(&active.listing.hashes())
     } else {
         let hash = active.state.versions.manifest(number);
@@ -301,7 +313,7 @@ pub(super) async fn files_of(
         let (manifest, _) = manifest.map_err(|error| status(error.into()))?;
         manifest.with(&BTreeMap::new())
     };
-    all.retain(|path, _| wanted(path));
+    hashes.retain(|path, _| wanted(path));
 
     // The edits of the journal apply only to the active files.
     let mut edited = active.edited();
@@ -309,14 +321,15 @@ pub(super) async fn files_of(
     let mut contents = Vec::new();
     for path in edited.into_keys() {
         let content = active.read(context, path).await.map_err(status)?.unwrap_or_default();
-        all.insert(path.to_owned(), BlobHash::of(&content));
+        hashes.insert(path.to_owned(), BlobHash::of(&content));
         contents.push(content);
     }
     // The comparison reads blobs. Nothing refers to these, so they are removed in an hour.
     files::store(context, contents).await.map_err(status)?;
-    Ok(all)
+    Ok(hashes)
 }
 
+/// Converts an error into its gRPC status.
 pub(super) fn status(error: VersionError) -> Status {
     match error {
         VersionError::Refused { .. } | VersionError::OpenRelay(_) | VersionError::Changed(_) => {
@@ -341,9 +354,9 @@ pub(super) async fn pull(context: &Arc<Context>, version: u64) -> Result<Chunks,
     if version == 0 {
         return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
-    let all = files_of(context, version, |_| true).await?;
+    let hashes = files_of(context, version, |_| true).await?;
     let context = Arc::clone(context);
-    let parts = stream::iter(all)
+    let parts = stream::iter(hashes)
         .then(move |(path, hash)| backup::pushed_file(Arc::clone(&context), path, hash));
     Ok(parts.flat_map(chunks).boxed())
 }
@@ -381,8 +394,8 @@ pub(super) async fn restore(
     request: pb::RestoreRequest,
 ) -> Result<pb::ActivateReply, Status> {
     tracing::info!(by, replace = request.replace, "restore");
-    let done = backup::restore(context, by.clone(), request).await;
-    activation_reply(context, "restore", by, done)
+    let outcome = backup::restore(context, by.clone(), request).await;
+    activation_reply(context, "restore", by, outcome)
 }
 
 fn no_table(name: &str) -> Status {
@@ -441,14 +454,14 @@ pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::Get
     let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
     // A search repeats parts of the key for each table.
     if !request.search.is_empty() && request.table.len() + request.key.len() > SEARCH_BYTES_MAX {
-        let what =
+        let message =
             format!("the tables and the key of a search have at most {SEARCH_BYTES_MAX} bytes");
-        return Err(Status::invalid_argument(what));
+        return Err(Status::invalid_argument(message));
     }
     let found = running.look_up(&request.table, &request.key, &request.search);
     let found = found.ok_or_else(|| no_table(&request.table))?;
-    let at = context.store.running();
-    Ok(pb::GetReply { generation: at.generation, version: at.version, ..found })
+    let in_use = context.store.running();
+    Ok(pb::GetReply { generation: in_use.generation, version: in_use.version, ..found })
 }
 
 /// Returns the stored versions, and which one each member runs.

@@ -13,9 +13,9 @@ use crate::{context::Context, limits, state::Pattern};
 const LOCK_TIME_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// The table with the users that can log in with a password.
-const PASSWORDS: &str = "users/passwd";
+const PASSWORD_TABLE: &str = "users/passwd";
 
-/// Locks a user under their usual name, even if the request gives another one.
+/// Locks a user under their primary name, even if the request gives another of their logins.
 pub(crate) async fn lock(
     context: &Arc<Context>,
     by: String,
@@ -45,12 +45,14 @@ pub(crate) async fn lock(
         )));
     }
 
-    let usual = synonyms(context, &user).into_iter().next();
-    let user = usual.filter(|usual| *usual != canonical_user(&user)).unwrap_or(user);
+    let primary_name = synonyms(context, &user).into_iter().next();
+    // The operator's spelling is kept if it already denotes the primary name.
+    let user =
+        primary_name.filter(|primary_name| *primary_name != canonical_user(&user)).unwrap_or(user);
     let since_ms = context.now().0;
     let until_ms = if duration_ms == 0 { 0 } else { since_ms.saturating_add(duration_ms) };
     tracing::info!(user, by, reason, "user locked");
-    let stranger = is_stranger(context, &user);
+    let stranger = is_missing_from_passwords(context, &user);
     let lock = pb::UserLock { user, by, reason, since_ms, until_ms };
     let command = pb::LockUser { lock: Some(lock.clone()) };
     context.command_and_wait(Change::LockUser(command)).await?;
@@ -75,15 +77,16 @@ pub(crate) async fn unlock(
     })
 }
 
-/// Returns a name and all logins of the same person, the usual one first.
+/// Returns a name and all logins of the same person, the primary one first.
 pub(crate) fn synonyms(context: &Context, user: &str) -> Vec<String> {
-    context.hooks.running().map_or_else(|| vec![user.to_owned()], |it| it.synonyms(user))
+    context.hooks.running().map_or_else(|| vec![user.to_owned()], |running| running.synonyms(user))
 }
 
 /// Whether the table of passwords lacks this user. If there is no such table, other machines know
-/// the users, so nobody counts as a stranger.
-fn is_stranger(context: &Context, user: &str) -> bool {
+/// the users, so nobody counts as missing.
+fn is_missing_from_passwords(context: &Context, user: &str) -> bool {
     let running = context.hooks.running();
-    let table = running.and_then(|running| running.look_up(PASSWORDS, &canonical_user(user), ""));
-    table.is_some_and(|table| !table.found.iter().any(|found| found.how == "exact"))
+    let lookup =
+        running.and_then(|running| running.look_up(PASSWORD_TABLE, &canonical_user(user), ""));
+    lookup.is_some_and(|lookup| !lookup.found.iter().any(|found| found.how == "exact"))
 }

@@ -66,7 +66,7 @@ struct Cache {
 
 struct CachedView {
     view: Arc<ClusterView>,
-    good_until: Instant,
+    expires_at: Instant,
 }
 
 impl Views {
@@ -74,24 +74,25 @@ impl Views {
     /// time. Returns `None` if the process is about to end.
     pub(crate) async fn get(&self, context: &Arc<Context>) -> Option<Arc<ClusterView>> {
         let mut cache = Arc::clone(&self.0).lock_owned().await;
-        let asked = context.clock.instant();
+        let requested_at = context.clock.instant();
         if let Some(last) = &cache.last
-            && asked < last.good_until
+            && requested_at < last.expires_at
         {
             return Some(Arc::clone(&last.view));
         }
 
         let context = Arc::clone(context);
-        // A task, so that the work is not lost if its caller disconnects.
-        let collected = tokio::spawn(async move {
+        // This runs as a task, so that the work is not lost if the caller disconnects. The task
+        // holds the lock on the cache, so other callers wait for its view.
+        let task = tokio::spawn(async move {
             let (mut view, cost) = collect(&context).await;
-            view.rates = cache.history.add(asked, &view.status);
+            view.rates = cache.history.add(requested_at, &view.status);
             let view = Arc::new(view);
-            let good_until = context.clock.instant() + lifetime(cost);
-            cache.last = Some(CachedView { view: Arc::clone(&view), good_until });
+            let expires_at = context.clock.instant() + lifetime(cost);
+            cache.last = Some(CachedView { view: Arc::clone(&view), expires_at });
             view
         });
-        collected.await.ok()
+        task.await.ok()
     }
 }
 
@@ -112,14 +113,15 @@ async fn status_and_leaderless(context: &Context) -> (pb::StatusReply, Vec<pb::Q
         context.probe_all(&state, &reports),
     );
 
-    let mut known = overview::status(&state, &reports, &probes);
-    for node in &mut known.nodes {
+    let mut base_status = overview::status(&state, &reports, &probes);
+    for node in &mut base_status.nodes {
         let id = node.member.as_ref().map_or(0, |member| member.id);
+        // The obstacle is the reason that a node has given for being unable to start.
         node.obstacle = context.obstacles.locked().get(&id).cloned().unwrap_or_default();
     }
     for (id, summary) in &summaries {
         // The report counts only the messages in entries that the replica knows to be committed.
-        if let Some(group) = known.partitions.iter_mut().find(|group| group.id == *id) {
+        if let Some(group) = base_status.partitions.iter_mut().find(|group| group.id == *id) {
             group.messages = summary.messages;
         }
     }
@@ -134,7 +136,7 @@ async fn status_and_leaderless(context: &Context) -> (pb::StatusReply, Vec<pb::Q
         removed: state.removed.values().cloned().collect(),
         soft_bounce: standing::soft_bounce(context),
         busy: Some(busy_senders(&reports)),
-        ..known
+        ..base_status
     };
     (context.with_verdict(status), summaries.into_iter().map(|(_, summary)| summary).collect())
 }
@@ -150,11 +152,11 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
     let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let request = pb::QueueRequest::default();
     let max_wait = limits::REPORT_TIMEOUT;
-    let ((mut status, mut summaries), (led, cost)) = join!(
+    let ((mut status, mut summaries), (leaders_summary, cost)) = join!(
         status_and_leaderless(context),
         queue::summary_of(context, &nodes, &request, max_wait)
     );
-    summaries.push(led);
+    summaries.push(leaders_summary);
     hide_addresses(&mut status);
     let view = ClusterView {
         taken: context.now(),

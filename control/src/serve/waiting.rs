@@ -1,4 +1,4 @@
-//! The gRPC server of a node that cannot start until others have made up for damage in its log.
+//! The gRPC server of a node that cannot start until other nodes help to repair its damaged log.
 //!
 //! It tells operators and other nodes what it waits for. It also serves the entries that it has.
 //! Otherwise, nodes that start together with different damage would wait for each other forever.
@@ -40,10 +40,10 @@ use crate::{
 };
 
 /// The call by which a node asks for an entry.
-const READ: &str = "/ppsw.raft.v1.Raft/Read";
+const READ_PATH: &str = "/ppsw.raft.v1.Raft/Read";
 
 /// The call behind `ppswctl status`.
-const STATUS: &str = "/ppsw.control.v1.Admin/Status";
+const STATUS_PATH: &str = "/ppsw.control.v1.Admin/Status";
 
 /// The parts of the gRPC server that exist before the groups run.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ pub(crate) struct Waiting {
 /// try its next address.
 #[derive(Debug)]
 struct RefusingOldClients {
-    usual: Arc<dyn ResolvesServerCert>,
+    inner: Arc<dyn ResolvesServerCert>,
     obstacle: watch::Receiver<Option<String>>,
 }
 
@@ -69,7 +69,7 @@ impl ResolvesServerCert for RefusingOldClients {
         if hello.server_name() == Some(ANY_NODE) && self.obstacle.borrow().is_some() {
             return None;
         }
-        self.usual.resolve(hello)
+        self.inner.resolve(hello)
     }
 }
 
@@ -82,14 +82,15 @@ impl Waiting {
     ) -> Self {
         let obstacle = watch::Sender::default();
         let mut tls = Arc::unwrap_or_clone(tls);
-        let usual = Arc::clone(&tls.cert_resolver);
-        tls.cert_resolver = Arc::new(RefusingOldClients { usual, obstacle: obstacle.subscribe() });
+        let inner = Arc::clone(&tls.cert_resolver);
+        tls.cert_resolver = Arc::new(RefusingOldClients { inner, obstacle: obstacle.subscribe() });
         Self { node, guard, tls: Arc::new(tls), dialer, obstacle }
     }
 
-    /// Says what the node waits for, and logs it if that has changed.
+    /// Sets the reason for waiting that callers are told, and logs it if that has changed.
     pub(crate) fn tell(&self, obstacle: String) {
-        if self.obstacle.send_replace(Some(obstacle.clone())).as_ref() != Some(&obstacle) {
+        let previous = self.obstacle.send_replace(Some(obstacle.clone()));
+        if previous.as_ref() != Some(&obstacle) {
             tracing::error!("this node {obstacle}");
         }
     }
@@ -104,14 +105,16 @@ impl Waiting {
         let mut work = pin!(work);
         let routes = match groups {
             Some(groups) => groups.service().into_axum_router(),
-            None => Router::new().fallback(async || starting()),
+            None => Router::new().fallback(async || starting_response()),
         };
         let routes = routes
             .layer(middleware::from_fn_with_state(self.clone(), answer))
             .layer(middleware::from_fn_with_state(Arc::clone(&self.guard), access::check));
 
+        // The TLS settings do not change during the wait, so the channel needs no sender.
         let connections = encrypt(accept(listener), watch::channel(Arc::clone(&self.tls)).1);
-        // With a signal for shutdown, the server closes its connections when it is dropped.
+        // The shutdown signal below never fires, but having one makes the server close its
+        // connections when it is dropped.
         let server = Server::builder().add_routes(routes.into());
         tokio::select! {
             done = &mut work => done,
@@ -142,27 +145,27 @@ impl Waiting {
     fn refusal(&self) -> Response {
         match &*self.obstacle.borrow() {
             Some(obstacle) => access::waits(format!("node {} {obstacle}", self.node)).into_http(),
-            None => starting(),
+            None => starting_response(),
         }
     }
 }
 
-/// Middleware that lets [`READ`] through, and forwards an operator's [`STATUS`] to a running node.
+/// Middleware that lets reads of entries through, and forwards an operator's status request.
 /// Other calls fail as "unavailable", because "unimplemented" would suggest an old release.
 async fn answer(Shared(waiting): Shared<Waiting>, request: Request, next: Next) -> Response {
-    let Some(caller) = request.extensions().get::<Peer>() else { return starting() };
+    let Some(caller) = request.extensions().get::<Peer>() else { return starting_response() };
     // Only requests of operators are forwarded. This node may not know that a calling node was
     // removed, and the node that gets the request would not see who has sent it.
     let is_operator = caller.node.is_none();
     match request.uri().path() {
-        READ => next.run(request).await,
-        STATUS if is_operator => {
+        READ_PATH => next.run(request).await,
+        STATUS_PATH if is_operator => {
             waiting.forward(request).await.unwrap_or_else(|| waiting.refusal())
         }
         _ => waiting.refusal(),
     }
 }
 
-fn starting() -> Response {
+fn starting_response() -> Response {
     Status::unavailable("this node is starting").into_http()
 }

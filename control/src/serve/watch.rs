@@ -24,7 +24,7 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 use crate::{context::Context, events, limits};
 
 /// Time between two tries to watch a node that does not answer.
-const RETRY: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 /// Why another node sends nothing.
 #[derive(Debug, thiserror::Error)]
@@ -49,8 +49,8 @@ pub(super) fn trace_here(
     let node = context.node;
     let pages = context.hooks.trace(request)?;
     // An empty first page shows that the trace has started.
-    let begun = stream::once(async { pb::TracePage::default() });
-    let pages = begun.chain(pages).map(move |page| pb::TracePage { node, ..page });
+    let first_page = stream::once(async { pb::TracePage::default() });
+    let pages = first_page.chain(pages).map(move |page| pb::TracePage { node, ..page });
     Ok(pages.take_until(context.stop.clone().cancelled_owned()).boxed())
 }
 
@@ -67,7 +67,7 @@ pub(super) fn trace_everywhere(
     // Its pages are dropped if the operator did not ask for this node.
     let own = own.filter(move |_| ready(includes_own));
     let others = nodes.into_iter().filter(|node| *node != context.node);
-    let others = others.map(|node| trace_of(context, node, request.clone()).map(Some).boxed());
+    let others = others.map(|node| remote_trace(context, node, request.clone()).map(Some).boxed());
 
     // A final `None` marks the end of this node's trace, which ends those of the others too.
     let own = own.map(Some).chain(stream::once(async { None })).boxed();
@@ -77,7 +77,7 @@ pub(super) fn trace_everywhere(
 }
 
 /// Streams the dialogue of SMTP sessions on another node.
-fn trace_of(
+fn remote_trace(
     context: &Arc<Context>,
     node: NodeId,
     request: pb::TraceRequest,
@@ -103,30 +103,30 @@ pub(super) async fn events_everywhere(
     context: &Arc<Context>,
     request: pb::EventsRequest,
 ) -> Result<BoxStream<'static, pb::EventsPage>, Status> {
-    let time = events::duration(request.for_ms)?;
+    let duration = events::duration(request.for_ms)?;
     // The operator wants only the events about this node, or all of them if it is 0.
-    let about = request.node;
+    let only_node = request.node;
     // This node ends the stream, so the others are asked for the longest possible time.
-    let asked = pb::EventsRequest { node: 0, for_ms: longest_watch_ms(), ..request };
-    let mut streams = vec![events_here(context, &asked)?];
+    let node_request = pb::EventsRequest { node: 0, for_ms: longest_watch_ms(), ..request };
+    let mut streams = vec![events_here(context, &node_request)?];
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
-        streams.push(events_of(context, node, asked));
+        streams.push(remote_events(context, node, node_request));
     }
 
     // Merge the first pages, which have the past events.
-    let firsts = join_all(streams.iter_mut().map(|pages| pages.next())).await;
-    let mut past: Vec<pb::EventsPage> = firsts.into_iter().flatten().collect();
+    let first_pages = join_all(streams.iter_mut().map(|pages| pages.next())).await;
+    let mut past: Vec<pb::EventsPage> = first_pages.into_iter().flatten().collect();
     let events = take_past_events(&mut past, &request);
     let first = pb::EventsPage { node: context.node, events, ..pb::EventsPage::default() };
-    let silent = past.into_iter().filter(|page| !page.trouble.is_empty());
-    let known = stream::iter([first].into_iter().chain(silent).collect::<Vec<_>>());
+    let trouble_pages = past.into_iter().filter(|page| !page.trouble.is_empty());
+    let opening_pages = stream::iter([first].into_iter().chain(trouble_pages).collect::<Vec<_>>());
 
     let live = stream::select_all(streams).map(move |mut page| {
-        page.events.retain(|event| about == 0 || event.node == about);
+        page.events.retain(|event| only_node == 0 || event.node == only_node);
         page
     });
-    let live = live.take_until(sleep(time)).take_until(context.stop.clone().cancelled_owned());
-    Ok(known.chain(live).boxed())
+    let live = live.take_until(sleep(duration)).take_until(context.stop.clone().cancelled_owned());
+    Ok(opening_pages.chain(live).boxed())
 }
 
 /// Moves the events out of these pages, and returns those that were requested, oldest first.
@@ -136,21 +136,21 @@ fn take_past_events(pages: &mut [pb::EventsPage], request: &pb::EventsRequest) -
     events.retain(|event| request.node == 0 || event.node == request.node);
     events.sort_by_key(|event| event.time_ms);
     if request.since_ms == 0 {
-        let last = usize::try_from(request.last).unwrap_or(usize::MAX);
-        events.drain(..events.len().saturating_sub(last));
+        let count_to_keep = usize::try_from(request.last).unwrap_or(usize::MAX);
+        events.drain(..events.len().saturating_sub(count_to_keep));
     }
     events
 }
 
 /// Streams the events of another node, except those that every node reports.
-fn events_of(
+fn remote_events(
     context: &Arc<Context>,
     node: NodeId,
     request: pb::EventsRequest,
 ) -> BoxStream<'static, pb::EventsPage> {
-    let pages = follow(Arc::clone(context), node, move |mut client, newest| {
+    let pages = follow(Arc::clone(context), node, move |mut client, newest_ms| {
         // After a lost connection, this requests the events that were missed.
-        let since_ms = newest.map_or(request.since_ms, |newest| newest + 1);
+        let since_ms = newest_ms.map_or(request.since_ms, |newest_ms| newest_ms + 1);
         async move { client.events(pb::EventsRequest { since_ms, ..request }).await }
     });
     let pages = pages.map(|mut page: pb::EventsPage| {
@@ -169,7 +169,7 @@ trait Page: Send + 'static {
     /// Creates a page that says why the node sends nothing.
     fn trouble(node: NodeId, why: String) -> Self;
     /// Returns the time of the newest item.
-    fn newest(&self) -> Option<u64>;
+    fn newest_ms(&self) -> Option<u64>;
 }
 
 impl Page for pb::TracePage {
@@ -177,7 +177,7 @@ impl Page for pb::TracePage {
         Self { node, trouble: why, ..Self::default() }
     }
 
-    fn newest(&self) -> Option<u64> {
+    fn newest_ms(&self) -> Option<u64> {
         None
     }
 }
@@ -187,45 +187,51 @@ impl Page for pb::EventsPage {
         Self { node, trouble: why, ..Self::default() }
     }
 
-    fn newest(&self) -> Option<u64> {
+    fn newest_ms(&self) -> Option<u64> {
         self.events.iter().map(|event| event.time_ms).max()
     }
 }
 
 /// The stream of another node.
-struct RemoteStream<P, Ask> {
+struct RemoteStream<P, StartCall> {
     context: Arc<Context>,
     node: NodeId,
     /// Sends the request, given a client and the time after which the stream should continue.
-    ask: Ask,
+    start_call: StartCall,
     /// The open stream, with a connection of its own. A slow operator must not fill the
     /// flow-control window of the connection that Raft uses.
     pages: Option<(Streaming<P>, NodeClient<Channel>)>,
-    /// The operator knows that the node sends nothing.
+    /// Whether the operator has been told of the current failure.
     is_failure_reported: bool,
     /// The time of the newest item that has been received.
-    newest: Option<u64>,
+    newest_ms: Option<u64>,
 }
 
 /// Streams the pages of another node, and connects again after each failure. Of several failures in
 /// a row, only the first is reported.
-fn follow<P, Ask, Asked>(
+fn follow<P, StartCall, Call>(
     context: Arc<Context>,
     node: NodeId,
-    ask: Ask,
+    start_call: StartCall,
 ) -> impl Stream<Item = P> + Send + 'static
 where
     P: Page,
-    Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked + Send + 'static,
-    Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
+    StartCall: Fn(NodeClient<Channel>, Option<u64>) -> Call + Send + 'static,
+    Call: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
-    let begin =
-        RemoteStream { context, node, ask, pages: None, is_failure_reported: false, newest: None };
-    stream::unfold(begin, |mut remote| async move {
+    let remote = RemoteStream {
+        context,
+        node,
+        start_call,
+        pages: None,
+        is_failure_reported: false,
+        newest_ms: None,
+    };
+    stream::unfold(remote, |mut remote| async move {
         loop {
             match remote.next().await {
                 Ok(page) => return Some((page, remote)),
-                Err(_) if remote.is_failure_reported => sleep(RETRY).await,
+                Err(_) if remote.is_failure_reported => sleep(RECONNECT_DELAY).await,
                 Err(why) => {
                     remote.is_failure_reported = true;
                     let page = P::trouble(remote.node, why.to_string());
@@ -236,26 +242,26 @@ where
     })
 }
 
-impl<P, Ask, Asked> RemoteStream<P, Ask>
+impl<P, StartCall, Call> RemoteStream<P, StartCall>
 where
     P: Page,
-    Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked,
-    Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
+    StartCall: Fn(NodeClient<Channel>, Option<u64>) -> Call,
+    Call: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
     /// Returns the next page, and connects first if necessary.
     async fn next(&mut self) -> Result<P, WatchError> {
         let (mut pages, client) = match self.pages.take() {
             Some(open) => open,
             None => {
-                let (asked, client) = self.send_request()?;
-                (await_stream(asked).await?, client)
+                let (call, client) = self.send_request()?;
+                (await_stream(call).await?, client)
             }
         };
         match pages.message().await {
             Ok(Some(page)) => {
                 self.pages = Some((pages, client));
                 self.is_failure_reported = false;
-                self.newest = page.newest().max(self.newest);
+                self.newest_ms = page.newest_ms().max(self.newest_ms);
                 Ok(page)
             }
             Ok(None) => Err(WatchError::Ended),
@@ -265,22 +271,22 @@ where
 
     /// Asks for what follows the newest item. After a failure without any item, it asks for what
     /// happens from now on.
-    fn send_request(&self) -> Result<(Asked, NodeClient<Channel>), WatchError> {
+    fn send_request(&self) -> Result<(Call, NodeClient<Channel>), WatchError> {
         let client = self.context.dialer.transfer(self.node);
         let client = client.ok_or(WatchError::UnknownAddress)?;
-        let newest = match self.newest {
+        let newest_ms = match self.newest_ms {
             None if self.is_failure_reported => Some(self.context.now().0),
-            newest => newest,
+            newest_ms => newest_ms,
         };
-        Ok(((self.ask)(client.clone(), newest), client))
+        Ok(((self.start_call)(client.clone(), newest_ms), client))
     }
 }
 
 /// Waits a limited time for a node to accept the request for a stream.
 async fn await_stream<P>(
-    asked: impl Future<Output = Result<Response<Streaming<P>>, Status>>,
+    call: impl Future<Output = Result<Response<Streaming<P>>, Status>>,
 ) -> Result<Streaming<P>, WatchError> {
-    match timeout(limits::REPORT_TIMEOUT, asked).await {
+    match timeout(limits::REPORT_TIMEOUT, call).await {
         Ok(Ok(pages)) => Ok(pages.into_inner()),
         Ok(Err(status)) if status.code() != tonic::Code::Unavailable => {
             Err(WatchError::Refused(status))

@@ -16,12 +16,13 @@ const NUMBERS_SKIPPED: NodeId = 100;
 /// The facts that a recovery needs about the surviving node, besides its control state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecoveryInput {
-    /// Its partitions, with the lineage that each continues with.
+    /// Its partitions, each with its lineage: the first known log entry of each Raft term.
     pub(crate) partitions: BTreeMap<PartitionId, Lineage>,
     /// The revision of the newest state that it has seen.
     pub(crate) revision: u64,
     /// The highest number of a node that it has seen.
     pub(crate) newest_node: NodeId,
+    /// The time of the recovery.
     pub(crate) at_ms: u64,
 }
 
@@ -50,13 +51,15 @@ impl State {
         state.removals.clear();
         state.away.clear();
 
+        // Skip node numbers as far as the highest valid one allows, but never go backwards.
         let first_unused = state.next_node.max(input.newest_node + 1);
         let after_gap = limits::NODE_ID_MAX.saturating_add(1).min(first_unused + NUMBERS_SKIPPED);
         state.next_node = after_gap.max(first_unused);
         state.revision = state.revision.max(input.revision) + 1;
 
         let partitions = input.partitions.iter().map(|(partition, terms)| {
-            // The log may have begun after an earlier recovery.
+            // The log may have been trimmed since an earlier recovery, so the terms that were
+            // recorded then are put before those that it has now.
             lineage::to_proto(*partition, &self.lineage(*partition).then(terms))
         });
         let recovery =

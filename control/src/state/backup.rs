@@ -14,7 +14,7 @@ impl State {
         pb::StoredSecrets {
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
-            grants: self.replaced_grants(),
+            grants: self.grants_for_backup(),
             certificates: self.certificates.values().cloned().collect(),
             https_domains: self
                 .https_domains
@@ -36,11 +36,13 @@ impl State {
             return refusal.into();
         }
 
+        // `activate` switches to the backup's version, and `relist` to its list of changed tables.
         if let Some(activate) = restore.activate
             && let Some(relist) = restore.relist
         {
-            if let Some(done) = self.versions.find_done(&activate.id) {
-                return value_reply(&done);
+            if let Some(earlier_result) = self.versions.find_done(&activate.id) {
+                // The command was repeated after a lost answer.
+                return value_reply(&earlier_result);
             }
             if let Err(refusal) = self.check_relist(Some(&relist), &[]) {
                 return refusal.into();
@@ -62,13 +64,14 @@ impl State {
 
     fn restore_secrets(&mut self, mut secrets: pb::StoredSecrets) {
         self.dkim_keys = dkim::from_proto(secrets.dkim_keys);
-        // Without a secret, the backup has nothing that depends on one.
+        // If the backup has no path secrets, nothing in it needs one, so the current ones stay.
         if !secrets.path_secrets.is_empty() {
             self.path_secrets = Arc::new(secrets.path_secrets);
         }
         self.restore_grants(secrets.grants);
 
-        // Fetches that are running now must not count for the restored settings.
+        // A fetch of aliases names the revision of the domain's settings that it began with. A new
+        // revision ensures that the results of fetches that are running now are refused.
         let new_revision = self.revision + 1;
         self.https_domains.clear();
         for mut domain in secrets.https_domains {

@@ -32,7 +32,8 @@ pub fn names(certificate: &pb::ServerCertificate) -> impl Iterator<Item = &Strin
     settings.flat_map(|settings| &settings.names).chain(issued)
 }
 
-/// Returns when the next order begins, or `None` if the cluster does not renew this certificate.
+/// Returns when to order the next certificate from the ACME server, or `None` if the cluster does
+/// not renew this certificate.
 #[must_use]
 pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
     let acme = certificate.acme.as_ref()?;
@@ -71,13 +72,15 @@ fn awaiting_key_rollover(certificate: &pb::ServerCertificate) -> Option<&pb::Iss
 /// with a third of its lifetime left. The CA may suggest an earlier time.
 fn renewal_ms(acme: &pb::AcmeRenewal, issued: &pb::IssuedCertificate) -> u64 {
     let lifetime = issued.expires_ms.saturating_sub(issued.valid_from_ms);
-    let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
-    // A CA may shorten its lifetimes, and each certificate would then be due when it is issued.
-    let before = if (1..lifetime).contains(&wanted) { wanted } else { lifetime / 3 };
-    let usual = issued.expires_ms - before;
+    let configured_margin = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
+    // A margin as long as the lifetime is ignored, because each certificate would be due as soon as
+    // it is issued. That can happen when a CA shortens its lifetimes.
+    let margin =
+        if (1..lifetime).contains(&configured_margin) { configured_margin } else { lifetime / 3 };
+    let scheduled_ms = issued.expires_ms - margin;
     match issued.suggested_renewal_ms {
-        0 => usual,
-        suggested => usual.min(suggested),
+        0 => scheduled_ms,
+        suggested => scheduled_ms.min(suggested),
     }
 }
 
@@ -101,7 +104,7 @@ fn is_overdue(issued: &pb::IssuedCertificate, now_ms: u64) -> bool {
 
 /// Describes a certificate for `ppswctl status`. One that the cluster renews needs attention only
 /// if it has a problem.
-fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo {
+fn describe_certificate(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo {
     let pb::ServerCertificate { name, active, waits_for, acme, .. } = certificate;
     let error = acme.as_ref().map_or("", |acme| acme.error.as_str());
     let problem = if !error.is_empty() {
@@ -123,7 +126,10 @@ fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo
 
 impl State {
     pub(crate) fn describe_certificates(&self, now_ms: u64) -> Vec<pb::CertificateInfo> {
-        self.certificates.values().map(|certificate| info(certificate, now_ms)).collect()
+        self.certificates
+            .values()
+            .map(|certificate| describe_certificate(certificate, now_ms))
+            .collect()
     }
 
     /// Stores or removes a certificate, unless it has changed since the sender read it.
@@ -135,11 +141,11 @@ impl State {
 
         // This is a compare-and-swap on `serial`, which is the revision at which the certificate
         // was last stored, or 0 if there is none.
-        let present = self.certificates.get(&name);
-        let serial = present.map_or(0, |present| present.serial);
+        let stored = self.certificates.get(&name);
+        let serial = stored.map_or(0, |stored| stored.serial);
         let new =
             certificate.map(|new| pb::ServerCertificate { name: name.clone(), serial, ..new });
-        if new.as_ref() == present {
+        if new.as_ref() == stored {
             // The command was repeated after a lost answer.
             return Reply::Done;
         }
@@ -275,7 +281,7 @@ mod tests {
         assert_eq!(order_ms(&with(true, 50, 0)), Some(140));
         assert_eq!(order_ms(&with(true, 90, 0)), Some(160));
         assert_eq!(order_ms(&with(true, 0, 170)), Some(170));
-        assert_eq!(info(&with(true, 0, 0), 170).problem, "");
-        assert!(info(&with(true, 0, 0), 185).problem.contains("not been renewed"));
+        assert_eq!(describe_certificate(&with(true, 0, 0), 170).problem, "");
+        assert!(describe_certificate(&with(true, 0, 0), 185).problem.contains("not been renewed"));
     }
 }

@@ -47,7 +47,8 @@ impl State {
     pub fn revoked_at(&self, name: &str) -> Option<u64> {
         let first = (name.to_owned(), 0);
         let last = (name.to_owned(), u64::MAX);
-        let revoked = self.credentials.range(first..=last).map(|(_, known)| known.revoked_ms);
+        let revoked =
+            self.credentials.range(first..=last).map(|(_, credential)| credential.revoked_ms);
         revoked.max().filter(|at| *at > 0)
     }
 
@@ -71,8 +72,8 @@ impl State {
         // original CA is trusted, which is the only CA without a `link` to a predecessor.
         let original = self.authorities.first().filter(|ca| ca.link.is_empty());
         let made_by_init = INITIAL_CREDENTIALS.iter().filter(|(name, _)| {
-            let known = self.credentials.keys().any(|(known, _)| known == name);
-            !known && (self.authorities.is_empty() || original.is_some())
+            let is_recorded = self.credentials.keys().any(|(recorded, _)| recorded == name);
+            !is_recorded && (self.authorities.is_empty() || original.is_some())
         });
         let made_by_init = made_by_init.map(|(name, role)| pb::Credential {
             name: (*name).to_owned(),
@@ -105,36 +106,40 @@ impl State {
     /// Returns when credentials expire. Only the newest of a name counts, as it replaces the rest.
     #[must_use]
     pub fn expiring_credentials(&self) -> Vec<pb::CertificateInfo> {
+        // Credentials are sorted by name and creation time, so the newest overwrites the others.
         let newest: BTreeMap<&str, &pb::Credential> = self
             .credentials
             .values()
-            .filter(|known| known.revoked_ms == 0 && self.trusts(&known.authority))
-            .map(|known| (known.name.as_str(), known))
+            .filter(|credential| credential.revoked_ms == 0 && self.trusts(&credential.authority))
+            .map(|credential| (credential.name.as_str(), credential))
             .collect();
-        let lasting = newest.into_values().filter(|known| {
-            known.expires_ms > 0
-                && known.expires_ms.saturating_sub(known.created_ms) >= SHORT_LIVED_MS
+        let long_lived = newest.into_values().filter(|credential| {
+            credential.expires_ms > 0
+                && credential.expires_ms.saturating_sub(credential.created_ms) >= SHORT_LIVED_MS
         });
-        lasting
-            .map(|known| pb::CertificateInfo {
+        long_lived
+            .map(|credential| pb::CertificateInfo {
                 kind: "credential".to_owned(),
-                name: known.name.clone(),
-                expires_ms: known.expires_ms,
+                name: credential.name.clone(),
+                expires_ms: credential.expires_ms,
                 problem: String::new(),
             })
             .collect()
     }
 
-    /// Refuses a command that `ends` all valid credentials of administrators.
+    /// Refuses a command that would leave no valid admin credential. `is_invalidated` says whether
+    /// the command invalidates a given credential.
     fn check_admin_remains(
         &self,
         now_ms: u64,
-        ends: impl Fn(&pb::Credential) -> bool,
+        is_invalidated: impl Fn(&pb::Credential) -> bool,
     ) -> Result<(), Refusal> {
         let mut admins = self.list_credentials(now_ms);
-        admins.retain(|known| known.role == "admin" && known.state == "valid");
+        admins.retain(|credential| credential.role == "admin" && credential.state == "valid");
         match admins.last() {
-            Some(last) if admins.iter().all(ends) => Err(Refusal::LastAdmin(last.name.clone())),
+            Some(last) if admins.iter().all(is_invalidated) => {
+                Err(Refusal::LastAdmin(last.name.clone()))
+            }
             _ => Ok(()),
         }
     }
@@ -146,7 +151,8 @@ impl State {
             return Ok(());
         }
         let Some(new) = self.authorities.last() else { return Ok(()) };
-        let remains = self.check_admin_remains(retire.at_ms, |known| known.authority != new.name);
+        let remains =
+            self.check_admin_remains(retire.at_ms, |credential| credential.authority != new.name);
         let Err(last_admin) = remains else { return Ok(()) };
 
         // A trial on a copy shows whether there is a second reason to report.
@@ -197,7 +203,7 @@ impl State {
         check_text("name", by)?;
 
         let mut revoked = self.list_credentials(*at_ms);
-        revoked.retain(|known| known.name == *name);
+        revoked.retain(|credential| credential.name == *name);
         if revoked.is_empty() && !force {
             return Err(Refusal::UnknownCredential(name.clone()));
         }
@@ -208,19 +214,20 @@ impl State {
                 return Err(Refusal::NoRoomForRevocation { max: CREDENTIALS_MAX });
             }
             let by = MADE_ON_A_NODE.to_owned();
-            let unused = pb::Credential { name: name.clone(), by, ..pb::Credential::default() };
-            revoked.push(pb::Credential { created_ms: *at_ms, ..unused });
+            let placeholder =
+                pb::Credential { name: name.clone(), by, ..pb::Credential::default() };
+            revoked.push(pb::Credential { created_ms: *at_ms, ..placeholder });
         }
         if !force {
-            self.check_admin_remains(*at_ms, |known| known.name == *name)?;
+            self.check_admin_remains(*at_ms, |credential| credential.name == *name)?;
         }
 
         let credentials = Arc::make_mut(&mut self.credentials);
-        for mut known in revoked {
-            known.revoked_ms = known.created_ms.max(*at_ms);
-            known.revoked_by.clone_from(by);
-            known.state.clear();
-            credentials.insert(key(&known), known);
+        for mut credential in revoked {
+            credential.revoked_ms = credential.created_ms.max(*at_ms);
+            credential.revoked_by.clone_from(by);
+            credential.state.clear();
+            credentials.insert(key(&credential), credential);
         }
         Ok(())
     }
@@ -234,15 +241,15 @@ impl State {
             return Err(Refusal::Malformed("a command to replace the CA without two CAs"));
         };
 
-        let last = self.authorities.last();
-        if last.is_some_and(|last| last.name == new.name) {
+        let newest_ca = self.authorities.last();
+        if newest_ca.is_some_and(|newest_ca| newest_ca.name == new.name) {
             // The command was repeated after a lost answer.
             return Ok(());
         }
         if self.authorities.len() > 1 {
             return Err(Refusal::CaBeingReplaced);
         }
-        if last.is_some_and(|last| last.name != old.name) {
+        if newest_ca.is_some_and(|newest_ca| newest_ca.name != old.name) {
             return Err(Refusal::CaOutdated);
         }
         for ca in [&old, &new] {
@@ -251,7 +258,7 @@ impl State {
                 return Err(Refusal::CaTooLong);
             }
         }
-        let old = last.cloned().unwrap_or(old);
+        let old = newest_ca.cloned().unwrap_or(old);
         self.authorities = Arc::new(vec![old, new]);
         self.adopted.clear();
         Ok(())
@@ -278,19 +285,19 @@ impl State {
             return Err(Refusal::CaReplacedAgain);
         }
 
-        let missing: Vec<String> = self
+        let nodes_on_old_ca: Vec<String> = self
             .members
             .keys()
             .filter(|node| !self.adopted.contains(node))
             .map(ToString::to_string)
             .collect();
-        if !missing.is_empty() {
-            return Err(Refusal::CaNotAdopted { nodes: missing.join(", ") });
+        if !nodes_on_old_ca.is_empty() {
+            return Err(Refusal::CaNotAdopted { nodes: nodes_on_old_ca.join(", ") });
         }
 
-        let ending = self.names_only_of_old_ca(new, retire.at_ms);
-        if !ending.is_empty() && !retire.force {
-            return Err(Refusal::CredentialsNeedOldCa { names: ending.join(", ") });
+        let names_on_old_ca = self.names_only_of_old_ca(new, retire.at_ms);
+        if !names_on_old_ca.is_empty() && !retire.force {
+            return Err(Refusal::CredentialsNeedOldCa { names: names_on_old_ca.join(", ") });
         }
 
         // Every node that should have the new CA's key has it, so the encrypted copy can go.
@@ -304,10 +311,11 @@ impl State {
         let (of_new, of_old): (Vec<_>, Vec<_>) = self
             .list_credentials(now_ms)
             .into_iter()
-            .filter(|known| known.state == "valid")
-            .partition(|known| known.authority == new.name);
-        let replaced: BTreeSet<String> = of_new.into_iter().map(|known| known.name).collect();
-        let mut names: Vec<String> = of_old.into_iter().map(|known| known.name).collect();
+            .filter(|credential| credential.state == "valid")
+            .partition(|credential| credential.authority == new.name);
+        let replaced: BTreeSet<String> =
+            of_new.into_iter().map(|credential| credential.name).collect();
+        let mut names: Vec<String> = of_old.into_iter().map(|credential| credential.name).collect();
         names.retain(|name| !replaced.contains(name));
         names.dedup();
         names
@@ -348,7 +356,7 @@ mod tests {
 
     fn states(state: &State, now_ms: u64) -> Vec<(String, String)> {
         let all = state.list_credentials(now_ms).into_iter();
-        all.map(|known| (known.name, known.state)).collect()
+        all.map(|credential| (credential.name, credential.state)).collect()
     }
 
     fn named(all: &[(&str, &str)]) -> Vec<(String, String)> {

@@ -25,10 +25,10 @@ pub const RETIRED_KEY_MS: u64 = 7 * 24 * 3_600 * 1_000;
 pub type DkimKeys = BTreeMap<(String, String), pb::DkimKey>;
 
 pub(super) fn from_proto(keys: Vec<pb::DkimKey>) -> Arc<DkimKeys> {
-    Arc::new(keys.into_iter().map(|key| (name(&key), key)).collect())
+    Arc::new(keys.into_iter().map(|key| (key_id(&key), key)).collect())
 }
 
-fn name(key: &pb::DkimKey) -> (String, String) {
+fn key_id(key: &pb::DkimKey) -> (String, String) {
     (key.domain.clone(), key.selector.clone())
 }
 
@@ -66,13 +66,13 @@ fn check_new_key(keys: &DkimKeys, key: &pb::DkimKey, rotate: bool) -> Result<(),
     }
 
     let domain = key.domain.clone();
-    let mut current = keys.values().filter(|known| {
-        known.domain == key.domain && known.algorithm == key.algorithm && known.retired_ms == 0
+    let mut unretired = keys.values().filter(|stored| {
+        stored.domain == key.domain && stored.algorithm == key.algorithm && stored.retired_ms == 0
     });
-    if let Some(waiting) = current.clone().find(|known| known.signing_ms == 0) {
+    if let Some(waiting) = unretired.clone().find(|stored| stored.signing_ms == 0) {
         return Err(Refusal::DkimKeyPending { domain, selector: waiting.selector.clone() });
     }
-    match current.find(|known| signs(known)) {
+    match unretired.find(|stored| signs(stored)) {
         Some(signing) if !rotate => {
             return Err(Refusal::DkimKeyExists { domain, selector: signing.selector.clone() });
         }
@@ -80,7 +80,7 @@ fn check_new_key(keys: &DkimKeys, key: &pb::DkimKey, rotate: bool) -> Result<(),
         _ => {}
     }
 
-    if keys.contains_key(&name(key)) {
+    if keys.contains_key(&key_id(key)) {
         return Err(Refusal::SelectorTaken { domain, selector: key.selector.clone() });
     }
     Ok(())
@@ -101,10 +101,10 @@ impl State {
             return Err(Refusal::Malformed("a command to add keys without a key"));
         };
         let mut keys = DkimKeys::clone(&self.dkim_keys);
-        keys.retain(|_, known| !has_expired(known, now_ms));
+        keys.retain(|_, stored| !has_expired(stored, now_ms));
         for key in add.keys {
             check_new_key(&keys, &key, add.rotate)?;
-            keys.insert(name(&key), key);
+            keys.insert(key_id(&key), key);
         }
         if keys.len() > KEYS_MAX {
             return Err(Refusal::TooManyDkimKeys { max: KEYS_MAX });
@@ -117,16 +117,16 @@ impl State {
     /// started before, or was removed.
     pub(super) fn start_dkim_key(&mut self, start: pb::StartDkimKey) -> Result<(), Refusal> {
         let pb::StartDkimKey { domain, selector, at_ms } = start;
-        let id = (domain, selector);
-        let algorithm = match self.dkim_keys.get(&id) {
+        let started_id = (domain, selector);
+        let algorithm = match self.dkim_keys.get(&started_id) {
             Some(key) if key.signing_ms == 0 => key.algorithm.clone(),
             _ => return Ok(()),
         };
 
-        for (name, key) in Arc::make_mut(&mut self.dkim_keys) {
-            if *name == id {
+        for (stored_id, key) in Arc::make_mut(&mut self.dkim_keys) {
+            if *stored_id == started_id {
                 key.signing_ms = at_ms;
-            } else if name.0 == id.0 && key.algorithm == algorithm && signs(key) {
+            } else if stored_id.0 == started_id.0 && key.algorithm == algorithm && signs(key) {
                 key.retired_ms = at_ms;
             }
         }

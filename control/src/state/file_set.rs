@@ -1,4 +1,4 @@
-//! The active files, and the paths that they can have.
+//! The set of policy and table files that the cluster uses, and the rules for their paths.
 
 use std::collections::BTreeMap;
 

@@ -5,7 +5,8 @@
 //!
 //! All conditions must hold. Some are about the message, such as its sender or its age. Others are
 //! about a recipient, and a message matches if one recipient fulfils them. Listings use
-//! [`Filter::matches`], whereas actions use [`Filter::open_recipients`] to spare the others.
+//! [`Filter::matches`], whereas actions use [`Filter::open_recipients`] to affect only the
+//! recipients that match.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -52,7 +53,7 @@ pub(crate) struct Filter {
     /// Earliest time of reception.
     received_from: Option<UnixMs>,
     ids: BTreeSet<MessageId>,
-    /// Only these recipients can match.
+    /// The recipients that an operator has seen and confirmed. If it is set, no others match.
     within: Option<Arc<Selection>>,
     /// Mail of these users counts as held.
     locks: Locks,
@@ -92,7 +93,8 @@ impl Filter {
         Self::from_normalised(read(filter)?, now)
     }
 
-    /// Takes conditions that were parsed before as they are, so stored rules keep their meaning.
+    /// Compiles conditions that [`read`] has normalised. The patterns are not validated again, so
+    /// that stored rules keep their meaning.
     ///
     /// # Errors
     /// If this version does not know the state or the format of the ids.
@@ -135,10 +137,11 @@ impl Filter {
     /// Whether the filter can be applied to a partition. A selection covers only the partitions
     /// that this node led when it was made.
     pub(crate) fn can_search(&self, partition: PartitionId) -> bool {
-        self.within.as_ref().is_none_or(|found| found.partitions.contains(&partition))
+        self.within.as_ref().is_none_or(|selection| selection.partitions.contains(&partition))
     }
 
-    /// Whether all messages of a [`Class`] match alike.
+    /// Whether the filter can be decided for a whole [`Class`] at once. The messages of a class
+    /// differ only in their ids, times, clients and the local parts of their recipients.
     pub(crate) fn is_about_classes(&self) -> bool {
         self.recipient.is_none()
             && self.client.is_none()
@@ -160,17 +163,17 @@ impl Filter {
     ) -> impl Iterator<Item = (&'a Recipients, Cause, u64)> {
         let is_locked = self.locks.of(&class.user, self.now).is_some();
         let is_held = class.is_held || is_locked;
-        let has_sender = self.matches_sender(&class.sender, &class.user);
-        let all = class.recipients.iter().filter(move |_| has_sender);
+        let sender_matches = self.matches_sender(&class.sender, &class.user);
+        let all = class.recipients.iter().filter(move |_| sender_matches);
         all.filter_map(move |(recipients, count)| {
             let cause = Cause::in_class(class, recipients, is_locked);
-            let has_state = match &self.state {
+            let state_matches = match &self.state {
                 Some(StateCondition::Message(state)) => is_held == (*state == MessageState::Held),
                 Some(StateCondition::Recipient(state)) => recipients.state == *state,
                 None => true,
             };
-            let matches = has_state
-                && self.domain.as_ref().is_none_or(|p| p.matches(&recipients.domain))
+            let matches = state_matches
+                && self.domain.as_ref().is_none_or(|pattern| pattern.matches(&recipients.domain))
                 && self.cause.is_none_or(|wanted| wanted == cause);
             if matches { Some((recipients, cause, *count)) } else { None }
         })
@@ -178,8 +181,8 @@ impl Filter {
 
     /// Checks the conditions for the sender and the login. `user` is empty if there was no login.
     fn matches_sender(&self, sender: &str, user: &str) -> bool {
-        let has_user = self.user.as_ref().is_none_or(|pattern| matches_user(pattern, user));
-        has_user && self.sender.as_ref().is_none_or(|p| p.matches(sender))
+        let user_matches = self.user.as_ref().is_none_or(|pattern| matches_user(pattern, user));
+        user_matches && self.sender.as_ref().is_none_or(|pattern| pattern.matches(sender))
     }
 
     /// Returns the ids to which the filter is limited. If there are none, any message may match.
@@ -190,8 +193,8 @@ impl Filter {
     /// Whether a message matches. Its finished recipients count too.
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
-        let has_id = self.ids.is_empty() || self.ids.contains(&message.id);
-        has_id
+        let id_matches = self.ids.is_empty() || self.ids.contains(&message.id);
+        id_matches
             && self.matches_sender(&envelope.sender, &envelope.origin.authenticated)
             && self.client.as_ref().is_none_or(|client| client.matches(&envelope.origin))
             && self.received_until.is_none_or(|at| envelope.received <= at)
@@ -235,11 +238,11 @@ impl Filter {
 
         let mut numbers = Vec::new();
         for (number, recipient) in (0_u32..).zip(&message.recipients) {
-            let has_state = match &self.state {
+            let state_matches = match &self.state {
                 Some(StateCondition::Recipient(state)) => recipient.state == *state,
                 _ => true,
             };
-            if recipient.is_open() && has_state && self.matches_recipient(message, recipient) {
+            if recipient.is_open() && state_matches && self.matches_recipient(message, recipient) {
                 numbers.push(number);
             }
         }
@@ -254,9 +257,12 @@ impl Filter {
 
     fn matches_recipient(&self, message: &QueuedMessage, entry: &RecipientEntry) -> bool {
         let address = &entry.recipient.address;
-        self.recipient.as_ref().is_none_or(|p| p.matches(address))
-            && self.within.as_ref().is_none_or(|found| found.has(message.id, entry))
-            && self.domain.as_ref().is_none_or(|p| p.matches(AddrSpec::new(address).domain()))
+        self.recipient.as_ref().is_none_or(|pattern| pattern.matches(address))
+            && self.within.as_ref().is_none_or(|selection| selection.has(message.id, entry))
+            && self
+                .domain
+                .as_ref()
+                .is_none_or(|pattern| pattern.matches(AddrSpec::new(address).domain()))
             && self.cause.is_none_or(|cause| entry.is_open() && self.cause(message, entry) == cause)
     }
 }
@@ -362,18 +368,18 @@ pub fn check_filter_supported(
     if filter.cause.is_some() || filter.received_until_ms.is_some() {
         return require_level(settings, CONSOLE_LEVEL);
     }
-    let newer = filter.user.is_some() || filter.client.is_some();
-    if newer { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
+    let has_user_or_client = filter.user.is_some() || filter.client.is_some();
+    if has_user_or_client { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
 }
 
 /// Parses the value of a command-line option, if it is given. An error names the option.
 fn parse_option(
     option: &str,
     text: Option<String>,
-    read: fn(&str) -> Result<Pattern, String>,
+    parse: fn(&str) -> Result<Pattern, String>,
 ) -> Result<Option<Pattern>, Status> {
     let Some(text) = text else { return Ok(None) };
-    match read(&text) {
+    match parse(&text) {
         Ok(pattern) => Ok(Some(pattern)),
         Err(why) => {
             let shown = &text[..text.floor_char_boundary(SHOWN_BYTES)];

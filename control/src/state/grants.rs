@@ -2,6 +2,9 @@
 //!
 //! A provider may replace the token at each use, and may revoke the grant if it sees an old one
 //! again (RFC 9700 §4.14.2). So one node at a time claims the token, and stores its successor.
+//!
+//! In a stored grant, `sealed` is the encrypted token, `serial` grows with each replacement, and
+//! `claimed_by` is 0 while no node has the claim.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,7 +31,7 @@ impl State {
     /// uses an outdated token, and sees in `claimed_by` whether another node has the claim.
     pub(super) fn claim_grant(&mut self, claim: pb::ClaimGrant) -> Reply {
         let pb::ClaimGrant { id, node, at_ms } = claim;
-        let grant = match self.grant(id) {
+        let grant = match self.get_or_insert_grant(id) {
             Ok(grant) => grant,
             Err(refusal) => return refusal.into(),
         };
@@ -49,7 +52,7 @@ impl State {
         if sealed.len() > SEALED_BYTES_MAX {
             return Err(Refusal::TooLong { field: "a refresh token", max: SEALED_BYTES_MAX });
         }
-        let grant = self.grant(id)?;
+        let grant = self.get_or_insert_grant(id)?;
         // A command that is late or repeated must not replace a newer token.
         if !sealed.is_empty() && replaces >= grant.serial {
             grant.sealed = sealed;
@@ -62,8 +65,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns the grants that a backup needs.
-    pub(super) fn replaced_grants(&self) -> Vec<pb::OauthGrant> {
+    /// Returns the grants that have a stored token, without their claims.
+    pub(super) fn grants_for_backup(&self) -> Vec<pb::OauthGrant> {
         let replaced = self.grants.values().filter(|grant| !grant.sealed.is_empty());
         replaced.map(|grant| pb::OauthGrant { claimed_by: 0, ..grant.clone() }).collect()
     }
@@ -72,7 +75,7 @@ impl State {
     /// provider may no longer accept their predecessors.
     pub(super) fn restore_grants(&mut self, saved: Vec<pb::OauthGrant>) {
         for saved in saved {
-            if let Ok(grant) = self.grant(saved.id.clone())
+            if let Ok(grant) = self.get_or_insert_grant(saved.id.clone())
                 && grant.replaced_ms < saved.replaced_ms
             {
                 *grant = pb::OauthGrant { serial: grant.serial.saturating_add(1), ..saved };
@@ -81,13 +84,14 @@ impl State {
     }
 
     /// Returns a grant, and adds it if it is new.
-    fn grant(&mut self, id: String) -> Result<&mut pb::OauthGrant, Refusal> {
+    fn get_or_insert_grant(&mut self, id: String) -> Result<&mut pb::OauthGrant, Refusal> {
         self.require_level(GRANT_LEVEL)?;
         check_text("the id of a grant", &id)?;
         let grants = Arc::make_mut(&mut self.grants);
         if grants.len() >= GRANTS_MAX && !grants.contains_key(&id) {
-            let oldest = grants.values().min_by_key(|it| it.claimed_ms.max(it.replaced_ms));
-            if let Some(oldest) = oldest.map(|it| it.id.clone()) {
+            let oldest =
+                grants.values().min_by_key(|grant| grant.claimed_ms.max(grant.replaced_ms));
+            if let Some(oldest) = oldest.map(|grant| grant.id.clone()) {
                 grants.remove(&oldest);
             }
         }
@@ -155,7 +159,7 @@ mod tests {
     fn restore_keeps_the_later_token() {
         let (mut old, mut new) = (state(), state());
         release(&mut old, 1, "saved", 0, 10);
-        let saved = old.replaced_grants();
+        let saved = old.grants_for_backup();
         release(&mut old, 1, "later", 1, 20);
         for (state, expected) in [(&mut new, "saved"), (&mut old, "later")] {
             state.restore_grants(saved.clone());

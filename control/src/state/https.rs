@@ -18,31 +18,31 @@ use crate::limits;
 const DOMAINS_MAX: usize = 1000;
 
 impl State {
-    /// Adds a domain or replaces its settings. What is known about its current aliases is kept.
+    /// Adds a domain or replaces its settings. The record of its current aliases is kept.
     pub(super) fn set_https_domain(&mut self, set: pb::SetHttpsDomain) -> Result<(), Refusal> {
         let pb::SetHttpsDomain { domain, url, user, sealed_password, ca_pem, by, at_ms } = set;
         check_text("name", &by)?;
         check_text("domain", &domain)?;
         check_text("user", &user)?;
         // An encrypted password is a few bytes longer.
-        let bounded = url.len() <= limits::URL_BYTES_MAX
+        let is_within_limits = url.len() <= limits::URL_BYTES_MAX
             && ca_pem.len() <= limits::CA_PEM_BYTES_MAX
             && sealed_password.len() <= 2 * limits::PASSWORD_BYTES_MAX;
-        if !bounded {
+        if !is_within_limits {
             return Err(Refusal::FetchSettingsTooLong);
         }
 
-        let before = self.https_domains.get(&domain);
-        if before.is_none() && self.https_domains.len() >= DOMAINS_MAX {
+        let previous = self.https_domains.get(&domain);
+        if previous.is_none() && self.https_domains.len() >= DOMAINS_MAX {
             return Err(Refusal::TooManyFetchedDomains { max: DOMAINS_MAX });
         }
 
-        let history = match before {
-            Some(before) => pb::HttpsDomain {
-                live: before.live.clone().map(without_validators),
-                succeeded_ms: before.succeeded_ms,
-                changed_ms: before.changed_ms,
-                reported_ms: before.reported_ms,
+        let history = match previous {
+            Some(previous) => pb::HttpsDomain {
+                live: previous.live.clone().map(without_validators),
+                succeeded_ms: previous.succeeded_ms,
+                changed_ms: previous.changed_ms,
+                reported_ms: previous.reported_ms,
                 ..pb::HttpsDomain::default()
             },
             None => pb::HttpsDomain { reported_ms: at_ms, ..pb::HttpsDomain::default() },
@@ -90,14 +90,15 @@ impl State {
                 if live.changed {
                     entry.changed_ms = began_ms;
                 }
-                entry.live = Some(bounded(live));
+                entry.live = Some(truncate_texts(live));
             }
             Some(Fetched::NotModified(_)) => {}
             Some(Fetched::Problem(mut problem)) => {
                 // A problem that persists keeps the time at which it began.
-                let before = entry.problem.take();
-                let same = before.filter(|before| before.fingerprint == problem.fingerprint);
-                problem.since_ms = same.map_or(began_ms, |before| before.since_ms);
+                let previous = entry.problem.take();
+                let same_problem =
+                    previous.filter(|previous| previous.fingerprint == problem.fingerprint);
+                problem.since_ms = same_problem.map_or(began_ms, |previous| previous.since_ms);
                 truncate(&mut problem.text, limits::PROBLEM_BYTES_MAX);
                 truncate(&mut problem.kind, limits::NAME_BYTES_MAX);
                 entry.problem = Some(problem);
@@ -164,7 +165,7 @@ impl State {
     }
 }
 
-/// Removes what only applies to the old URL.
+/// Removes the HTTP cache validators, which apply only to the URL that they came from.
 fn without_validators(mut live: pb::LiveFile) -> pb::LiveFile {
     live.etag.clear();
     live.last_modified.clear();
@@ -172,11 +173,12 @@ fn without_validators(mut live: pb::LiveFile) -> pb::LiveFile {
 }
 
 /// Shortens the texts that come from the web server, so that the state stays small.
-fn bounded(mut live: pb::LiveFile) -> pb::LiveFile {
-    let mut left = limits::PROBLEM_BYTES_MAX;
+fn truncate_texts(mut live: pb::LiveFile) -> pb::LiveFile {
+    // Keep the leading remarks whose total length stays below the limit.
+    let mut bytes_left = limits::PROBLEM_BYTES_MAX;
     live.remarks.retain(|remark| {
-        left = left.saturating_sub(remark.len());
-        left > 0
+        bytes_left = bytes_left.saturating_sub(remark.len());
+        bytes_left > 0
     });
     truncate(&mut live.etag, limits::NAME_BYTES_MAX + 1);
     truncate(&mut live.last_modified, limits::NAME_BYTES_MAX + 1);

@@ -26,7 +26,7 @@ pub enum Cause {
 }
 
 /// The names of the causes on the command line and in listings.
-const WORDS: [(Cause, &str); 6] = [
+const NAMES: [(Cause, &str); 6] = [
     (Cause::New, "new"),
     (Cause::Held, "held"),
     (Cause::Spam, "spam"),
@@ -40,13 +40,13 @@ impl Cause {
     pub(super) fn of(message: &QueuedMessage, recipient: &RecipientEntry, is_locked: bool) -> Self {
         let is_held = message.state == MessageState::Held;
         let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam());
-        hold.unwrap_or_else(|| Self::of_wait(recipient.state, recipient.reason))
+        hold.unwrap_or_else(|| Self::of_last_attempt(recipient.state, recipient.reason))
     }
 
     /// Like [`Self::of`], for recipients that the queue counts together in a class of messages.
     pub(super) fn in_class(class: &Class, recipients: &Recipients, is_locked: bool) -> Self {
         let hold = Self::of_hold(is_locked, class.is_held, class.is_held_as_spam);
-        hold.unwrap_or_else(|| Self::of_wait(recipients.state, recipients.reason))
+        hold.unwrap_or_else(|| Self::of_last_attempt(recipients.state, recipients.reason))
     }
 
     /// Returns the cause that keeps the whole message from being delivered, if there is one.
@@ -61,7 +61,7 @@ impl Cause {
     }
 
     /// Returns the cause that follows from a recipient's last attempt.
-    fn of_wait(state: RecipientState, reason: Reason) -> Self {
+    fn of_last_attempt(state: RecipientState, reason: Reason) -> Self {
         if state == RecipientState::New {
             return Self::New;
         }
@@ -91,7 +91,7 @@ impl fmt::Display for Cause {
         if let Self::Deferred(status) = self {
             return status.fmt(f);
         }
-        f.write_str(WORDS.iter().find(|(cause, _)| cause == self).map_or("", |(_, word)| word))
+        f.write_str(NAMES.iter().find(|(cause, _)| cause == self).map_or("", |(_, word)| word))
     }
 }
 
@@ -99,7 +99,7 @@ impl FromStr for Cause {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Some((cause, _)) = WORDS.iter().find(|(_, word)| word.eq_ignore_ascii_case(text)) {
+        if let Some((cause, _)) = NAMES.iter().find(|(_, word)| word.eq_ignore_ascii_case(text)) {
             return Ok(*cause);
         }
         let expected =

@@ -1,4 +1,4 @@
-//! The condition for the client of a message.
+//! The `--client` condition of a queue filter, which selects mail by the host that sent it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,7 +16,7 @@ pub(super) enum Client {
 
 impl Client {
     pub(super) fn new(text: &str) -> Self {
-        network(text).map_or_else(|| Self::Name(Pattern::new(text)), Self::Network)
+        parse_network(text).map_or_else(|| Self::Name(Pattern::new(text)), Self::Network)
     }
 
     pub(super) fn matches(&self, origin: &Origin) -> bool {
@@ -37,7 +37,7 @@ fn client_ip(origin: &Origin) -> Option<IpAddr> {
 }
 
 /// Parses an address or a network.
-pub(super) fn network(text: &str) -> Option<IpNet> {
+pub(super) fn parse_network(text: &str) -> Option<IpNet> {
     let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
     address.ok().or_else(|| text.parse().ok())
 }

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use ppsw_mail::AddrSpec;
 
-use super::{client::network, pattern::Pattern};
+use super::{client::parse_network, pattern::Pattern};
 
-/// A local part of 64 bytes and a domain of 255.
+/// The longest address has a local part of 64 bytes, an `@` and a domain.
 const ADDRESS_BYTES_MAX: usize = 64 + 1 + DOMAIN_BYTES_MAX;
 const DOMAIN_BYTES_MAX: usize = 255;
 
@@ -27,7 +27,7 @@ impl Pattern {
         if text.trim() == "<>" {
             return Ok(Self::new("<>"));
         }
-        address(text).map_err(|why| {
+        parse_address(text).map_err(|why| {
             format!(
                 "{why}; expected an address like anna@example.org, @example.org for all of a domain, or <> for bounces, \
                  with * for any characters"
@@ -40,7 +40,7 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn recipient(text: &str) -> Result<Self, String> {
-        address(text).map_err(|why| {
+        parse_address(text).map_err(|why| {
             format!(
                 "{why}; expected an address like anna@example.org, or @example.org for all of a domain, with * for any \
                  characters"
@@ -54,7 +54,7 @@ impl Pattern {
     /// A text that names the mistake and the expected form.
     pub fn domain(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let name = domain(text.strip_prefix('@').unwrap_or(text));
+        let name = parse_domain(text.strip_prefix('@').unwrap_or(text));
         name.map(Self::new).map_err(|why| {
             format!("{why}; expected a domain like example.org, with * for any characters")
         })
@@ -91,12 +91,12 @@ impl Pattern {
     /// A text that names the mistake and the expected form.
     pub fn client(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let name = if network(text).is_some() {
+        let name = if parse_network(text).is_some() {
             Ok(text)
         } else if text.contains('/') {
             Err("it is not a network")
         } else {
-            host(text).map(|_| text)
+            parse_host(text).map(|_| text)
         };
         name.map(Self::new).map_err(|why| {
             format!(
@@ -111,7 +111,7 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn destination(text: &str) -> Result<Self, String> {
-        host(text.trim()).map(Self::new).map_err(|why| {
+        parse_host(text.trim()).map(Self::new).map_err(|why| {
             format!(
                 "{why}; expected a domain like example.org, or the name or address of a host, with * for any characters"
             )
@@ -126,7 +126,7 @@ impl Pattern {
         if text.trim() == "<>" {
             return Ok(Self::new("<>"));
         }
-        let address = bare(text);
+        let address = normalise_address(text);
         if address.is_empty() {
             return Err(format!("{EMPTY}; expected an address, with * for any characters, or <>"));
         }
@@ -135,7 +135,7 @@ impl Pattern {
 }
 
 /// Removes surrounding angle brackets, and turns `@example.org` into `*@example.org`.
-fn bare(text: &str) -> String {
+fn normalise_address(text: &str) -> String {
     let text = text.trim();
     let inner = text.strip_prefix('<').and_then(|text| text.strip_suffix('>'));
     let text = inner.map_or(text, str::trim);
@@ -143,8 +143,8 @@ fn bare(text: &str) -> String {
 }
 
 /// Parses a pattern for addresses.
-fn address(text: &str) -> Result<Pattern, &'static str> {
-    let text = bare(text);
+fn parse_address(text: &str) -> Result<Pattern, &'static str> {
+    let text = normalise_address(text);
     if text.is_empty() {
         return Err(EMPTY);
     }
@@ -160,18 +160,18 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
     match AddrSpec::new(&text).parts() {
         Some(("", _)) => Err("it has nothing before the @"),
         Some((_, "")) => Err("it has no domain"),
-        Some((local, name)) => Ok(Pattern::new(&format!("{local}@{}", domain(name)?))),
+        Some((local, name)) => Ok(Pattern::new(&format!("{local}@{}", parse_domain(name)?))),
         None if text.contains('*') => Ok(Pattern::new(&text)),
         None => Err("it has no @"),
     }
 }
 
 /// Parses a pattern for the name or the address of a host.
-fn host(text: &str) -> Result<&str, &'static str> {
+fn parse_host(text: &str) -> Result<&str, &'static str> {
     let is_ipv6_pattern = text.contains(':')
         && text.contains('*')
         && text.chars().all(|c| c.is_ascii_hexdigit() || ":.*".contains(c));
-    if is_ipv6_pattern || text.parse::<IpAddr>().is_ok() { Ok(text) } else { domain(text) }
+    if is_ipv6_pattern || text.parse::<IpAddr>().is_ok() { Ok(text) } else { parse_domain(text) }
 }
 
 /// Whether a character can be part of a pattern for domains, or for literals like `[192.0.2.7]`.
@@ -183,7 +183,7 @@ fn is_domain_char(c: char, is_literal: bool) -> bool {
 }
 
 /// Parses a pattern for domains, and removes a final dot.
-fn domain(text: &str) -> Result<&str, &'static str> {
+fn parse_domain(text: &str) -> Result<&str, &'static str> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_literal = name.starts_with('[');
     if name.is_empty() {

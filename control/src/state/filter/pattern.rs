@@ -8,8 +8,9 @@ use ppsw_mail::{AddrSpec, canonical};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: String,
-    /// The pattern in lower case. A part of a name such as `*bücher*` has no canonical form.
-    given: Glob,
+    /// The pattern in lower case. It is the fallback for patterns such as `*bücher*`, because a
+    /// fragment of an international name has no canonical form.
+    lowercase: Glob,
     /// The pattern in the form of [`comparable`].
     comparable: Glob,
 }
@@ -24,8 +25,8 @@ impl Pattern {
     pub fn new(text: &str) -> Self {
         // `<>` is the usual notation for the null sender.
         let address = if text == "<>" { "" } else { text };
-        let given = Glob::new(&address.to_lowercase());
-        Self { text: text.to_owned(), given, comparable: Glob::new(&comparable(address)) }
+        let lowercase = Glob::new(&address.to_lowercase());
+        Self { text: text.to_owned(), lowercase, comparable: Glob::new(&comparable(address)) }
     }
 
     /// Returns the text of the pattern, for [`Pattern::new`]. Older versions can read it too.
@@ -42,21 +43,21 @@ impl Pattern {
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
         self.comparable.matches(&comparable(text))
-            || (!text.is_ascii() && self.given.matches(&text.to_lowercase()))
+            || (!text.is_ascii() && self.lowercase.matches(&text.to_lowercase()))
     }
 }
 
 /// Returns the same text for all spellings of an address, domain, host or pattern.
 pub(crate) fn comparable(text: &str) -> String {
     match AddrSpec::new(text).parts() {
-        Some((local, domain)) => format!("{}@{}", local.to_lowercase(), same_domain(domain)),
-        None => same_domain(text),
+        Some((local, domain)) => format!("{}@{}", local.to_lowercase(), canonical_domain(domain)),
+        None => canonical_domain(text),
     }
 }
 
 /// Returns the same text for all spellings of a domain or pattern. All comparisons in filters and
 /// rules use this.
-fn same_domain(domain: &str) -> String {
+fn canonical_domain(domain: &str) -> String {
     canonical(domain).into_owned()
 }
 

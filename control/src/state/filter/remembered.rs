@@ -14,7 +14,7 @@ const LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// The oldest selections are dropped if a node has more selections than this, or more recipients in
 /// all of them together. A recipient needs 32 bytes.
-const LISTS_MAX: usize = 1_000;
+const SELECTIONS_MAX: usize = 1_000;
 const RECIPIENTS_MAX: usize = 2_000_000;
 
 /// The recipients that one request has found in the partitions that this node led.
@@ -36,8 +36,8 @@ impl Selection {
     }
 }
 
-fn key(message: MessageId, attempt: &RecipientEntry) -> (MessageId, u32) {
-    (message, crc32c::crc32c(attempt.recipient.address.as_bytes()))
+fn key(message: MessageId, entry: &RecipientEntry) -> (MessageId, u32) {
+    (message, crc32c::crc32c(entry.recipient.address.as_bytes()))
 }
 
 /// The selections that wait for a confirmation, the oldest first.
@@ -60,7 +60,7 @@ impl Selections {
 
         let mut recipients: usize =
             self.0.iter().map(|entry| entry.selection.recipients.len()).sum();
-        while self.0.len() > LISTS_MAX || (self.0.len() > 1 && recipients > RECIPIENTS_MAX) {
+        while self.0.len() > SELECTIONS_MAX || (self.0.len() > 1 && recipients > RECIPIENTS_MAX) {
             let Some(oldest) = self.0.pop_front() else { break };
             recipients -= oldest.selection.recipients.len();
         }
