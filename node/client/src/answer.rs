@@ -11,7 +11,7 @@ use super::{
     tls_fault::TlsFault,
 };
 
-/// Returns the meaning of a reply for a recipient. `stage` names the command for people.
+/// Returns the meaning of a reply for a recipient. `stage` names the command in the error text.
 pub(super) fn result_of_reply(step: Step, stage: &str, reply: &Reply) -> RecipientResult {
     if reply.is_positive() {
         return RecipientResult::Delivered(Diagnostic::with_reply(
@@ -24,7 +24,8 @@ pub(super) fn result_of_reply(step: Step, stage: &str, reply: &Reply) -> Recipie
     if reply.is_permanent() {
         return RecipientResult::Failed(why);
     }
-    // Even after the content, a refusal means that the host has not taken the message (RFC 5321 §4.2.5).
+    // Even after the content, a refusal means that the host has not taken the message (RFC 5321
+    // §4.2.5).
     RecipientResult::Deferred { why, elsewhere: true, cause: reply.cause(step) }
 }
 
@@ -36,15 +37,20 @@ pub(super) fn result_of_refusal(
     stage: &str,
     reply: &Reply,
 ) -> RecipientResult {
-    let Some(text) = failed_tls_demanded(session, stage, reply) else {
+    let Some(text) = describe_unmet_tls_demand(session, stage, reply) else {
         return result_of_reply(step, stage, reply);
     };
     let why = Diagnostic::with_reply(reply.to_server_reply(step), text);
     RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Tls }
 }
 
-/// Describes the fault, if a reply demands the TLS that has failed in this session.
-pub(super) fn failed_tls_demanded(session: &Session, stage: &str, reply: &Reply) -> Option<String> {
+/// Returns an error text if the session is in plaintext because TLS has failed, and `reply` refuses
+/// a command for lack of TLS.
+pub(super) fn describe_unmet_tls_demand(
+    session: &Session,
+    stage: &str,
+    reply: &Reply,
+) -> Option<String> {
     let fault = session.tls_fault.as_ref()?;
     if *fault == TlsFault::NotOffered || !session.encryption.is_none() || !reply.demands_tls() {
         return None;

@@ -9,10 +9,10 @@ use super::{
 };
 
 /// Room for a command, and for those that are usually pipelined after it.
-const USUAL_BYTES: usize = 192;
+const COMMAND_BUFFER_BYTES: usize = 192;
 
 pub(super) fn mail_command(mail: &Mail, offered: Extensions) -> String {
-    let mut line = String::with_capacity(USUAL_BYTES);
+    let mut line = String::with_capacity(COMMAND_BUFFER_BYTES);
     line.extend(["MAIL FROM:<", &mail.sender, ">"]);
     if offered.size {
         line.extend([" SIZE=", &mail.size.to_string()]);
@@ -41,7 +41,7 @@ pub(super) fn mail_command(mail: &Mail, offered: Extensions) -> String {
 }
 
 pub(super) fn rcpt_command(recipient: &Rcpt, offered: Extensions) -> String {
-    let mut line = String::with_capacity(USUAL_BYTES);
+    let mut line = String::with_capacity(COMMAND_BUFFER_BYTES);
     line.extend(["RCPT TO:<", &recipient.address, ">"]);
     if offered.dsn {
         if !recipient.notify.is_empty() {
@@ -61,11 +61,11 @@ pub fn is_sendable(address: &str) -> bool {
     let (local, domain) = AddrSpec::new(address).parts_or("");
     address.len() <= 1_000
         && (ascii::is_printable(address) || !address.contains(char::is_control))
-        && is_plain(domain)
-        && (is_plain(local) || is_quoted(local))
+        && has_no_brackets_or_spaces(domain)
+        && (has_no_brackets_or_spaces(local) || is_quoted(local))
 }
 
-fn is_plain(text: &str) -> bool {
+fn has_no_brackets_or_spaces(text: &str) -> bool {
     !text.bytes().any(|byte| matches!(byte, b'<' | b'>' | b' '))
 }
 

@@ -32,7 +32,8 @@ pub fn is_shared(address: SocketAddr) -> bool {
     !(ip.is_loopback() || ip.is_unspecified() || is_link_local)
 }
 
-/// A dialer that also knows the other ways to a mail server.
+/// A dialer that can also reach a mail server through another node of the cluster, and that
+/// supplies this node's client certificates.
 #[async_trait]
 pub trait Connector: Dialer {
     /// Returns the server that takes the place of all mail servers with this protocol, in a demo.
@@ -58,7 +59,7 @@ pub trait Connector: Dialer {
         None
     }
 
-    /// Returns the nodes that may connect in place of this one.
+    /// Returns the nodes that can act as an [`ExitNode`], and so lend their address to this one.
     fn lenders(&self) -> Lenders {
         Lenders::default()
     }

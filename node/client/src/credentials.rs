@@ -14,7 +14,7 @@ const SERVICES: [(&str, u16); 4] =
 /// The connection for which credentials are needed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CredentialQuery<'a> {
-    /// The envelope sender. Empty if it does not count.
+    /// The envelope sender. It is empty if credentials are not chosen by sender.
     pub(super) sender: &'a str,
     pub(super) host: &'a str,
     /// The domain whose MX records name the host, if a route says so.
@@ -22,14 +22,14 @@ pub(super) struct CredentialQuery<'a> {
     pub(super) port: u16,
 }
 
-/// A line that is no entry. Its text is never shown, because it may be a password.
+/// The number of a malformed line. Its text is never shown, because it may be a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {0}: expected KEY USER:PASSWORD")]
 pub(super) struct BadLine(usize);
 
 /// Kinds of keys, the most specific one first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Match {
+enum MatchKind {
     Sender,
     /// The sender without the `+suffix` of its local part.
     SenderWithoutSuffix,
@@ -43,12 +43,12 @@ enum Match {
 
 impl CredentialQuery<'_> {
     /// Returns the way in which a key matches this connection, if it does.
-    fn matches(&self, key: &str) -> Option<Match> {
+    fn match_key(&self, key: &str) -> Option<MatchKind> {
         if key == "*" {
-            return Some(Match::Any);
+            return Some(MatchKind::Any);
         }
         if let Some((local, domain)) = AddrSpec::new(key).parts() {
-            return self.matches_sender(local, domain);
+            return self.match_sender(local, domain);
         }
 
         // The key is `name` or `[name]`, with an optional `:port`. `name` may begin with `ipv6:`.
@@ -56,32 +56,32 @@ impl CredentialQuery<'_> {
             Some((name, rest)) => (name, rest.strip_prefix(':')),
             None => key.split_once(':').map_or((key, None), |(name, port)| (name, Some(port))),
         };
-        let has_tag = name.get(..5).is_some_and(|tag| tag.eq_ignore_ascii_case("ipv6:"));
-        let name = if has_tag { name.get(5..)? } else { name };
+        let has_ipv6_prefix = name.get(..5).is_some_and(|tag| tag.eq_ignore_ascii_case("ipv6:"));
+        let name = if has_ipv6_prefix { name.get(5..)? } else { name };
 
         if port.is_some_and(|port| port_number(port) != Some(self.port)) {
             None
         } else if is_same_name(name, self.host) {
-            Some(if port.is_some() { Match::HostAndPort } else { Match::Host })
+            Some(if port.is_some() { MatchKind::HostAndPort } else { MatchKind::Host })
         } else if self.gateway.is_some_and(|gateway| is_same_name(name, gateway)) {
-            Some(if port.is_some() { Match::GatewayAndPort } else { Match::Gateway })
+            Some(if port.is_some() { MatchKind::GatewayAndPort } else { MatchKind::Gateway })
         } else {
             None
         }
     }
 
-    fn matches_sender(&self, local: &str, domain: &str) -> Option<Match> {
+    fn match_sender(&self, local: &str, domain: &str) -> Option<MatchKind> {
         let (sender_local, sender_domain) = AddrSpec::new(self.sender).parts()?;
         if !is_same_name(domain, sender_domain) {
             return None;
         }
         let base = sender_local.split_once('+').map_or(sender_local, |(base, _)| base);
         if local.eq_ignore_ascii_case(sender_local) {
-            Some(Match::Sender)
+            Some(MatchKind::Sender)
         } else if local.eq_ignore_ascii_case(base) {
-            Some(Match::SenderWithoutSuffix)
+            Some(MatchKind::SenderWithoutSuffix)
         } else if local.is_empty() {
-            Some(Match::SenderDomain)
+            Some(MatchKind::SenderDomain)
         } else {
             None
         }
@@ -112,36 +112,38 @@ fn is_entry(line: &str) -> bool {
 /// That entry is malformed. Lines for other hosts and senders do not matter.
 pub(super) fn find(
     text: &str,
-    wanted: CredentialQuery<'_>,
+    query: CredentialQuery<'_>,
 ) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
     let mut lines = (1_usize..).zip(text.lines()).filter(|(_, line)| is_entry(line)).peekable();
     // The best entry so far: its kind of match, its line number and its value.
-    let mut best: Option<(Match, usize, Zeroizing<String>)> = None;
-    while let Some((number, first)) = lines.next() {
-        let mut entry = Zeroizing::new(first.to_owned());
-        while let Some((_, more)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t'])) {
-            entry.push_str(more);
+    let mut best: Option<(MatchKind, usize, Zeroizing<String>)> = None;
+    while let Some((line_number, first_line)) = lines.next() {
+        let mut entry = Zeroizing::new(first_line.to_owned());
+        while let Some((_, continuation)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t']))
+        {
+            entry.push_str(continuation);
         }
         let (key, value) =
             entry.trim().split_once([' ', '\t']).unwrap_or_else(|| (entry.trim(), ""));
 
         // If the space after this host's key was forgotten, the line counts as the weakest match.
         // It is then reported as malformed, unless another entry wins.
-        let is_joined = value.is_empty() && key.trim_start_matches('[').starts_with(wanted.host);
-        let kind = match wanted.matches(key) {
+        let lacks_separator =
+            value.is_empty() && key.trim_start_matches('[').starts_with(query.host);
+        let kind = match query.match_key(key) {
             Some(kind) => kind,
-            None if is_joined => Match::Any,
+            None if lacks_separator => MatchKind::Any,
             None => continue,
         };
-        if best.as_ref().is_none_or(|(known, ..)| kind < *known) {
-            best = Some((kind, number, Zeroizing::new(value.trim_start().to_owned())));
+        if best.as_ref().is_none_or(|(best_kind, ..)| kind < *best_kind) {
+            best = Some((kind, line_number, Zeroizing::new(value.trim_start().to_owned())));
         }
     }
 
-    let Some((_, number, value)) = best else { return Ok(None) };
-    let Some((user, password)) = value.split_once(':') else { return Err(BadLine(number)) };
+    let Some((_, line_number, value)) = best else { return Ok(None) };
+    let Some((user, password)) = value.split_once(':') else { return Err(BadLine(line_number)) };
     if user.is_empty() || value.contains('\0') {
-        return Err(BadLine(number));
+        return Err(BadLine(line_number));
     }
     Ok(Some((user.to_owned(), Zeroizing::new(password.to_owned()))))
 }

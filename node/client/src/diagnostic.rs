@@ -24,7 +24,8 @@ impl Diagnostic {
         Self { text, status: Some(reply.status), reply: Some(Arc::new(reply)) }
     }
 
-    /// Takes a refusal in the form in which tables and lists give it: it may begin with an enhanced status code or a reply code.
+    /// Parses a refusal from a table or list, which may begin with a reply code (`550`) or an
+    /// enhanced status code (`5.1.1`).
     pub fn from_coded_text(text: impl Into<String>) -> Self {
         let text = text.into();
         let code = text.split(' ').next().and_then(|word| word.parse().ok());

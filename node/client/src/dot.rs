@@ -20,7 +20,7 @@ const FRAMING_BYTES: usize = 32;
 #[derive(Debug)]
 pub struct DotStuffer {
     /// The next byte begins a line.
-    line_start: bool,
+    is_at_line_start: bool,
     nul_line_state: NulLineState,
     /// The last byte was a CR, and an LF may follow.
     has_pending_cr: bool,
@@ -35,17 +35,17 @@ enum NulLineState {
     /// The line contains something else, or did not begin with a NUL.
     Harmless,
     /// Only NULs so far.
-    Only,
+    OnlyNuls,
     /// NULs and one dot.
-    AndDot,
+    NulsAndDot,
 }
 
 impl NulLineState {
     fn followed_by(mut self, text: &[u8]) -> Self {
         for byte in text {
             self = match (self, byte) {
-                (Self::Only, 0) => Self::Only,
-                (Self::Only, b'.') | (Self::AndDot, 0) => Self::AndDot,
+                (Self::OnlyNuls, 0) => Self::OnlyNuls,
+                (Self::OnlyNuls, b'.') | (Self::NulsAndDot, 0) => Self::NulsAndDot,
                 _ => return Self::Harmless,
             };
         }
@@ -57,7 +57,7 @@ impl DotStuffer {
     /// Creates an encoder for `DATA`. With `strip_nul`, it removes NUL bytes.
     pub fn new(strip_nul: bool) -> Self {
         Self {
-            line_start: true,
+            is_at_line_start: true,
             nul_line_state: NulLineState::Harmless,
             has_pending_cr: false,
             strip_nul,
@@ -94,7 +94,7 @@ impl DotStuffer {
                 chunk = rest;
                 out.extend_from_slice(plain);
                 if let Some(&last) = plain.last() {
-                    self.line_start = last == b'\n';
+                    self.is_at_line_start = last == b'\n';
                 }
             }
 
@@ -118,20 +118,20 @@ impl DotStuffer {
 
     /// Ends the last line if it has no end. The caller adds the final dot.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
-        if std::mem::take(&mut self.has_pending_cr) || !self.line_start {
+        if std::mem::take(&mut self.has_pending_cr) || !self.is_at_line_start {
             self.end_line(out);
         }
     }
 
     fn end_line(&mut self, out: &mut Vec<u8>) {
-        if self.nul_line_state == NulLineState::AndDot {
+        if self.nul_line_state == NulLineState::NulsAndDot {
             // A server that removes NULs now sees two dots, which mean a line with one dot, not the
             // end.
             out.push(b'.');
         }
         self.nul_line_state = NulLineState::Harmless;
         out.extend_from_slice(b"\r\n");
-        self.line_start = true;
+        self.is_at_line_start = true;
     }
 
     /// Encodes a part of a line, which contains neither CR nor LF.
@@ -147,13 +147,13 @@ impl DotStuffer {
 
     /// Appends a non-empty part of a line. Doubles a leading dot, and tracks lines of NULs.
     fn encode_plain_text(&mut self, text: &[u8], out: &mut Vec<u8>) {
-        if self.line_start {
+        if self.is_at_line_start {
             match text.first() {
                 Some(b'.') if self.doubles_dots => out.push(b'.'),
-                Some(0) => self.nul_line_state = NulLineState::Only,
+                Some(0) => self.nul_line_state = NulLineState::OnlyNuls,
                 _ => {}
             }
-            self.line_start = false;
+            self.is_at_line_start = false;
         }
         if self.nul_line_state != NulLineState::Harmless {
             self.nul_line_state = self.nul_line_state.followed_by(text);

@@ -37,9 +37,10 @@ const RELAPSE_TIME: Duration = Duration::from_secs(60);
 
 /// How long the failures of a host are remembered after its retry time. If nobody has mail for it
 /// in this time, it begins anew.
-const HOST_DOWN_FORGOTTEN: Duration = Duration::from_secs(2 * 86_400);
+const OUTAGE_RETENTION: Duration = Duration::from_secs(2 * 86_400);
 
-/// Probes at once, for our own domains and again for others.
+/// The maximum number of concurrent probes. It applies separately to the hosts of our own domains
+/// and to all others.
 const PROBES_MAX: usize = 200;
 
 /// How a host was reached, so that a probe can do the same.
@@ -49,10 +50,11 @@ pub struct ProbeTarget {
     pub connection: ConnectionKey,
     /// The domain of a recipient, by which operators find the host.
     pub domain: String,
+    /// Whether the host serves one of our own domains.
     pub is_own: bool,
 }
 
-/// All partitions of a node share this state.
+/// The unreachable hosts, by address. All queue partitions of a node share this state.
 pub struct DownHosts {
     clock: Arc<dyn Clock>,
     hosts: Mutex<HashMap<SocketAddr, DownHost>>,
@@ -64,7 +66,8 @@ pub struct DownHosts {
 struct DownHost {
     /// Time of the first failure since the host was last reached.
     since: Instant,
-    /// The host is not asked before this time. Once it is back: the time of its return.
+    /// The end of the pause during which the host is skipped. If `is_back` is set, this is instead
+    /// the time at which the host answered again.
     until: Instant,
     /// When to probe the host, if that may be before `until`.
     early_probe_at: Option<Instant>,
@@ -72,11 +75,12 @@ struct DownHost {
     /// It has answered again. The entry stays, so that a relapse is recognised.
     is_back: bool,
     /// How many times in a row it has failed again within [`RELAPSE_TIME`] of its return.
-    repeated_failures: u32,
-    /// Unknown after a restart.
+    relapse_count: u32,
+    /// How to probe the host. This is not stored, so it is unknown after a restart.
     probe_target: Option<ProbeTarget>,
     /// A probe is running.
     is_being_probed: bool,
+    /// The deferred recipients to retry when the host is back.
     waiting: Waiters,
 }
 
@@ -88,7 +92,7 @@ impl DownHost {
             early_probe_at: None,
             cause,
             is_back: false,
-            repeated_failures: 0,
+            relapse_count: 0,
             probe_target: None,
             is_being_probed: false,
             waiting: Waiters::default(),
@@ -96,19 +100,20 @@ impl DownHost {
     }
 
     /// Whether the outage has neither ended nor been forgotten.
-    fn is_current(&self, now: Instant) -> bool {
-        !self.is_back && now < self.until + HOST_DOWN_FORGOTTEN
+    fn is_outage_ongoing(&self, now: Instant) -> bool {
+        !self.is_back && now < self.until + OUTAGE_RETENTION
     }
 
     /// Returns the shortest pause after a failure. It doubles with each relapse: 2, 4, 8 s and on.
     fn shortest_pause(&self) -> Duration {
-        (PAUSE_MIN * (1 << self.repeated_failures.min(5))).min(PAUSE_SHORT_MAX)
+        (PAUSE_MIN * (1 << self.relapse_count.min(5))).min(PAUSE_SHORT_MAX)
     }
 }
 
 /// How much it matters to remember a host. The fields are compared in this order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Importance {
+    /// The pause has not ended, or mail is waiting for the host.
     is_needed: bool,
     is_own: bool,
     until: Instant,
@@ -127,15 +132,15 @@ impl RunningProbes {
     }
 }
 
-/// Returns how long to leave a host alone that has been down for this time: about a minute after four minutes, two after an
-/// hour, and 25 after a day.
-fn probe_interval(down: Duration) -> Duration {
-    (down / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + down / 60
+/// Returns the pause for an outage of this length: about one minute after four minutes, two minutes
+/// after an hour, and 25 minutes after a day.
+fn probe_interval(outage: Duration) -> Duration {
+    (outage / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + outage / 60
 }
 
-/// Makes room for new hosts. A general cache would let a stranger's dead domains push out our own hosts, whose mail would then
-/// have to wait for its retry time.
-fn forget_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
+/// Makes room for new hosts. A general cache would let a stranger's dead domains push out our own
+/// hosts, whose mail would then have to wait for its retry time.
+fn evict_less_important_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
     let mut by_importance = Vec::with_capacity(hosts.len());
     for (address, down) in hosts.iter() {
         let is_needed = down.until > now || !down.waiting.is_empty();
@@ -161,7 +166,8 @@ impl DownHosts {
         Some((down.cause, down.until.saturating_duration_since(now)))
     }
 
-    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `pause_max`.
+    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer
+    /// than `pause_max`.
     pub fn mark_down(&self, target: ProbeTarget, cause: Cause, pause_max: Duration) {
         self.record_failure(target.connection.to, cause, |down, now| {
             let pause_min = down.shortest_pause();
@@ -171,7 +177,8 @@ impl DownHosts {
             down.early_probe_at = if target.is_own { Some(now + own_pause) } else { None };
             down.probe_target = Some(target);
             if down.is_being_probed && now < down.until {
-                // Early probes must not keep deliveries, which may take a new route, off for ever.
+                // A failed early probe does not extend the pause. Otherwise deliveries, which may
+                // take a new route, would never be tried again.
                 return down.until.saturating_duration_since(now);
             }
             probe_interval(outage).max(pause_min).min(pause_max)
@@ -183,25 +190,25 @@ impl DownHosts {
         self.record_failure(address, cause, |_, _| wait);
     }
 
-    /// Begins or continues the outage of a host. `wait` computes the pause from its entry.
+    /// Begins or continues the outage of a host. `compute_pause` computes the pause from its entry.
     fn record_failure(
         &self,
         address: SocketAddr,
         cause: Cause,
-        wait: impl FnOnce(&mut DownHost, Instant) -> Duration,
+        compute_pause: impl FnOnce(&mut DownHost, Instant) -> Duration,
     ) {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
-            forget_half(&mut hosts, now);
+            evict_less_important_half(&mut hosts, now);
         }
         let down = hosts.entry(address).or_insert_with(|| DownHost::new(cause, now));
-        if !down.is_current(now) {
-            let repeated_failures =
-                if now < down.until + RELAPSE_TIME { down.repeated_failures + 1 } else { 0 };
-            *down = DownHost { repeated_failures, ..DownHost::new(cause, now) };
+        if !down.is_outage_ongoing(now) {
+            let relapse_count =
+                if now < down.until + RELAPSE_TIME { down.relapse_count + 1 } else { 0 };
+            *down = DownHost { relapse_count, ..DownHost::new(cause, now) };
         }
-        down.until = now + wait(down, now);
+        down.until = now + compute_pause(down, now);
         down.cause = cause;
     }
 
@@ -257,17 +264,17 @@ impl DownHosts {
         }
     }
 
-    /// Schedules probes of a host that an earlier leader could not reach, so that the waiting mail
-    /// is retried when it answers.
+    /// Schedules probes of a host that the previous leader of the message's partition could not
+    /// reach, so that the waiting mail is retried when it answers.
     pub fn inherit(&self, target: ProbeTarget, message: MessageKey, deferred: FinalAddress) {
         let now = self.clock.instant();
         let address = target.connection.to;
         let mut hosts = self.hosts.locked();
         if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
-            forget_half(&mut hosts, now);
+            evict_less_important_half(&mut hosts, now);
         }
         let down = hosts.entry(address).or_insert_with(|| DownHost::new(Cause::Other, now));
-        if !down.is_current(now) {
+        if !down.is_outage_ongoing(now) {
             *down = DownHost::new(Cause::Other, now);
         }
         if down.probe_target.is_none() {
@@ -282,20 +289,20 @@ impl DownHosts {
         std::mem::take(&mut *self.mail_to_retry.locked())
     }
 
-    /// Returns the hosts that must be probed now, because mail still waits for them. The caller ends each probe with
-    /// [`Self::note_probe_end`].
+    /// Returns the hosts that must be probed now, because mail still waits for them. The caller
+    /// ends each probe with [`Self::note_probe_end`].
     pub fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<ProbeTarget> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         let mut running = RunningProbes::default();
         let mut due = Vec::new();
         for down in hosts.values_mut() {
-            let is_time = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
+            let is_due = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
             if down.is_being_probed {
                 if let Some(target) = &down.probe_target {
                     *running.counter_for(target) += 1;
                 }
-            } else if is_time && !down.waiting.is_empty() {
+            } else if is_due && !down.waiting.is_empty() {
                 due.push(down);
             }
         }
@@ -305,7 +312,8 @@ impl DownHosts {
         let mut probes = Vec::new();
         for down in due {
             let Some(target) = &down.probe_target else {
-                // The attempt of a message tells how to reach the host.
+                // There is no target to probe, so one message is retried instead. If that fails, it
+                // records a target.
                 self.mail_to_retry.locked().extend(down.waiting.pop_message());
                 continue;
             };
@@ -332,7 +340,8 @@ impl DownHosts {
         }
     }
 
-    /// Returns the hosts that concern a name, or all if it is empty. A host that is forgotten is asked again at once.
+    /// Lists the down hosts whose host name, domain or IP address is `name`, or all if it is empty.
+    /// If `action` is `Forget`, also ends their pauses.
     pub fn list_or_clear_hints(
         &self,
         name: &str,
@@ -341,7 +350,7 @@ impl DownHosts {
         let now = self.clock.instant();
         let mut found = Vec::new();
         for (address, down) in
-            self.hosts.locked().iter_mut().filter(|(_, down)| down.is_current(now))
+            self.hosts.locked().iter_mut().filter(|(_, down)| down.is_outage_ongoing(now))
         {
             let (host, domain) = down
                 .probe_target
@@ -353,19 +362,19 @@ impl DownHosts {
             {
                 continue;
             }
-            let time = Duration::from_secs(now.saturating_duration_since(down.since).as_secs());
+            let outage = Duration::from_secs(now.saturating_duration_since(down.since).as_secs());
             found.push(pb::Remembered {
                 kind: "down".to_owned(),
                 subject: format!("{host} [{ip}]:{}", address.port()).trim_start().to_owned(),
-                reason: format!("{}, first {} ago", down.cause, format_duration(time)),
+                reason: format!("{}, first {} ago", down.cause, format_duration(outage)),
                 seconds_left: down.until.saturating_duration_since(now).as_secs(),
                 node: 0,
             });
             if action == DestinationAction::Forget {
-                // Its mail still follows if the next probe succeeds.
+                // The entry stays, so that its waiting mail is retried if the next probe succeeds.
                 down.since = now;
                 down.until = now;
-                down.repeated_failures = 0;
+                down.relapse_count = 0;
             }
         }
         found
@@ -377,7 +386,7 @@ impl DownHosts {
         let unix_now = self.clock.now();
         let hosts = self.hosts.locked();
         let mut records = Vec::new();
-        for (address, down) in hosts.iter().filter(|(_, down)| down.is_current(now)) {
+        for (address, down) in hosts.iter().filter(|(_, down)| down.is_outage_ongoing(now)) {
             let Some((word, _)) = STORED_CAUSES.iter().find(|(_, cause)| *cause == down.cause)
             else {
                 continue;
@@ -394,7 +403,7 @@ impl DownHosts {
         records
     }
 
-    /// Takes what [`Self::dump`] returned before a restart.
+    /// Restores the records that [`Self::dump`] returned before a restart.
     pub fn load(&self, records: &[Record]) {
         let now = self.clock.instant();
         let unix_now = self.clock.now();

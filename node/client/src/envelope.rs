@@ -28,7 +28,7 @@ pub struct Mail {
     /// How much of the message a bounce should return (`RET=`, RFC 3461).
     pub ret: Option<Ret>,
     pub envelope_id: String,
-    /// Set for a content filter.
+    /// The details of the original client, which a content filter gets with `XFORWARD`.
     pub xforward: Option<Box<Xforward>>,
 }
 
@@ -46,8 +46,9 @@ pub enum RequireTls {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rcpt {
     pub address: String,
-    /// `NOTIFY=` and `ORCPT=` (RFC 3461), empty if not given.
+    /// The `NOTIFY=` parameter (RFC 3461), or empty if it was not given.
     pub notify: String,
+    /// The `ORCPT=` parameter (RFC 3461), or empty if it was not given.
     pub original: String,
 }
 
@@ -73,7 +74,8 @@ pub enum RecipientResult {
         rule: Option<u64>,
         until: UnixMs,
     },
-    /// The partition moved before the final dot. Nothing is known, and nothing is recorded.
+    /// This node lost the message's queue partition before it sent the final dot, so no result is
+    /// recorded.
     Fenced,
 }
 
@@ -121,6 +123,27 @@ pub struct DeliveryAnswer {
     pub other_host_replies: Vec<(HostAddress, String)>,
 }
 
+/// How much an answer tells the sender, from least to most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// There was no host to ask.
+    NoHost,
+    /// There is no route to the host.
+    NoRoute,
+    /// The host does not support the message.
+    Unsupported,
+    /// Any other failure, such as a refused connection.
+    OtherFailure,
+    /// The host was too busy to open a session, or TLS failed.
+    BusyOrTlsFailure,
+    /// The host deferred a command of the transaction.
+    CommandDeferred,
+    /// The host objects to our rate.
+    RateLimited,
+    /// The result is not a deferral that lets another host be asked.
+    Conclusive,
+}
+
 impl DeliveryAnswer {
     /// An answer that came from no host.
     pub fn new(answer: RecipientResult) -> Self {
@@ -145,45 +168,37 @@ impl DeliveryAnswer {
 
     /// Whether no host has opened a session, or none could be asked.
     pub fn is_unanswered(&self) -> bool {
-        // The ranks are listed at `priority`.
         matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
-            && matches!(self.priority(), 0 | 1 | 3 | 4)
+            && matches!(
+                self.rank(),
+                Rank::NoHost | Rank::NoRoute | Rank::OtherFailure | Rank::BusyOrTlsFailure
+            )
     }
 
     pub const fn is_throttled(&self) -> bool {
         matches!(self.answer, RecipientResult::Deferred { cause: Cause::Throttled { .. }, .. })
     }
 
-    /// Ranks answers by how much they tell the sender:
-    ///
-    /// * 0: There was no host to ask.
-    /// * 1: There is no route to the host.
-    /// * 2: The host does not support the message.
-    /// * 3: Any other failure, such as a refused connection.
-    /// * 4: The host was too busy to open a session, or TLS failed.
-    /// * 5: The host deferred a command of the transaction.
-    /// * 6: The host objects to our rate.
-    /// * 7: The result is not a deferral that lets another host be asked.
-    fn priority(&self) -> u8 {
+    fn rank(&self) -> Rank {
         let RecipientResult::Deferred { cause, elsewhere: true, .. } = self.answer else {
-            return 7;
+            return Rank::Conclusive;
         };
         match cause {
-            _ if self.is_mx.is_none() => 0,
-            Cause::NoRoute => 1,
+            _ if self.is_mx.is_none() => Rank::NoHost,
+            Cause::NoRoute => Rank::NoRoute,
             // This is a reason to give up, so a host that may answer later counts for more.
-            _ if cause.is_lasting() => 2,
-            Cause::Throttled { is_of_rate: true, .. } => 6,
-            Cause::Reply { .. } | Cause::Throttled { to: Some(_), .. } => 5,
-            Cause::Throttled { .. } | Cause::Tls => 4,
-            _ => 3,
+            _ if cause.is_lasting() => Rank::Unsupported,
+            Cause::Throttled { is_of_rate: true, .. } => Rank::RateLimited,
+            Cause::Reply { .. } | Cause::Throttled { to: Some(_), .. } => Rank::CommandDeferred,
+            Cause::Throttled { .. } | Cause::Tls => Rank::BusyOrTlsFailure,
+            _ => Rank::OtherFailure,
         }
     }
 
     /// Adds the answer of a further host or transaction, and keeps the one that tells more.
     pub fn merge(&mut self, mut new: Self) {
         let is_same_host = new.host.is_some() && new.host == self.host;
-        if is_same_host || new.priority() > self.priority() {
+        if is_same_host || new.rank() > self.rank() {
             new.other_host_replies = std::mem::take(&mut self.other_host_replies);
             std::mem::swap(self, &mut new);
         }

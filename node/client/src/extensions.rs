@@ -52,26 +52,27 @@ impl Limits {
 
 /// Returns the extensions and the mechanisms of AUTH that the server offers.
 pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
-    let mut out = Extensions::default();
+    let mut offered = Extensions::default();
     let mut mechanisms = Vec::new();
+    // The first line has the server's name, and each further line has one extension.
     for line in reply.lines.iter().skip(1) {
         let keyword = line.split([' ', '=']).next().unwrap_or_default();
         match keyword.to_ascii_uppercase().as_str() {
-            "STARTTLS" => out.starttls = true,
-            "PIPELINING" => out.pipelining = true,
+            "STARTTLS" => offered.starttls = true,
+            "PIPELINING" => offered.pipelining = true,
             "SIZE" => {
-                out.size = true;
+                offered.size = true;
                 let limit = line[keyword.len()..].trim_matches([' ', '=']);
                 // Zero means that there is no limit.
-                out.size_max = limit.parse().ok().filter(|limit| *limit > 0);
+                offered.size_max = limit.parse().ok().filter(|limit| *limit > 0);
             }
-            "8BITMIME" => out.eight_bit = true,
-            "SMTPUTF8" => out.smtputf8 = true,
-            "DSN" => out.dsn = true,
-            "CHUNKING" => out.chunking = true,
-            "REQUIRETLS" => out.requiretls = true,
-            "XFORWARD" => out.xforward = XforwardAttributes::parse(line),
-            "LIMITS" => out.limits = Limits::parse(line),
+            "8BITMIME" => offered.eight_bit = true,
+            "SMTPUTF8" => offered.smtputf8 = true,
+            "DSN" => offered.dsn = true,
+            "CHUNKING" => offered.chunking = true,
+            "REQUIRETLS" => offered.requiretls = true,
+            "XFORWARD" => offered.xforward = XforwardAttributes::parse(line),
+            "LIMITS" => offered.limits = Limits::parse(line),
             // Servers wrote "AUTH=PLAIN" before there was a standard.
             "AUTH" => {
                 let names = line.split([' ', '=']).skip(1).take(AUTH_MECHANISMS_MAX);
@@ -80,5 +81,5 @@ pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
             _ => {}
         }
     }
-    (out, mechanisms)
+    (offered, mechanisms)
 }

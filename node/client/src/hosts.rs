@@ -23,6 +23,7 @@ pub struct HostAddress {
     pub address: SocketAddr,
     /// Whether it comes from an MX record.
     pub is_mx: bool,
+    /// The requirements for a session with the host, such as those of DANE and MTA-STS.
     pub demands: Demands,
     pub preference: u16,
 }
@@ -34,14 +35,14 @@ pub fn host_addresses(hosts: &[Host], family: IpFamily) -> Vec<HostAddress> {
     let mut hosts: Vec<&Host> = hosts.iter().collect();
     hosts.shuffle(&mut rand::rng());
     hosts.sort_by_key(|host| host.preference);
-    let mut out = Vec::new();
+    let mut ordered = Vec::new();
     for group in hosts.chunk_by(|a, b| a.preference == b.preference) {
-        let first = out.len();
-        let most = group.iter().map(|host| host.addresses.len()).max().unwrap_or(0);
-        for number in 0..most {
+        let group_start = ordered.len();
+        let rounds = group.iter().map(|host| host.addresses.len()).max().unwrap_or(0);
+        for round in 0..rounds {
             for host in group {
-                let Some(address) = host.addresses.get(number) else { continue };
-                out.push(HostAddress {
+                let Some(address) = host.addresses.get(round) else { continue };
+                ordered.push(HostAddress {
                     name: host.name.clone(),
                     address: SocketAddr::new(*address, host.port),
                     is_mx: host.mx,
@@ -51,10 +52,11 @@ pub fn host_addresses(hosts: &[Host], family: IpFamily) -> Vec<HostAddress> {
             }
         }
         if family != IpFamily::Any {
-            out[first..].sort_by_key(|host: &HostAddress| !family.prefers(host.address.ip()));
+            ordered[group_start..]
+                .sort_by_key(|host: &HostAddress| !family.prefers(host.address.ip()));
         }
     }
-    out
+    ordered
 }
 
 /// Chooses the addresses that one attempt tries: the first [`HOSTS_TRIED_MAX`], but some of each
@@ -74,18 +76,22 @@ impl AddressPicker {
     /// Returns the next address to try. Hosts that are down do not count as tried.
     pub fn next(&mut self, is_up: impl Fn(&HostAddress) -> bool) -> Option<HostAddress> {
         loop {
-            let left = HOSTS_TRIED_MAX.saturating_sub(self.tried_by_family.iter().sum());
+            let tries_left = HOSTS_TRIED_MAX.saturating_sub(self.tried_by_family.iter().sum());
             let next = self.untried.pop_front()?;
-            if left == 0 {
+            if tries_left == 0 {
                 return None;
             }
             if !is_up(&next) {
                 continue;
             }
-            let family = family(&next);
+            let family = family_index(&next);
+            let other_family = 1 - family;
             // The last tries are reserved for the other family, until it has had its share.
-            let owed = (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried_by_family[1 - family]);
-            if left <= owed && self.has_enough_of_family(1 - family, left, &is_up) {
+            let reserved_tries =
+                (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried_by_family[other_family]);
+            if tries_left <= reserved_tries
+                && self.has_enough_of_family(other_family, tries_left, &is_up)
+            {
                 // It has its turn if the other family fails.
                 self.untried.push_back(next);
                 continue;
@@ -104,7 +110,7 @@ impl AddressPicker {
     ) -> bool {
         let mut found = 0;
         for host in &self.untried {
-            if family(host) == wanted_family && is_up(host) {
+            if family_index(host) == wanted_family && is_up(host) {
                 found += 1;
                 if found == count {
                     return true;
@@ -121,7 +127,9 @@ impl AddressPicker {
         is_up: impl Fn(&HostAddress) -> bool,
     ) -> Option<HostAddress> {
         for rival in &self.untried {
-            if family(rival) != family(host) && rival.preference == host.preference && is_up(rival)
+            if family_index(rival) != family_index(host)
+                && rival.preference == host.preference
+                && is_up(rival)
             {
                 return Some(rival.clone());
             }
@@ -132,7 +140,7 @@ impl AddressPicker {
     /// Tries `rival` instead of `host`, which takes its place among the remaining addresses.
     pub fn swap_with(&mut self, host: HostAddress, rival: &HostAddress) {
         self.give_back(&host);
-        self.tried_by_family[family(rival)] += 1;
+        self.tried_by_family[family_index(rival)] += 1;
         if let Some(place) = self.untried.iter_mut().find(|it| *it == rival) {
             *place = host;
         }
@@ -143,22 +151,23 @@ impl AddressPicker {
         self.untried.retain(|it| it.preference < host.preference);
     }
 
-    /// Does not count a host as tried, because it was not asked.
+    /// Stops counting a host against [`HOSTS_TRIED_MAX`], because it was picked but not asked.
     pub fn give_back(&mut self, host: &HostAddress) {
-        let tried = &mut self.tried_by_family[family(host)];
+        let tried = &mut self.tried_by_family[family_index(host)];
         *tried = tried.saturating_sub(1);
     }
 }
 
 /// Returns the index of a host's IP family. That of the other family is one minus this.
-fn family(host: &HostAddress) -> usize {
+fn family_index(host: &HostAddress) -> usize {
     match host.address {
         SocketAddr::V4(_) => 0,
         SocketAddr::V6(_) => 1,
     }
 }
 
-/// Limits the transactions at once with each address, for all destinations that lead there. Mail for our own domains is counted apart.
+/// Limits the transactions at once with each address, for all destinations that lead there. Mail
+/// for our own domains is counted apart.
 #[derive(Default)]
 pub struct HostPermits {
     /// By address, and by whether the mail is for our own domains.

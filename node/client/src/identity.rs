@@ -102,10 +102,10 @@ impl Identity {
             None => Ok(None),
             Some(OwnCertificate::Files { chain, key }) => read_certificate(chain, key).map(Some),
             Some(OwnCertificate::Named(name)) => {
-                let Some(own) = connector.certificate(name).await else {
+                let Some(certified_key) = connector.certificate(name).await else {
                     return Err(FileError::NoCertificate(name.clone()));
                 };
-                Ok(Some(own))
+                Ok(Some(certified_key))
             }
         }
     }
@@ -118,7 +118,7 @@ fn read_certificate(
     let chain = read_chain(chain_file)?;
     let key = read_key(key_file)?;
     match CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()) {
-        Ok(own) => Ok(Arc::new(own.into())),
+        Ok(certified_key) => Ok(Arc::new(certified_key.into())),
         Err(error) => {
             let why = format!("expected the key of {}: {error}", chain_file.display());
             Err(FileError::new("key", key_file, why))
@@ -127,7 +127,7 @@ fn read_certificate(
 }
 
 fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    let pem = read(file, SECRET_FILE_BYTES_MAX)
+    let pem = read_secret(file, SECRET_FILE_BYTES_MAX)
         .map_err(|error| FileError::new("certificate", file, error))?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match chain {
@@ -137,8 +137,8 @@ fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
 }
 
 fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
-    let pem =
-        read(file, SECRET_FILE_BYTES_MAX).map_err(|error| FileError::new("key", file, error))?;
+    let pem = read_secret(file, SECRET_FILE_BYTES_MAX)
+        .map_err(|error| FileError::new("key", file, error))?;
     PrivateKeyDer::from_pem_slice(&pem)
         .map_err(|_| FileError::new("key", file, "expected an unencrypted private key in PEM"))
 }
@@ -150,26 +150,30 @@ impl Login {
             Auth::External { identity } => Some(Self::External { identity }),
             Auth::Token { user, grant_file } => Some(Self::Token { user, grant_file }),
             Auth::Password { user, password_file, mechanism } => {
-                Some(Self::Password { user, password: password(&password_file)?, mechanism })
+                Some(Self::Password { user, password: read_password(&password_file)?, mechanism })
             }
             Auth::Listed { file, by_sender, mechanism } => {
-                let wanted = CredentialQuery {
+                let query = CredentialQuery {
                     sender: if by_sender { sender } else { "" },
                     host: &host.name,
                     gateway: host.demands.gateway.as_deref(),
                     port: host.address.port(),
                 };
                 let text = read_secret_text("credentials", &file, SECRET_FILE_BYTES_MAX)?;
-                let found = credentials::find(&text, wanted)
+                let found = credentials::find(&text, query)
                     .map_err(|error| FileError::new("credentials", &file, error))?;
-                found.map(|(user, it)| Self::Password { user, password: Password(it), mechanism })
+                found.map(|(user, secret)| Self::Password {
+                    user,
+                    password: Password(secret),
+                    mechanism,
+                })
             }
         })
     }
 }
 
 /// Reads the password from the first line of a file. Each node has its own copy.
-fn password(file: &Path) -> Result<Password, FileError> {
+fn read_password(file: &Path) -> Result<Password, FileError> {
     let text = read_secret_text("password", file, PASSWORD_FILE_BYTES_MAX)?;
     let line = text.lines().next().unwrap_or_default();
     if line.is_empty() || line.contains('\0') {
@@ -181,13 +185,13 @@ fn password(file: &Path) -> Result<Password, FileError> {
 fn read_secret_text(
     kind: &'static str,
     file: &Path,
-    most: u64,
+    bytes_max: u64,
 ) -> Result<Zeroizing<String>, FileError> {
-    let bytes = read(file, most).map_err(|error| FileError::new(kind, file, error))?;
+    let bytes = read_secret(file, bytes_max).map_err(|error| FileError::new(kind, file, error))?;
     let text = str::from_utf8(&bytes).map_err(|error| FileError::new(kind, file, error))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-fn read(file: &Path, most: u64) -> io::Result<Zeroizing<Vec<u8>>> {
-    files::read(file, most).map(Zeroizing::new)
+fn read_secret(file: &Path, bytes_max: u64) -> io::Result<Zeroizing<Vec<u8>>> {
+    files::read(file, bytes_max).map(Zeroizing::new)
 }

@@ -1,4 +1,4 @@
-//! Verifies a certificate for the names of `tls-match`, instead of the name of its host.
+//! Verifies a certificate against the names in the `tls-match` option, instead of the host name.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use rustls::{
 
 use super::{dane::alternative_names, signature};
 
+/// Accepts a certificate that `authorities` finds valid for at least one of `names`.
 #[derive(Debug)]
 pub(super) struct NameListVerifier {
     pub(super) names: Arc<Vec<CertificateName>>,
@@ -27,6 +28,7 @@ fn name_to_verify(wanted: &CertificateName, presented: &[&str]) -> Option<Server
         CertificateName::Below(domain) => {
             let suffix = format!(".{domain}");
             let found = presented.iter().find(|name| name.to_ascii_lowercase().ends_with(&suffix));
+            // A wildcard is not a valid host name, so an arbitrary label takes its place.
             found?.replacen('*', "any", 1)
         }
     };
@@ -36,18 +38,18 @@ fn name_to_verify(wanted: &CertificateName, presented: &[&str]) -> Option<Server
 impl ServerCertVerifier for NameListVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         _host: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = signature::parse(own)?;
+        let parsed = signature::parse(end_entity)?;
         let presented = alternative_names(&parsed)?;
         let mut result = Err(CertificateError::NotValidForName.into());
         for wanted in self.names.iter() {
             let Some(name) = name_to_verify(wanted, &presented) else { continue };
-            result = self.authorities.verify_server_cert(own, chain, &name, ocsp, now);
+            result = self.authorities.verify_server_cert(end_entity, chain, &name, ocsp, now);
             if result.is_ok() {
                 break;
             }

@@ -6,29 +6,32 @@ use super::{
     tokens::Tokens,
 };
 
-/// Like [`Session::open`]. A token that the server refuses is not used again.
+/// Gets an OAuth access token if the login needs one, and calls [`Session::open`]. If
+/// authentication fails, the token is discarded, so that it is not used again.
 pub async fn open(
     connector: &dyn Connector,
     tokens: Option<&Tokens>,
     remote: RemoteServer<'_>,
-    name: &str,
+    helo_name: &str,
     limits: impl Into<OpenLimits>,
 ) -> Result<Session, SessionError> {
-    let mut grant = None;
+    // The token is kept with its cache and its grant file, which are needed to discard it.
+    let mut token_in_use = None;
     if let Some(tokens) = tokens
-        && let Some(file) = remote.connection.identity.grant_file()
+        && let Some(grant_file) = remote.connection.identity.grant_file()
     {
-        let token = tokens.get(file).await;
+        let token = tokens.get(grant_file).await;
         let token =
             token.map_err(|error| SessionError::Auth { text: error.to_string(), reply: None })?;
-        grant = Some((tokens, file, token));
+        token_in_use = Some((tokens, grant_file, token));
     }
-    let token = grant.as_ref().map(|(.., token)| token.as_str());
-    let opened = Session::open(connector, RemoteServer { token, ..remote }, name, limits).await;
+    let token = token_in_use.as_ref().map(|(.., token)| token.as_str());
+    let opened =
+        Session::open(connector, RemoteServer { token, ..remote }, helo_name, limits).await;
     if let Err(SessionError::Auth { .. }) = &opened
-        && let Some((tokens, file, token)) = &grant
+        && let Some((tokens, grant_file, token)) = &token_in_use
     {
-        tokens.discard(file, token).await;
+        tokens.discard(grant_file, token).await;
     }
     opened
 }

@@ -19,11 +19,13 @@ const UNVERIFIED_SCHEMES: [u16; 3] = [0x0809, 0x080a, 0x080b];
 pub(super) struct OpportunisticVerifier {
     /// The verifier that would decide if the domain enforced its policy.
     strict_verifier: Option<Arc<dyn ServerCertVerifier>>,
+    /// The first error that strict verification has found.
     fault: OnceLock<Error>,
 }
 
 impl OpportunisticVerifier {
-    /// Creates a verifier for one connection, which notes why `strict_verifier` would refuse the server.
+    /// Creates a verifier for one connection, which notes why `strict_verifier` would refuse the
+    /// server.
     pub(super) fn testing(strict_verifier: Arc<dyn ServerCertVerifier>) -> Self {
         Self { strict_verifier: Some(strict_verifier), fault: OnceLock::new() }
     }
@@ -32,6 +34,7 @@ impl OpportunisticVerifier {
         self.fault.get()
     }
 
+    /// Runs `check` only if there is a strict verifier, and keeps its error if it is the first.
     fn note_if_refused<T>(&self, check: impl FnOnce(&dyn ServerCertVerifier) -> Result<T, Error>) {
         if let Some(verifier) = self.strict_verifier.as_deref()
             && let Err(error) = check(verifier)
@@ -40,7 +43,7 @@ impl OpportunisticVerifier {
         }
     }
 
-    fn test_signature(
+    fn accept_signature_noting_fault(
         &self,
         version: ProtocolVersion,
         message: &[u8],
@@ -59,14 +62,14 @@ impl OpportunisticVerifier {
 impl ServerCertVerifier for OpportunisticVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.note_if_refused(|strict_verifier| {
-            strict_verifier.verify_server_cert(own, chain, name, ocsp, now)
+            strict_verifier.verify_server_cert(end_entity, chain, name, ocsp, now)
         });
         Ok(ServerCertVerified::assertion())
     }
@@ -77,7 +80,12 @@ impl ServerCertVerifier for OpportunisticVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.test_signature(ProtocolVersion::TLSv1_2, message, certificate, signed))
+        Ok(self.accept_signature_noting_fault(
+            ProtocolVersion::TLSv1_2,
+            message,
+            certificate,
+            signed,
+        ))
     }
 
     fn verify_tls13_signature(
@@ -86,7 +94,12 @@ impl ServerCertVerifier for OpportunisticVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.test_signature(ProtocolVersion::TLSv1_3, message, certificate, signed))
+        Ok(self.accept_signature_noting_fault(
+            ProtocolVersion::TLSv1_3,
+            message,
+            certificate,
+            signed,
+        ))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

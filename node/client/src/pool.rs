@@ -24,11 +24,11 @@ const IDLE_CONNECTIONS_MAX: usize = 100;
 
 /// How long a host's limit is remembered. It may have been raised, or the refusal may have had
 /// another reason. To find out costs one connection.
-const LIMIT_BELIEVED: Duration = Duration::from_secs(3600);
+const TRANSACTION_LIMIT_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Whether the session's destination has more connections than its limit now allows.
 fn is_surplus(session: &Session) -> bool {
-    session.connection_counter.as_ref().is_some_and(ConnectionCounter::are_too_many)
+    session.connection_counter.as_ref().is_some_and(ConnectionCounter::is_over_limit)
 }
 
 fn is_counted_by(session: &Session, counter: &ConnectionCounter) -> bool {
@@ -55,7 +55,7 @@ impl SessionPool {
     /// Takes the youngest idle session of this kind that still works.
     pub async fn take(&self, connection: &ConnectionKey) -> Option<Session> {
         loop {
-            let mut session = self.remove(connection)?;
+            let mut session = self.take_newest_match(connection)?;
             if session.is_quiet().await {
                 return Some(session);
             }
@@ -67,14 +67,15 @@ impl SessionPool {
         self.idle.locked().iter().any(|(_, session)| session.connection.to == address)
     }
 
-    /// Takes an idle session with a destination that has too many. The caller ends it.
-    pub fn take_surplus(&self, of: &ConnectionCounter) -> Option<Session> {
-        if !of.are_too_many() {
+    /// If the destination of `counter` is over its connection limit, takes its oldest idle session.
+    /// The caller ends it.
+    pub fn take_surplus(&self, counter: &ConnectionCounter) -> Option<Session> {
+        if !counter.is_over_limit() {
             return None;
         }
         let mut idle = self.idle.locked();
-        let found = idle.iter().position(|(_, session)| is_counted_by(session, of))?;
-        idle.remove(found).map(|(_, session)| session)
+        let index = idle.iter().position(|(_, session)| is_counted_by(session, counter))?;
+        idle.remove(index).map(|(_, session)| session)
     }
 
     /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
@@ -92,11 +93,11 @@ impl SessionPool {
         None
     }
 
-    /// Records that a host accepted only `most` transactions over one connection, so that later
+    /// Records that a host accepted only `limit` transactions over one connection, so that later
     /// ones end in time.
-    pub fn learn_limit(&self, host: SocketAddr, most: u32) {
+    pub fn learn_limit(&self, host: SocketAddr, limit: u32) {
         let now = self.clock.instant();
-        self.transaction_limits.insert(host, (most, now));
+        self.transaction_limits.insert(host, (limit, now));
     }
 
     /// Returns how many transactions a host allows per connection, or `u32::MAX` if unknown.
@@ -107,7 +108,11 @@ impl SessionPool {
         }
         let now = self.clock.instant();
         match self.transaction_limits.get(&host) {
-            Some((most, since)) if now.saturating_duration_since(since) < LIMIT_BELIEVED => most,
+            Some((limit, since))
+                if now.saturating_duration_since(since) < TRANSACTION_LIMIT_LIFETIME =>
+            {
+                limit
+            }
             _ => u32::MAX,
         }
     }
@@ -117,16 +122,16 @@ impl SessionPool {
     pub fn take_expired(&self) -> Vec<Session> {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
-        let mut out = Vec::new();
+        let mut to_close = Vec::new();
         while let Some((since, _)) = idle.front()
             && now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME
         {
-            out.extend(idle.pop_front().map(|(_, session)| session));
+            to_close.extend(idle.pop_front().map(|(_, session)| session));
         }
-        while let Some(found) = idle.iter().position(|(_, session)| is_surplus(session)) {
-            out.extend(idle.remove(found).map(|(_, session)| session));
+        while let Some(index) = idle.iter().position(|(_, session)| is_surplus(session)) {
+            to_close.extend(idle.remove(index).map(|(_, session)| session));
         }
-        out
+        to_close
     }
 
     /// Removes all sessions. The caller ends them.
@@ -136,12 +141,12 @@ impl SessionPool {
     }
 
     /// Removes the newest matching session that may carry another transaction.
-    fn remove(&self, connection: &ConnectionKey) -> Option<Session> {
+    fn take_newest_match(&self, connection: &ConnectionKey) -> Option<Session> {
         let limit = self.transaction_limit(connection.to);
         let mut idle = self.idle.locked();
-        let found = idle.iter().rposition(|(_, session)| {
+        let index = idle.iter().rposition(|(_, session)| {
             session.connection == *connection && session.transaction_count < limit
         })?;
-        idle.remove(found).map(|(_, session)| session)
+        idle.remove(index).map(|(_, session)| session)
     }
 }

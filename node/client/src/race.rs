@@ -41,7 +41,8 @@ pub async fn race(
     let attempts =
         [attempt(&**connector, first, false, limit), attempt(&**connector, rival, true, limit)];
     let (has_other_family_won, to, result) = match ppsw_dial::race(attempts).await {
-        Ok(Finisher { is_other_family, to, result }) => (is_other_family, to, Some(result)),
+        Ok(DecisiveAttempt { is_other_family, to, result }) => (is_other_family, to, Some(result)),
+        // With no result to hand out, `connect` will use the real connector.
         Err(_) => (false, first.1, None),
     };
     RacedConnector {
@@ -53,7 +54,7 @@ pub async fn race(
 }
 
 /// An attempt to connect that ends the race.
-struct Finisher {
+struct DecisiveAttempt {
     is_other_family: bool,
     to: SocketAddr,
     result: io::Result<Box<dyn Stream>>,
@@ -65,12 +66,12 @@ async fn attempt(
     ends: Ends,
     is_other_family: bool,
     limit: Duration,
-) -> io::Result<Finisher> {
+) -> io::Result<DecisiveAttempt> {
     let (from, to) = ends;
     match connector.connect(from, to, limit).await {
         Err(error) if is_other_family => Err(error),
         // A failure of the first address ends the race too, so that the caller can record it.
-        result => Ok(Finisher { is_other_family, to, result }),
+        result => Ok(DecisiveAttempt { is_other_family, to, result }),
     }
 }
 

@@ -122,16 +122,17 @@ impl ReplyBuffer {
     ) -> Result<Reply, ReplyError> {
         let mut lines = Vec::new();
         loop {
-            let end = self.end_of_line(stream).await?;
+            let end = self.read_to_line_end(stream).await?;
             let mut line = &self.bytes[..end];
             while let [rest @ .., b'\r'] = line {
                 line = rest;
             }
+            // The line is consumed even if it is malformed.
             let parsed = parse_line(line);
             self.bytes.drain(..=end);
-            let (code, last, text) = parsed?;
+            let (code, is_last, text) = parsed?;
             lines.push(text);
-            if last {
+            if is_last {
                 return Ok(Reply { code, lines });
             }
             if lines.len() == REMOTE_REPLY_LINES_MAX {
@@ -141,7 +142,7 @@ impl ReplyBuffer {
     }
 
     /// Reads until a line is complete, and returns the position of its LF.
-    async fn end_of_line(
+    async fn read_to_line_end(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin + ?Sized),
     ) -> Result<usize, ReplyError> {
@@ -179,13 +180,13 @@ fn parse_line(line: &[u8]) -> Result<(u16, bool, String), ReplyError> {
         return Err(malformed(line));
     }
 
-    let (last, text) = match line.get(3) {
+    let (is_last, text) = match line.get(3) {
         None => (true, &[][..]),
         Some(b'-') => (false, &line[4..]),
         Some(b' ') => (true, &line[4..]),
         Some(_) => return Err(malformed(line)),
     };
-    Ok((code, last, printable(&String::from_utf8_lossy(text))))
+    Ok((code, is_last, printable(&String::from_utf8_lossy(text))))
 }
 
 fn malformed(line: &[u8]) -> ReplyError {

@@ -37,12 +37,13 @@ impl SaslExchange {
         offered: &[String],
         is_encrypted: bool,
     ) -> Result<Self, SaslError> {
-        let (mechanism, initial, responses) = match login {
+        let (mechanism, initial_response, responses) = match login {
             // RFC 4422 §A.2; RFC 4954 §4 writes an empty response as "=".
             Login::External { identity } if identity.is_empty() => {
                 ("EXTERNAL", Some(Zeroizing::new("=".to_owned())), Vec::new())
             }
             Login::External { identity } => ("EXTERNAL", Some(encode_base64(identity)), Vec::new()),
+            // All remaining mechanisms send a secret, so they need TLS.
             _ if !is_encrypted => return Err(SaslError::Plaintext),
             Login::Token { user, .. } => {
                 let token = token.ok_or(SaslError::NoToken)?;
@@ -64,8 +65,8 @@ impl SaslExchange {
             let offered = if offered.is_empty() { "no AUTH".to_owned() } else { offered.join(" ") };
             return Err(SaslError::NotOffered { wanted: mechanism, offered: printable(&offered) });
         }
-        let command = Zeroizing::new(match initial {
-            Some(initial) => format!("AUTH {mechanism} {}\r\n", *initial),
+        let command = Zeroizing::new(match initial_response {
+            Some(initial_response) => format!("AUTH {mechanism} {}\r\n", *initial_response),
             None => format!("AUTH {mechanism}\r\n"),
         });
         let responses =

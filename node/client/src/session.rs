@@ -47,10 +47,11 @@ pub(crate) const FINAL_DOT: &[u8] = b".\r\n";
 /// The stage in which a session waits for the greeting.
 pub(crate) const GREETING: &str = "initial connection";
 
-/// The stage in which a session waits for the reply to the content. Other stages have the name of their command.
+/// The stage in which a session waits for the reply to the content. Other stages have the name of
+/// their command.
 pub(crate) const END_OF_DATA: &str = "end of data";
 
-fn step_of(stage: &str) -> Step {
+fn step_of_stage(stage: &str) -> Step {
     match stage {
         "MAIL" => Step::Mail,
         "RCPT" => Step::Rcpt,
@@ -91,10 +92,12 @@ pub enum SessionError {
 impl SessionError {
     pub fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Refused { stage, reply } => {
-                Diagnostic::with_reply(reply.to_server_reply(step_of(stage)), self.to_string())
-            }
-            // The reply is about our login, so nothing may take it for a verdict on the mail or on our address.
+            Self::Refused { stage, reply } => Diagnostic::with_reply(
+                reply.to_server_reply(step_of_stage(stage)),
+                self.to_string(),
+            ),
+            // The reply is about our login, so nothing may take it for a verdict on the mail or on
+            // our address.
             Self::Auth { reply: Some(reply), .. } => Diagnostic {
                 status: Some(reply.to_server_reply(Step::Connect).status),
                 ..self.to_string().into()
@@ -103,7 +106,8 @@ impl SessionError {
         }
     }
 
-    /// Whether no server has spoken. A firewall's proxy may accept the connection before it closes it.
+    /// Whether no server has spoken. A firewall's proxy may accept the connection before it closes
+    /// it.
     pub fn is_unreached(&self) -> bool {
         matches!(self, Self::Connect { .. } | Self::Broken { stage: GREETING, .. })
     }
@@ -112,7 +116,7 @@ impl SessionError {
     pub fn cause(&self) -> Cause {
         match self {
             Self::Connect { cause, .. } => *cause,
-            Self::Refused { stage, reply } => reply.cause(step_of(stage)),
+            Self::Refused { stage, reply } => reply.cause(step_of_stage(stage)),
             Self::Timeout { .. } => Cause::Timeout,
             Self::Broken { error: ReplyError::Closed | ReplyError::Io(_), .. } => {
                 Cause::LostConnection
@@ -141,9 +145,9 @@ pub struct ConnectionKey {
     /// TLS begins before the greeting.
     pub(crate) implicit_tls: bool,
     pub identity: Identity,
-    /// See [`ppsw_policy::route::ClientOptions::via`].
+    /// If set, the node with this name makes the connection, to a server on its own machine.
     pub via: Option<String>,
-    /// If set, `from` does not apply.
+    /// If set, the connection leaves from another node's address, and `from` does not apply.
     pub exit: Option<Box<ExitNode>>,
 }
 
@@ -153,7 +157,7 @@ pub struct RemoteServer<'a> {
     pub connection: &'a ConnectionKey,
     /// Its host name, by which it chooses its certificate.
     pub name: &'a str,
-    /// For [`Login::Token`].
+    /// The OAuth access token, if the login is a [`Login::Token`].
     pub token: Option<&'a str>,
     /// Shows the session to operators.
     pub tracer: &'a Tracer,
@@ -163,8 +167,8 @@ pub struct RemoteServer<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct OpenLimits {
     pub connect: Duration,
-    /// Time from `STARTTLS` to the first reply under TLS, after which opportunistic TLS is given up.
-    /// A caller with a deadline needs this to leave time for plaintext.
+    /// Time from `STARTTLS` to the first reply under TLS, after which opportunistic TLS is given
+    /// up. A caller with a deadline needs this to leave time for plaintext.
     pub(crate) optional_tls: Duration,
 }
 
@@ -245,8 +249,8 @@ async fn open_stream(
     } else if let Some(node) = &connection.via {
         connector.connect_via(node, connection.to, limit).await?
     } else if let Some(exit) = &connection.exit {
-        let (stream, name_of_exit) = connector.connect_from(exit, connection.to).await?;
-        return Ok((stream, Some(name_of_exit)));
+        let (stream, exit_helo_name) = connector.connect_from(exit, connection.to).await?;
+        return Ok((stream, Some(exit_helo_name)));
     } else if let Some(path) = &connection.socket {
         connector.connect_to_socket(path).await?
     } else {
@@ -313,6 +317,7 @@ impl Session {
                 let mut opened = Self::connect(connector, plain, name, limits).await;
                 if let Ok(session) = &mut opened {
                     session.tls_fault = Some(why);
+                    // Restore the requested key, so that the pool can match the session with it.
                     session.connection.tls = Tls::May;
                 }
                 counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
@@ -341,18 +346,18 @@ impl Session {
             tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
         }
 
-        let (stream, name_of_exit) = match open_stream(connector, connection, limits.connect).await
-        {
-            Ok(opened) => opened,
-            Err(error) => {
-                if tap.is_on() {
-                    tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
+        let (stream, exit_helo_name) =
+            match open_stream(connector, connection, limits.connect).await {
+                Ok(opened) => opened,
+                Err(error) => {
+                    if tap.is_on() {
+                        tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
+                    }
+                    return Err(connect_error(connection, &error));
                 }
-                return Err(connect_error(connection, &error));
-            }
-        };
+            };
         let name =
-            connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
+            connection.identity.helo_name.as_deref().or(exit_helo_name.as_deref()).unwrap_or(name);
 
         let mut session = Self::new(stream, tap, remote);
         if connection.implicit_tls {
@@ -424,9 +429,10 @@ impl Session {
     ) -> Result<(), SessionError> {
         let exchange =
             SaslExchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
-                .map_err(|unable| SessionError::Auth { text: unable.to_string(), reply: None })?;
+                .map_err(|error| SessionError::Auth { text: error.to_string(), reply: None })?;
         let mut reply = self.command("AUTH", &exchange.command).await?;
         for response in &exchange.responses {
+            // 334 is a challenge. Any other reply ends the exchange, and 235 means success.
             if reply.code != 334 {
                 break;
             }
@@ -440,13 +446,13 @@ impl Session {
         let (text, reply) = match reply.code {
             235 => return Ok(()),
             334 if exchange.has_error_challenge => {
-                let last = self.command("AUTH", "\r\n").await?;
-                (format!("{} ({})", last.text(), sasl::challenge(&reply)), last)
+                let final_reply = self.command("AUTH", "\r\n").await?;
+                (format!("{} ({})", final_reply.text(), sasl::challenge(&reply)), final_reply)
             }
             // The server wants more than the mechanism has to say. "*" cancels the exchange.
             334 => {
-                let last = self.command("AUTH", "*\r\n").await?;
-                (format!("unexpected challenge, then {}", last.text()), last)
+                let final_reply = self.command("AUTH", "*\r\n").await?;
+                (format!("unexpected challenge, then {}", final_reply.text()), final_reply)
             }
             _ => (reply.text(), reply),
         };
@@ -485,7 +491,7 @@ impl Session {
         let may_fall_back = self.connection.may_fall_back();
         let error = if may_fall_back { error } else { self.blame_client_certificate(error) };
         match &error {
-            // HELO follows only after a reply to EHLO.
+            // HELO is sent only after a reply to EHLO, which proves that TLS was working.
             SessionError::Broken { stage, .. } | SessionError::Timeout { stage, .. }
                 if *stage != "HELO" =>
             {
@@ -519,8 +525,9 @@ impl Session {
         Ok(session)
     }
 
-    /// With TLS 1.3, a server refuses our certificate only after the handshake. Such a host is not
-    /// down: it may well serve other transports.
+    /// Turns an I/O error under TLS into an authentication error if we have a client certificate.
+    /// With TLS 1.3, a server refuses that only after the handshake. Such a host is not down: it
+    /// may well serve other transports.
     fn blame_client_certificate(&self, error: SessionError) -> SessionError {
         match error {
             SessionError::Broken { error: error @ ReplyError::Io(_), .. }
@@ -587,7 +594,7 @@ impl Session {
         uses_bdat: bool,
     ) -> Result<(), SessionError> {
         if uses_bdat {
-            self.announce_chunk(&mut content, "");
+            self.prepend_bdat_command(&mut content, "");
         } else {
             self.tap.count(content.len());
         }
@@ -602,7 +609,7 @@ impl Session {
         uses_bdat: bool,
     ) -> Result<(), SessionError> {
         if uses_bdat {
-            self.announce_chunk(&mut content, " LAST");
+            self.prepend_bdat_command(&mut content, " LAST");
         } else {
             self.tap.count(content.len());
             self.end_of_content();
@@ -619,10 +626,11 @@ impl Session {
         self.tap.end_of_content([Some(&self.host), None]);
     }
 
-    /// Puts the `BDAT` command before a chunk (RFC 3030 §2).
-    fn announce_chunk(&mut self, content: &mut Vec<u8>, last: &str) {
+    /// Puts the `BDAT` command before a chunk (RFC 3030 §2). `suffix` is empty, or `" LAST"` for
+    /// the last chunk.
+    fn prepend_bdat_command(&mut self, content: &mut Vec<u8>, suffix: &str) {
         let octets = content.len();
-        let command = format!("BDAT {octets}{last}\r\n").into_bytes();
+        let command = format!("BDAT {octets}{suffix}\r\n").into_bytes();
         if self.tap.is_on() {
             self.tap.said([Some(&self.host), None], &command);
         }

@@ -38,7 +38,7 @@ const SCHEMES: [(SignatureScheme, AlgorithmIdentifier, Option<AlgorithmIdentifie
 ];
 
 /// The algorithms for RSA, which also take short keys.
-static RSA: [AnyRsa; 6] = [
+static RSA_ALGORITHMS: [AnyRsa; 6] = [
     AnyRsa(alg_id::RSA_PKCS1_SHA256, PublicKey::pkcs1v15_verify::<Sha256>),
     AnyRsa(alg_id::RSA_PKCS1_SHA384, PublicKey::pkcs1v15_verify::<Sha384>),
     AnyRsa(alg_id::RSA_PKCS1_SHA512, PublicKey::pkcs1v15_verify::<Sha512>),
@@ -48,15 +48,15 @@ static RSA: [AnyRsa; 6] = [
 ];
 
 /// The algorithms that rustls provides through AWS-LC.
-static USUAL: LazyLock<&[&dyn SignatureVerificationAlgorithm]> = LazyLock::new(|| {
+static AWS_LC_ALGORITHMS: LazyLock<&[&dyn SignatureVerificationAlgorithm]> = LazyLock::new(|| {
     rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all
 });
 
 /// All algorithms. The first one that fits the key and the signature decides.
 pub(super) static ALGORITHMS: LazyLock<Vec<&dyn SignatureVerificationAlgorithm>> =
     LazyLock::new(|| {
-        let rsa = RSA.iter().map(|rsa| rsa as &dyn SignatureVerificationAlgorithm);
-        rsa.chain(USUAL.iter().copied()).collect()
+        let rsa = RSA_ALGORITHMS.iter().map(|rsa| rsa as &dyn SignatureVerificationAlgorithm);
+        rsa.chain(AWS_LC_ALGORITHMS.iter().copied()).collect()
     });
 
 /// Returns the schemes that [`verify_handshake`] supports.
@@ -78,13 +78,14 @@ pub(super) fn verify_handshake(
     message: &[u8],
     signature: &[u8],
 ) -> Result<HandshakeSignatureValid, Error> {
-    let Some((_, algorithm, modern_key)) = SCHEMES.iter().find(|(known, ..)| *known == scheme)
+    let Some((_, algorithm, tls13_key_type)) = SCHEMES.iter().find(|(known, ..)| *known == scheme)
     else {
         return Err(unadvertised_scheme());
     };
     let certificate = parse(certificate)?;
     // Unlike TLS 1.2, TLS 1.3 ties each scheme to one type of key, and forbids PKCS #1 v1.5.
-    if version != ProtocolVersion::TLSv1_2 && modern_key.as_deref() != Some(key_type(&certificate)?)
+    if version != ProtocolVersion::TLSv1_2
+        && tls13_key_type.as_deref() != Some(key_type(&certificate)?)
     {
         return Err(unadvertised_scheme());
     }
@@ -114,12 +115,12 @@ fn verify(
     signature: &[u8],
 ) -> Result<(), CertificateError> {
     let key_type = key_type(signer)?;
-    let known = ALGORITHMS.iter().find(|known| {
-        *known.public_key_alg_id() == *key_type && *known.signature_alg_id() == *algorithm
+    let verifier = ALGORITHMS.iter().find(|verifier| {
+        *verifier.public_key_alg_id() == *key_type && *verifier.signature_alg_id() == *algorithm
     });
-    let Some(known) = known else { return Err(CertificateError::BadSignature) };
+    let Some(verifier) = verifier else { return Err(CertificateError::BadSignature) };
     let key = &signer.public_key().subject_public_key.data;
-    known.verify_signature(key, message, signature).map_err(|_| CertificateError::BadSignature)
+    verifier.verify_signature(key, message, signature).map_err(|_| CertificateError::BadSignature)
 }
 
 /// Returns the algorithm identifier of a certificate's key: field 0 of `SubjectPublicKeyInfo`.
@@ -161,8 +162,9 @@ impl SignatureVerificationAlgorithm for AnyRsa {
         {
             return verify_short(&key, message, signature).map_err(|_| InvalidSignature);
         }
-        let usual = USUAL.iter().find(|usual| usual.signature_alg_id() == *algorithm);
-        usual.ok_or(InvalidSignature)?.verify_signature(key, message, signature)
+        let verifier =
+            AWS_LC_ALGORITHMS.iter().find(|verifier| verifier.signature_alg_id() == *algorithm);
+        verifier.ok_or(InvalidSignature)?.verify_signature(key, message, signature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {

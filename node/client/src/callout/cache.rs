@@ -1,4 +1,4 @@
-//! Answers to earlier callouts, about addresses and about whole domains. Their number is limited.
+//! A bounded cache of the answers to *callouts*, which ask a server whether it accepts an address.
 //!
 //! An answer is stored for as much as it covers: one address, a domain that accepts any local part,
 //! or a domain that refuses a reverse-path. A lookup tries the answers about the domain first.
@@ -43,7 +43,7 @@ const CALLOUT_DOMAIN_NO_TIME: Duration = Duration::from_secs(3 * 3_600);
 /// First line of the file of earlier versions.
 const LEGACY_FIRST_LINE: &str = "ppswitch callouts 1";
 
-/// Clones share the entries.
+/// The cached answers, by the names in [`Key`]. Clones share the entries.
 #[derive(Clone)]
 pub(super) struct Cache {
     entries: BoundedCache<String, Entry>,
@@ -51,11 +51,12 @@ pub(super) struct Cache {
 
 /// Names of the entries that may answer one question.
 pub(super) struct Key {
+    /// The name of the entry about this address, when asked with this reverse-path.
     address: String,
-    /// About all addresses of the domain.
+    /// The name of the entry which says that the domain accepts any local part.
     domain: String,
-    /// About everything that the domain gets from one reverse-path.
-    from: String,
+    /// The name of the entry which says that the domain refuses this reverse-path.
+    reverse_path: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -81,7 +82,7 @@ impl Key {
         // Tabs separate the parts, because no address that can be asked about contains one.
         Self {
             address: ["address\t", reverse_path, "\t", local, "@", &domain].concat(),
-            from: ["from\t", reverse_path, "\t", &domain].concat(),
+            reverse_path: ["from\t", reverse_path, "\t", &domain].concat(),
             domain: ["domain\t", &domain].concat(),
         }
     }
@@ -97,7 +98,7 @@ fn concerns(subject: &str, name: &str) -> bool {
     subject.eq_ignore_ascii_case(domain)
 }
 
-/// How long an answer is kept; `None`: not at all.
+/// Returns how long an answer is cached, or `None` if it is not cached.
 fn lifetime_of(reply: &CalloutReply) -> Option<Duration> {
     match reply {
         CalloutReply::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
@@ -116,7 +117,7 @@ impl Default for Cache {
 
 impl Cache {
     pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<CalloutReply> {
-        for name in [&key.from, &key.domain, &key.address] {
+        for name in [&key.reverse_path, &key.domain, &key.address] {
             if let Some(entry) = self.entries.get(name)
                 && entry.until > now.0
             {
@@ -127,17 +128,17 @@ impl Cache {
     }
 
     pub(super) fn insert(&self, key: &Key, reply: &CalloutReply, now: UnixMs) {
-        let Some(time) = lifetime_of(reply) else { return };
+        let Some(lifetime) = lifetime_of(reply) else { return };
         let mut reply = reply.clone();
         if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut reply {
             text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
         }
         let name = match reply {
             CalloutReply::Anything => &key.domain,
-            CalloutReply::NotFrom(_) => &key.from,
+            CalloutReply::NotFrom(_) => &key.reverse_path,
             CalloutReply::Yes | CalloutReply::No(_) | CalloutReply::Later(_) => &key.address,
         };
-        self.entries.insert(name.clone(), Entry { reply, until: now.plus(time).0 });
+        self.entries.insert(name.clone(), Entry { reply, until: now.plus(lifetime).0 });
     }
 
     /// Returns the answers about a domain or an address, and forgets them if `action` says so.
@@ -152,6 +153,7 @@ impl Cache {
             if entry.until <= now.0 {
                 continue;
             }
+            // The last part of every key is the address or domain that the entry is about.
             let subject = key.rsplit('\t').next().unwrap_or_default();
             if !concerns(subject, name) {
                 continue;
@@ -178,7 +180,7 @@ impl Cache {
     ///
     /// # Errors
     /// The file does not exist, is too large, or has another format.
-    pub(super) fn read_file(&self, path: &Path, now: UnixMs) -> io::Result<usize> {
+    pub(super) fn import_legacy_file(&self, path: &Path, now: UnixMs) -> io::Result<usize> {
         let bytes = files::read(path, CALLOUT_CACHE_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&bytes);
         let mut lines = text.lines();
@@ -197,11 +199,11 @@ impl Cache {
         Ok(count)
     }
 
-    /// Adds an answer from before a restart, if it is still valid.
+    /// Adds an answer from before a restart if it is still valid, and returns whether it did.
     fn restore_entry(&self, key: String, entry: Entry, now: UnixMs) -> bool {
         // A clock that was ahead when it was written must not keep an answer for ever.
-        let latest = lifetime_of(&entry.reply).map_or(0, |time| now.plus(time).0);
-        let is_valid = entry.until > now.0 && entry.until <= latest;
+        let latest_expiry = lifetime_of(&entry.reply).map_or(0, |lifetime| now.plus(lifetime).0);
+        let is_valid = entry.until > now.0 && entry.until <= latest_expiry;
         if is_valid {
             self.entries.insert(key, entry);
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::{
-    answer::failed_tls_demanded,
+    answer::describe_unmet_tls_demand,
     reply::Reply,
     session::{Session, SessionError},
 };
@@ -51,17 +51,17 @@ pub(super) enum CalloutError {
     Session(SessionError),
     /// `MAIL` was refused temporarily. If the session was used before, it may have reached the
     /// server's limit.
-    Spent(String),
+    MailDeferred(String),
     /// The server demands the TLS that has failed in this session.
-    Plaintext(String),
+    TlsDemanded(String),
     /// The server does not accept UTF-8 addresses (RFC 6531), so it cannot be asked about this one.
-    Utf8,
+    Utf8Unsupported,
 }
 
 impl From<SessionError> for CalloutError {
     fn from(error: SessionError) -> Self {
         match error {
-            SessionError::Refused { stage: "MAIL", .. } => Self::Spent(error.to_string()),
+            SessionError::Refused { stage: "MAIL", .. } => Self::MailDeferred(error.to_string()),
             error => Self::Session(error),
         }
     }
@@ -83,19 +83,20 @@ pub(super) async fn verify_address(
         if session.extensions.smtputf8 {
             parameter = " SMTPUTF8";
         } else {
-            reverse_path = ascii_address(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
-            address = ascii_address(envelope.address).ok_or(CalloutError::Utf8)?;
+            reverse_path =
+                ascii_address(envelope.reverse_path).ok_or(CalloutError::Utf8Unsupported)?;
+            address = ascii_address(envelope.address).ok_or(CalloutError::Utf8Unsupported)?;
         }
     }
 
     session.transaction_count += 1;
-    let time = envelope.command_timeout;
+    let time_limit = envelope.command_timeout;
     let line = format!("MAIL FROM:<{reverse_path}>{parameter}\r\n");
-    let reply = command(session, "MAIL", &line, time).await?;
+    let reply = command(session, "MAIL", &line, time_limit).await?;
     if !reply.is_positive() {
         let text = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
         if !reply.is_permanent() {
-            return Err(CalloutError::Spent(text));
+            return Err(CalloutError::MailDeferred(text));
         }
         return match reply.meaning(Step::Mail).scope {
             Scope::Sender => Ok(CalloutReply::NotFrom(text)),
@@ -107,14 +108,14 @@ pub(super) async fn verify_address(
     if envelope.tries_random_address
         && let Some((_, domain)) = AddrSpec::new(&address).parts()
     {
-        let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
-        if command(session, "RCPT", &nobody, time).await?.is_positive() {
+        let random_rcpt = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
+        if command(session, "RCPT", &random_rcpt, time_limit).await?.is_positive() {
             return Ok(CalloutReply::Anything);
         }
     }
 
     let line = format!("RCPT TO:<{address}>\r\n");
-    let reply = command(session, "RCPT", &line, time).await?;
+    let reply = command(session, "RCPT", &line, time_limit).await?;
     Ok(if reply.is_positive() {
         CalloutReply::Yes
     } else if reply.is_permanent() && reply.meaning(Step::Rcpt).scope.is_about_address() {
@@ -125,10 +126,12 @@ pub(super) async fn verify_address(
 }
 
 /// Ends the transaction. Returns whether the session can carry another one.
-pub(super) async fn reset(session: &mut Session, time: Duration) -> bool {
-    command(session, "RSET", "RSET\r\n", time).await.is_ok_and(|reply| reply.is_positive())
+pub(super) async fn reset(session: &mut Session, time_limit: Duration) -> bool {
+    command(session, "RSET", "RSET\r\n", time_limit).await.is_ok_and(|reply| reply.is_positive())
 }
 
+/// Sends a command and returns its reply. A reply that demands the TLS which has failed in this
+/// session is an error, because it says nothing about the address.
 async fn command(
     session: &mut Session,
     stage: &'static str,
@@ -137,8 +140,8 @@ async fn command(
 ) -> Result<Reply, CalloutError> {
     let reply = timeout(limit, session.command(stage, line)).await;
     let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
-    if let Some(why) = failed_tls_demanded(session, stage, &reply) {
-        return Err(CalloutError::Plaintext(why));
+    if let Some(why) = describe_unmet_tls_demand(session, stage, &reply) {
+        return Err(CalloutError::TlsDemanded(why));
     }
     Ok(reply)
 }

@@ -90,6 +90,7 @@ pub struct CalloutClient {
     pool: SessionPool,
     down_hosts: DownHosts,
     tracer: Tracer,
+    /// The sources of DANE records and MTA-STS policies. Without them, neither is applied.
     sts: Option<(Arc<dyn Dns>, StsPolicies)>,
     tokens: Option<Tokens>,
     services: PolicyServices,
@@ -133,18 +134,18 @@ impl Callouts for CalloutClient {
         if !request.options.no_cache
             && let Some(reply) = self.cache.get(&key, self.clock.now())
         {
-            let answer = reply.answer(request.address);
+            let answer = reply.into_answer(request.address);
             count_callout(&answer, true);
             return answer;
         }
 
-        let time = request.options.command_timeout;
-        let maxwait = request.options.maxwait.unwrap_or(time * 4);
+        let command_timeout = request.options.command_timeout;
+        let maxwait = request.options.maxwait.unwrap_or(command_timeout * 4);
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&request))).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(NoUtf8Host { last_host })) => {
-                let answer = without_smtputf8(&last_host, request.calls_back);
+                let answer = answer_without_smtputf8(&last_host, request.calls_back);
                 count_callout(&answer, false);
                 return answer;
             }
@@ -156,7 +157,7 @@ impl Callouts for CalloutClient {
         if !request.options.no_cache {
             self.cache.insert(&key, &reply, self.clock.now());
         }
-        let answer = reply.answer(request.address);
+        let answer = reply.into_answer(request.address);
         count_callout(&answer, false);
         answer
     }
@@ -179,9 +180,9 @@ impl CalloutClient {
         }
     }
 
-    /// Takes the answers in a file that earlier versions wrote, and removes it.
+    /// Imports the answers from the cache file of an earlier version, and removes the file.
     pub fn take_file(&self, path: &Path) {
-        match self.cache.read_file(path, self.clock.now()) {
+        match self.cache.import_legacy_file(path, self.clock.now()) {
             Ok(known) => tracing::debug!(known, "imported the callout cache of an earlier version"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => tracing::warn!(path = %path.display(), %error,
@@ -209,7 +210,8 @@ impl CalloutClient {
         Self { tokens: Some(tokens), ..self }
     }
 
-    /// Returns the cached answers about a domain or an address.
+    /// Returns the cached answers about a domain or an address, and forgets them if `action` says
+    /// so.
     pub fn list_or_clear_hints(
         &self,
         name: &str,
@@ -253,7 +255,7 @@ impl CalloutClient {
         let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
         let mut picker = AddressPicker::new(hosts.clone());
         let mut last_deferral = None;
-        let mut without_utf8 = None;
+        let mut host_without_utf8 = None;
         while let Some(first) = picker.next(|host| self.is_up(host)) {
             let ChosenAddress { host, raced, permit } =
                 self.choose_address(request, first, &mut picker).await;
@@ -268,7 +270,7 @@ impl CalloutClient {
             match outcome {
                 HostOutcome::Reply(CalloutReply::Later(why)) => last_deferral = Some(why),
                 HostOutcome::Reply(reply) => return Ok(reply),
-                HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
+                HostOutcome::WithoutUtf8 => host_without_utf8 = Some(host.name),
                 HostOutcome::NoRoute(why) => {
                     picker.give_back(&host);
                     last_deferral = Some(why);
@@ -276,7 +278,8 @@ impl CalloutClient {
             }
         }
 
-        if let Some(name) = without_utf8
+        // The lack of SMTPUTF8 is final only if no host has deferred and none is down.
+        if let Some(name) = host_without_utf8
             && last_deferral.is_none()
             && hosts.iter().all(|host| self.is_up(host))
         {
@@ -307,7 +310,9 @@ impl CalloutClient {
         if !may_race {
             return ChosenAddress { host: first, raced: None, permit };
         }
+
         let limit = request.options.connect_timeout.unwrap_or(request.options.command_timeout);
+        // Each pair is a source address, which is left to the system, and a server address.
         let ends = (None, first.address);
         let rival_ends = (None, rival.address);
         let raced = if self.pool.has_idle_session(rival.address) {
@@ -318,6 +323,8 @@ impl CalloutClient {
         if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
             return ChosenAddress { host: first, raced, permit };
         }
+
+        // The rival has won or has an idle session, so its permit replaces that of `first`.
         drop(permit);
         picker.swap_with(first, &rival);
         let permit = self.permits.take(rival.address.ip(), request.calls_back).await;
@@ -345,16 +352,19 @@ impl CalloutClient {
             Err(error) => return HostOutcome::deferral(host, &error.to_string()),
         };
 
-        // Number of transactions that a session had carried when the host accepted no more over it.
-        let mut limit = None;
+        // If a reused session defers `MAIL` but a new one answers, the host probably limits the
+        // transactions per session. This is how many the reused session had carried.
+        let mut transaction_limit = None;
         if let Some(session) = self.pool.take(&connection).await {
-            let carried = session.transaction_count;
+            let earlier_transactions = session.transaction_count;
             match self.run_dialogue(session, &envelope).await {
                 Ok(reply) => return HostOutcome::Reply(reply),
-                Err(CalloutError::Utf8) => return HostOutcome::WithoutUtf8,
-                Err(CalloutError::Spent(_)) => limit = Some(carried),
+                Err(CalloutError::Utf8Unsupported) => return HostOutcome::WithoutUtf8,
+                Err(CalloutError::MailDeferred(_)) => {
+                    transaction_limit = Some(earlier_transactions);
+                }
                 // The host may have closed it while it was idle, and TLS may work in a new session.
-                Err(CalloutError::Session(_) | CalloutError::Plaintext(_)) => {}
+                Err(CalloutError::Session(_) | CalloutError::TlsDemanded(_)) => {}
             }
         }
 
@@ -380,14 +390,14 @@ impl CalloutClient {
         self.down_hosts.mark_up(host.address);
         match self.run_dialogue(session, &envelope).await {
             Ok(reply) => {
-                if let Some(limit) = limit {
-                    self.pool.learn_limit(host.address, limit);
+                if let Some(transaction_limit) = transaction_limit {
+                    self.pool.learn_limit(host.address, transaction_limit);
                 }
                 HostOutcome::Reply(reply)
             }
-            Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
-            Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
-            Err(CalloutError::Plaintext(why)) => HostOutcome::deferral(host, &why),
+            Err(CalloutError::Utf8Unsupported) => HostOutcome::WithoutUtf8,
+            Err(CalloutError::MailDeferred(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
+            Err(CalloutError::TlsDemanded(why)) => HostOutcome::deferral(host, &why),
             Err(CalloutError::Session(error)) => HostOutcome::deferral(host, &error.to_string()),
         }
     }
@@ -419,10 +429,15 @@ impl CalloutClient {
     ) -> Result<CalloutReply, CalloutError> {
         let reply = dialogue::verify_address(&mut session, envelope).await;
         let session_to_quit = match &reply {
-            Ok(_) if !dialogue::reset(&mut session, envelope.command_timeout).await => None,
-            Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
+            Ok(_) => {
+                let is_reusable = dialogue::reset(&mut session, envelope.command_timeout).await;
+                if is_reusable { self.pool.put(session, MESSAGES_PER_CONNECTION_MAX) } else { None }
+            }
+            Err(CalloutError::Utf8Unsupported) => {
+                self.pool.put(session, MESSAGES_PER_CONNECTION_MAX)
+            }
             // The host may accept only one connection at a time.
-            Err(CalloutError::Spent(_) | CalloutError::Plaintext(_)) => Some(session),
+            Err(CalloutError::MailDeferred(_) | CalloutError::TlsDemanded(_)) => Some(session),
             Err(CalloutError::Session(_)) => None,
         };
         if let Some(session) = session_to_quit {
@@ -434,7 +449,7 @@ impl CalloutClient {
 
 /// Answer about an address that needs SMTPUTF8, if no host offers it. This says nothing against a
 /// sender, but mail to such a recipient would bounce.
-fn without_smtputf8(host: &str, calls_back: bool) -> Answer {
+fn answer_without_smtputf8(host: &str, calls_back: bool) -> Answer {
     if calls_back {
         return Answer::Yes;
     }
@@ -452,7 +467,7 @@ fn count_callout(answer: &Answer, cached: bool) {
 }
 
 impl CalloutReply {
-    fn answer(self, address: &str) -> Answer {
+    fn into_answer(self, address: &str) -> Answer {
         match self {
             Self::Yes | Self::Anything => Answer::Yes,
             Self::No(text) | Self::NotFrom(text) => {

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// burden for others.
 pub(crate) const CALLBACKS_PER_HOST_MAX: u32 = 100;
 
-/// Callouts at once on a node: a client's session waits for each.
+/// The maximum number of concurrent callouts on a node. Each keeps a client's session waiting.
 const CALLOUTS_MAX: usize = 200;
 
 /// Callouts to one host at once: half as many as the connections that a stranger may open here
@@ -33,21 +33,21 @@ const CALLOUT_HOSTS_MAX: usize = 10_000;
 
 pub(super) struct Permits {
     clock: Arc<dyn Clock>,
-    overall_limit: Arc<Semaphore>,
-    hosts: Mutex<HashMap<IpAddr, Host>>,
+    node_semaphore: Arc<Semaphore>,
+    hosts: Mutex<HashMap<IpAddr, HostUsage>>,
 }
 
-struct Host {
+struct HostUsage {
     semaphore: Arc<Semaphore>,
     /// The start of the current window.
-    counting_since: Instant,
+    window_start: Instant,
     /// The number of call-backs in the current window.
-    sender_callouts: u32,
+    callback_count: u32,
 }
 
-impl Host {
+impl HostUsage {
     fn is_within_window(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.counting_since) < CALLBACK_WINDOW
+        now.saturating_duration_since(self.window_start) < CALLBACK_WINDOW
     }
 }
 
@@ -55,14 +55,14 @@ impl Host {
 #[derive(Debug)]
 pub(super) struct Permit {
     _host: OwnedSemaphorePermit,
-    _all: OwnedSemaphorePermit,
+    _node: OwnedSemaphorePermit,
 }
 
 impl Permits {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
-            overall_limit: Arc::new(Semaphore::new(CALLOUTS_MAX)),
+            node_semaphore: Arc::new(Semaphore::new(CALLOUTS_MAX)),
             hosts: Mutex::default(),
         }
     }
@@ -74,19 +74,24 @@ impl Permits {
     pub(super) async fn take(
         &self,
         host: IpAddr,
-        calls_back: bool,
+        is_callback: bool,
     ) -> Result<Permit, &'static str> {
         const CLOSED: &str = "this node stops";
-        let semaphore = self.semaphore(host.to_canonical(), calls_back)?;
+        let semaphore = self.admit_callout(host.to_canonical(), is_callback)?;
         // First the host's permit, then the node's, so that a callout that waits for a slow host
         // holds nothing that others need.
         let host = semaphore.acquire_owned().await.map_err(|_| CLOSED)?;
-        let all = Arc::clone(&self.overall_limit).acquire_owned().await.map_err(|_| CLOSED)?;
-        Ok(Permit { _host: host, _all: all })
+        let node = Arc::clone(&self.node_semaphore).acquire_owned().await.map_err(|_| CLOSED)?;
+        Ok(Permit { _host: host, _node: node })
     }
 
-    /// Returns the semaphore of a host. With `calls_back`, it also applies the host's rate limit.
-    fn semaphore(&self, host: IpAddr, calls_back: bool) -> Result<Arc<Semaphore>, &'static str> {
+    /// Counts a call-back against the host's rate limit, and returns the semaphore on which a
+    /// callout of either kind must wait. Fails at that limit, or if too many hosts are tracked.
+    fn admit_callout(
+        &self,
+        host: IpAddr,
+        is_callback: bool,
+    ) -> Result<Arc<Semaphore>, &'static str> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         if hosts.len() >= CALLOUT_HOSTS_MAX && !hosts.contains_key(&host) {
@@ -99,20 +104,20 @@ impl Permits {
             }
         }
 
-        let host = hosts.entry(host).or_insert_with(|| Host {
+        let host = hosts.entry(host).or_insert_with(|| HostUsage {
             semaphore: Arc::new(Semaphore::new(CALLOUTS_PER_HOST_MAX)),
-            counting_since: now,
-            sender_callouts: 0,
+            window_start: now,
+            callback_count: 0,
         });
         if !host.is_within_window(now) {
-            host.counting_since = now;
-            host.sender_callouts = 0;
+            host.window_start = now;
+            host.callback_count = 0;
         }
-        if calls_back {
-            if host.sender_callouts >= CALLBACKS_PER_HOST_MAX {
+        if is_callback {
+            if host.callback_count >= CALLBACKS_PER_HOST_MAX {
                 return Err("its limit of callouts per minute has been reached");
             }
-            host.sender_callouts += 1;
+            host.callback_count += 1;
         }
         Ok(Arc::clone(&host.semaphore))
     }

@@ -17,23 +17,27 @@ use x509_parser::{certificate::X509Certificate, oid_registry::OID_X509_EXT_BASIC
 
 use crate::signature::{self, ALGORITHMS};
 
-/// Verifies that one of the authorities has issued `own`, directly or through the `chain`.
+/// Verifies that one of the authorities has issued `end_entity`, directly or through the `chain`.
 pub(super) fn verify(
-    own: &X509Certificate<'_>,
+    end_entity: &X509Certificate<'_>,
     chain: &[CertificateDer<'_>],
     authorities: &[&[u8]],
     now: UnixTime,
 ) -> Result<(), Error> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.iter().copied().map(CertificateDer::from));
-    let mut der = own.as_raw().to_vec();
-    if let Some(flag) = ca_flag_offset(own).and_then(|offset| der.get_mut(offset)) {
+
+    // Make a copy of the certificate with the CA flag cleared.
+    let mut der = end_entity.as_raw().to_vec();
+    if let Some(flag) = ca_flag_offset(end_entity).and_then(|offset| der.get_mut(offset)) {
         *flag = 0;
     }
     let der = CertificateDer::from(der);
     let parsed = signature::parse(&der)?;
+
+    // Wrap each algorithm, so that it verifies the signed part of the original, not of the copy.
     let copy = parsed.tbs_certificate.as_ref();
-    let original = own.tbs_certificate.as_ref();
+    let original = end_entity.tbs_certificate.as_ref();
     let algorithms: Vec<_> = ALGORITHMS
         .iter()
         .map(|&algorithm| OriginalBytesVerifier { algorithm, copy, original })
@@ -49,6 +53,7 @@ fn ca_flag_offset(certificate: &X509Certificate<'_>) -> Option<usize> {
     let constraints = certificate.get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS).ok()??;
     // A sequence that begins with the Boolean value TRUE.
     let [0x30, _, 1, 1, flag @ 0xff, ..] = constraints.value else { return None };
+    // `flag` points into the certificate's bytes, so the difference of addresses is its offset.
     std::ptr::from_ref(flag).addr().checked_sub(certificate.as_raw().as_ptr().addr())
 }
 

@@ -40,8 +40,8 @@ const MATCH_SHA512: u8 = 2;
 /// The error for a server whose certificates match no record.
 pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerificationFailure;
 
-/// Whether this program understands a record. A host with no other records needs TLS, but any
-/// certificate will do (RFC 7672 §2.2).
+/// Whether this program understands a record. A host that has only unusable records still needs
+/// TLS, but any certificate will do (RFC 7672 §2.2).
 pub fn is_usable(record: &Tlsa) -> bool {
     let is_well_formed = match record.matching {
         // Both a certificate and a public key are one DER sequence.
@@ -60,17 +60,17 @@ pub(crate) fn is_trust_anchor_record(record: &Tlsa) -> bool {
     record.usage == DANE_TA && is_usable(record)
 }
 
-/// Returns the records that count for every sender. Of each usage and selector, some senders use only the strongest
-/// digest (RFC 7671 §9).
+/// Returns the usable records that no sender ignores. Some senders ignore a SHA-256 record if there
+/// is a SHA-512 record with the same usage and selector (RFC 7671 §9).
 pub fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
     let mut decisive = Vec::new();
     for record in records {
         if !is_usable(record) {
             continue;
         }
-        let is_displaced =
+        let has_stronger_digest =
             record.matching == MATCH_SHA256 && has_sha512(records, record.usage, record.selector);
-        if !is_displaced {
+        if !has_stronger_digest {
             decisive.push(record.clone());
         }
     }
@@ -96,7 +96,8 @@ pub fn record_for(certificate: &[u8]) -> Option<Tlsa> {
     record_with_published_digest(certificate, &[])
 }
 
-/// Like [`record_for`], with a digest that counts beside the `published` records.
+/// Like [`record_for`], but uses SHA-512 if a `published` record of the same usage and selector
+/// does, because some senders would then ignore SHA-256.
 pub fn record_with_published_digest(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
     let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
     let (matching, algorithm) = if has_sha512(published, DANE_EE, SELECT_KEY) {
@@ -157,7 +158,8 @@ impl TlsaVerifier {
         mut issuers: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), CertificateError> {
         let mut presented = alternative_names(end_entity)?;
-        // The verification of the chain applies name constraints only to alternative names.
+        // Fall back to the common name, unless an issuer constrains names: the verification of the
+        // chain applies such constraints only to alternative names.
         if presented.is_empty() && !issuers.any(may_constrain_names) {
             presented
                 .extend(end_entity.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));

@@ -22,7 +22,7 @@ use super::{
     Connection, FETCH_HEAD_BYTES_MAX, FetchError, HttpsFetcher, Proxy, protocol_error, tls_error,
 };
 
-/// One way to a server.
+/// One way to a server. The `target` of a tunnel is the `host:port` that the proxy connects to.
 enum Route<'a> {
     Direct(SocketAddr),
     Tunnel { proxy: &'a Proxy, proxy_address: SocketAddr, target: String },
@@ -36,12 +36,12 @@ impl HttpsFetcher {
         tls: &Arc<ClientConfig>,
         deadline: Instant,
     ) -> Result<Connection, FetchError> {
-        self.at_any_address(url, tls, deadline, |connection| async { Ok(connection) }).await
+        self.race_addresses(url, tls, deadline, |connection| async { Ok(connection) }).await
     }
 
     /// Races the addresses of a server. One wins only if `work` succeeds on its connection, so
     /// `work` may run several times at once.
-    pub(super) async fn at_any_address<T, F: Future<Output = Result<T, FetchError>>>(
+    pub(super) async fn race_addresses<T, F: Future<Output = Result<T, FetchError>>>(
         &self,
         url: &Url,
         tls: &Arc<ClientConfig>,
@@ -52,14 +52,15 @@ impl HttpsFetcher {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
         let routes = self.routes(url, deadline).await?;
-        let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect_timeout);
+        let connect_deadline = deadline.min(Instant::now() + self.fetch_limits.connect_timeout);
+        // Each `async move` block below must capture references, not the values.
         let name = &name;
         let work = &work;
         let mut attempts = Vec::new();
         for route in &routes {
             attempts.push(async move {
-                let stream = self.open(url, route, connect_by).await?;
-                let connection = self.tls_handshake(stream, name, tls, connect_by).await?;
+                let stream = self.open(url, route, connect_deadline).await?;
+                let connection = self.tls_handshake(stream, name, tls, connect_deadline).await?;
                 work(connection).await
             });
         }
@@ -82,7 +83,7 @@ impl HttpsFetcher {
         } else {
             vec![format!("{}:{}", host(url), port(url))]
         };
-        let addresses = self.addresses(&proxy.url, deadline).await;
+        let addresses = self.resolve(&proxy.url, deadline).await;
         let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
         let mut routes = Vec::new();
         for target in targets {
@@ -120,8 +121,8 @@ impl HttpsFetcher {
         to: SocketAddr,
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        self.dialer.connect(None, to, left).await.map_err(|error| match error.kind() {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        self.dialer.connect(None, to, time_left).await.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => {
                 self.timed_out("connection", self.fetch_limits.connect_timeout)
             }
@@ -161,7 +162,7 @@ impl HttpsFetcher {
         url: &Url,
         deadline: Instant,
     ) -> Result<Vec<SocketAddr>, FetchError> {
-        let mut addresses = self.addresses(url, deadline).await?;
+        let mut addresses = self.resolve(url, deadline).await?;
         if self.is_public_only {
             addresses.retain(|address| is_public(address.ip()));
             if addresses.is_empty() {
@@ -171,7 +172,7 @@ impl HttpsFetcher {
         Ok(interleave(addresses))
     }
 
-    async fn addresses(&self, url: &Url, deadline: Instant) -> Result<Vec<SocketAddr>, FetchError> {
+    async fn resolve(&self, url: &Url, deadline: Instant) -> Result<Vec<SocketAddr>, FetchError> {
         let addresses = match ip_literal(url) {
             Some(address) => vec![address],
             None => {

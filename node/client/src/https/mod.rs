@@ -177,11 +177,12 @@ pub struct HttpsFetcher {
     dns: Arc<dyn Dns>,
     dialer: Arc<dyn Dialer>,
     fetch_limits: FetchLimits,
-    /// See [`Self::for_policies`].
+    /// Whether it fetches MTA-STS policies: see [`Self::for_policies`].
     is_for_policies: bool,
     /// Trusts the public CAs, and those of `https_ca_file`.
     tls: Arc<ClientConfig>,
     proxy: Option<Arc<Proxy>>,
+    /// Whether it refuses servers that have no public IP address.
     is_public_only: bool,
 }
 
@@ -265,7 +266,7 @@ impl HttpsFetcher {
     ) -> Result<Fetched, FetchError> {
         let tls = self.tls_config_for(&source.ca_pem)?;
         let url = source.url.as_url();
-        self.at_any_address(url, &tls, deadline, |connection| {
+        self.race_addresses(url, &tls, deadline, |connection| {
             self.request_policy(connection, source, cached_version, deadline)
         })
         .await
@@ -332,8 +333,8 @@ impl HttpsFetcher {
             _ => return Err(FetchError::Status(status.to_string())),
         }
         let validators = Validators {
-            etag: validator(response.headers(), &header::ETAG),
-            last_modified: validator(response.headers(), &header::LAST_MODIFIED),
+            etag: validator_from_header(response.headers(), &header::ETAG),
+            last_modified: validator_from_header(response.headers(), &header::LAST_MODIFIED),
         };
         Ok(Fetched::File { content: self.read_body(response, deadline).await?, validators })
     }
@@ -389,6 +390,7 @@ impl HttpsFetcher {
         }
     }
 
+    /// Runs `work` until the deadline. `what` names the awaited event in the timeout error.
     async fn with_deadline<T>(
         &self,
         deadline: Instant,
@@ -453,8 +455,9 @@ fn build_request(
     let mut request = add_common_headers(Request::get(request_path(url)), url)
         .header(header::ACCEPT, "text/plain, */*;q=0.5");
     if !source.user.is_empty() {
-        let pair = Zeroizing::new(format!("{}:{}", source.user, source.password.expose()));
-        let basic = Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(pair.as_bytes())));
+        let credentials = Zeroizing::new(format!("{}:{}", source.user, source.password.expose()));
+        let basic =
+            Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(credentials.as_bytes())));
         let mut authorisation = HeaderValue::from_str(&basic).map_err(|_| {
             FetchError::Unusable("the password is not valid in an HTTP header".to_owned())
         })?;
@@ -495,7 +498,8 @@ fn redirect_target(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, Fet
     Ok(to)
 }
 
-fn validator(headers: &HeaderMap, name: &HeaderName) -> String {
+/// Returns the value of a header field, or an empty string if it is absent, invalid or too long.
+fn validator_from_header(headers: &HeaderMap, name: &HeaderName) -> String {
     let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if value.len() > FETCH_VALIDATOR_BYTES_MAX { String::new() } else { value.to_owned() }
 }
@@ -550,10 +554,10 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     while let Some(next) = cause.source() {
         cause = next;
     }
-    shown_plain(&cause.to_string())
+    printable_excerpt(&cause.to_string())
 }
 
 /// Shortens a text and replaces its control characters, so that an error can quote it.
-fn shown_plain(text: &str) -> String {
+fn printable_excerpt(text: &str) -> String {
     text.chars().take(DOMAIN_TEXT_SHOWN * 2).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

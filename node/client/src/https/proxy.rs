@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use url::{Host, Url};
 use zeroize::Zeroizing;
 
-use super::{FETCH_HEAD_BYTES_MAX, shown_plain};
+use super::{FETCH_HEAD_BYTES_MAX, printable_excerpt};
 use crate::connect::Stream;
 
 /// An HTTP proxy, with its login and the hosts that are reached without it.
@@ -42,8 +42,8 @@ impl Exception {
     fn covers(&self, url: &Url) -> bool {
         match (self, url.host()) {
             (Self::Domain(domain), Some(Host::Domain(host))) => {
-                let front = host.trim_end_matches('.').strip_suffix(domain.as_str());
-                front.is_some_and(|front| front.is_empty() || front.ends_with('.'))
+                let prefix = host.trim_end_matches('.').strip_suffix(domain.as_str());
+                prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
             }
             (Self::Network(IpNet::V4(network)), Some(Host::Ipv4(host))) => network.contains(&host),
             (Self::Network(IpNet::V6(network)), Some(Host::Ipv6(host))) => network.contains(&host),
@@ -112,6 +112,6 @@ impl Proxy {
             Some(407) => "; check https_proxy_login_file",
             _ => "",
         };
-        Err(io::Error::other(format!("it answered {}{advice}", shown_plain(line))))
+        Err(io::Error::other(format!("it answered {}{advice}", printable_excerpt(line))))
     }
 }

@@ -30,7 +30,7 @@ impl SendForm for HttpsFetcher {
         ];
         let form = Bytes::copy_from_slice(form.as_bytes());
         let answer = async {
-            let (_open, response) =
+            let (_connection, response) =
                 self.connect_and_send(Method::POST, &url, &fields, form, ca_pem, deadline).await?;
             let status = response.status();
             let content = Zeroizing::new(self.read_body(response, deadline).await?);
@@ -54,7 +54,7 @@ impl HttpsFetcher {
         let url = Url::parse(url)?;
         let deadline = Instant::now() + self.fetch_limits.total_timeout;
         let answer = async {
-            let (_open, response) = self
+            let (_connection, response) = self
                 .connect_and_send(Method::POST, &url, &fields, content, ca_pem, deadline)
                 .await?;
             self.read_response(response, None, deadline).await
@@ -116,13 +116,13 @@ impl Call for HttpsFetcher {
         ca_pem: &str,
     ) -> Result<Response<Vec<u8>>, FetchError> {
         let deadline = Instant::now() + self.fetch_limits.total_timeout;
-        let (_open, response) =
+        let (_connection, response) =
             self.connect_and_send(method, url, fields, content, ca_pem, deadline).await?;
         let status = response.status();
         let headers = response.headers().clone();
-        let mut whole = Response::new(self.read_body(response, deadline).await?);
-        *whole.status_mut() = status;
-        *whole.headers_mut() = headers;
-        Ok(whole)
+        let mut buffered_response = Response::new(self.read_body(response, deadline).await?);
+        *buffered_response.status_mut() = status;
+        *buffered_response.headers_mut() = headers;
+        Ok(buffered_response)
     }
 }

@@ -40,7 +40,8 @@ pub struct TlsPolicySources<'a> {
 /// The MTA-STS policy of one domain, and the DNSSEC status of its MX records.
 struct DomainTlsPolicy {
     policy: Result<Option<PublishedPolicy>, Unavailable>,
-    /// See [`Dns::signed_mx`]. Only asked if it matters.
+    /// The name that owns the MX records, if DNSSEC authenticates them. It is also `Ok(None)` if
+    /// the lookup was not needed.
     signed_mx: Result<Option<String>, DnsError>,
 }
 
@@ -85,8 +86,9 @@ impl TlsPolicySources<'_> {
 
         let mut check = TlsPolicyCheck { records, published, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
-            if let RouteResult::Deliver(to) = &mut target.result
-                && let Err(result) = check.restrict(to, AddrSpec::new(&target.address).domain())
+            if let RouteResult::Deliver(destination) = &mut target.result
+                && let Err(result) =
+                    check.restrict(destination, AddrSpec::new(&target.address).domain())
             {
                 target.result = result;
             }
@@ -141,9 +143,9 @@ impl TlsPolicySources<'_> {
     pub(crate) async fn apply_tls_policy(
         self,
         address: String,
-        to: Destination,
+        destination: Destination,
     ) -> Result<Box<Destination>, String> {
-        let result = RouteResult::Deliver(Box::new(to));
+        let result = RouteResult::Deliver(Box::new(destination));
         let parents = Vec::new();
         let target = Target {
             address,
@@ -157,7 +159,7 @@ impl TlsPolicySources<'_> {
         let mut routed = [vec![target]];
         self.apply_tls_policies(&mut routed, false).await;
         match routed.into_iter().flatten().next().map(|target| target.result) {
-            Some(RouteResult::Deliver(to)) => Ok(to),
+            Some(RouteResult::Deliver(destination)) => Ok(destination),
             Some(RouteResult::Defer(why) | RouteResult::Fail(why)) => Err(why),
             Some(RouteResult::Expand(_)) | None => Err("the address has no host".to_owned()),
         }
@@ -176,7 +178,7 @@ impl TlsPolicySources<'_> {
         found.await.into_iter().collect()
     }
 
-    /// Looks up the policy of each domain. Whether its MX records are signed matters only if TLS is
+    /// Looks up the policy of each domain. Whether its MX records are signed matters only with
     /// `requires_tls`, or if DANE checks the names in the certificate of one of its hosts.
     async fn look_up_domain_policies(
         self,
@@ -188,12 +190,13 @@ impl TlsPolicySources<'_> {
         for (domain, host) in hosts_with_policy_domains(routed) {
             let dane = records.get(&(host.name.clone(), host.port));
             let checks_names = matches!(dane, Some(Ok(dane)) if needs_name_check(dane));
-            *domains.entry(domain.to_owned()).or_insert(requires_tls) |= checks_names;
+            let needs_signed_mx = domains.entry(domain.to_owned()).or_insert(requires_tls);
+            *needs_signed_mx |= checks_names;
         }
         let published =
-            concurrently(domains, CONCURRENT_LOOKUPS, |(domain, needs_signed)| async move {
+            concurrently(domains, CONCURRENT_LOOKUPS, |(domain, needs_signed_mx)| async move {
                 let signed = async {
-                    if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) }
+                    if needs_signed_mx { self.dns.signed_mx(&domain).await } else { Ok(None) }
                 };
                 let (policy, signed_mx) = tokio::join!(self.sts.look_up(&domain), signed);
                 (domain, DomainTlsPolicy { policy, signed_mx })
@@ -205,8 +208,10 @@ impl TlsPolicySources<'_> {
 /// Applies the records and policies that were looked up to the destinations of one message.
 struct TlsPolicyCheck {
     records: TlsaRecords,
+    /// The policies, by domain.
     published: BTreeMap<String, DomainTlsPolicy>,
     requires_tls: bool,
+    /// The failures found so far, for TLS reports to the domains.
     failures: BTreeSet<PolicyFailure>,
 }
 
@@ -215,39 +220,40 @@ impl TlsPolicyCheck {
     /// `recipient_domain` is the domain of that address.
     fn restrict(
         &mut self,
-        to: &mut Destination,
+        destination: &mut Destination,
         recipient_domain: &str,
     ) -> Result<(), RouteResult> {
-        let mut domains = Vec::with_capacity(to.hosts.len());
-        for host in &to.hosts {
-            let domain = policy_domain(to, host, recipient_domain);
+        let mut domains = Vec::with_capacity(destination.hosts.len());
+        for host in &destination.hosts {
+            let domain = policy_domain(destination, host, recipient_domain);
             domains.push(domain.map(str::to_owned));
         }
-        if self.requires_tls && to.obeys_requiretls() {
-            to.tls = Tls::Verify;
+        if self.requires_tls && destination.obeys_requiretls() {
+            destination.tls = Tls::Verify;
         }
 
         // Take all hosts out, and put back those that have no policy or satisfy it.
-        let mut reason = None;
-        for (mut host, domain) in std::mem::take(&mut to.hosts).into_iter().zip(domains) {
+        let mut decisive_rejection = None;
+        for (mut host, domain) in std::mem::take(&mut destination.hosts).into_iter().zip(domains) {
             let Some((domain, published)) = domain.and_then(|it| self.published.get_key_value(&it))
             else {
-                to.hosts.push(host);
+                destination.hosts.push(host);
                 continue;
             };
+            // This node's CA file for MTA-STS applies, unless the transport has its own.
             if let Ok(Some(policy)) = &published.policy
-                && to.client.tls_ca_file.is_none()
+                && destination.client.tls_ca_file.is_none()
             {
-                to.client.tls_ca_file.clone_from(&policy.ca_file);
+                destination.client.tls_ca_file.clone_from(&policy.ca_file);
             }
             let Err(rejection) = self.add_demands(&mut host, domain, published) else {
-                to.hosts.push(host);
+                destination.hosts.push(host);
                 continue;
             };
 
             // The rejection is not reported if a host with a better MX preference remains.
             let is_reported =
-                to.hosts.first().is_none_or(|best| best.preference >= host.preference);
+                destination.hosts.first().is_none_or(|best| best.preference >= host.preference);
             if is_reported && let Some(failure) = rejection.failure() {
                 let domain = domain.clone();
                 let host = host.name;
@@ -255,13 +261,13 @@ impl TlsPolicyCheck {
             }
             // `Unproven` is the only permanent rejection. Any other overrides it, so that the mail
             // is deferred if some host may become usable.
-            if matches!(reason, None | Some(HostRejection::Unproven)) {
-                reason = Some(rejection);
+            if matches!(decisive_rejection, None | Some(HostRejection::Unproven)) {
+                decisive_rejection = Some(rejection);
             }
         }
 
-        match reason {
-            Some(rejection) if to.hosts.is_empty() => Err(rejection.into_result()),
+        match decisive_rejection {
+            Some(rejection) if destination.hosts.is_empty() => Err(rejection.into_result()),
             _ => Ok(()),
         }
     }
@@ -372,28 +378,33 @@ fn needs_name_check(dane: &Dane) -> bool {
 /// Returns the hosts that come from the DNS, each with the domain whose policies apply.
 fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
     let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
-        RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
+        RouteResult::Deliver(destination) => {
+            Some((AddrSpec::new(&target.address).domain(), &**destination))
+        }
         _ => None,
     });
-    destinations.flat_map(|(recipient_domain, to)| {
-        to.hosts
-            .iter()
-            .filter_map(move |host| Some((policy_domain(to, host, recipient_domain)?, host)))
+    destinations.flat_map(|(recipient_domain, destination)| {
+        destination.hosts.iter().filter_map(move |host| {
+            Some((policy_domain(destination, host, recipient_domain)?, host))
+        })
     })
 }
 
 /// Returns the domain whose policies apply to a host, if it comes from the DNS. A domain without
 /// MX records is its own host: otherwise, hiding the records would hide the policy.
 fn policy_domain<'a>(
-    to: &Destination,
+    destination: &Destination,
     host: &'a Host,
     recipient_domain: &'a str,
 ) -> Option<&'a str> {
-    if to.protocol != Protocol::Smtp || !matches!(to.tls, Tls::May | Tls::Must) {
+    if destination.protocol != Protocol::Smtp || !matches!(destination.tls, Tls::May | Tls::Must) {
         return None;
     }
     let is_public = host.mx
-        || to.hosts.iter().all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient_domain));
+        || destination
+            .hosts
+            .iter()
+            .all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient_domain));
     if !is_public {
         return None;
     }

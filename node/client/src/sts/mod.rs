@@ -1,11 +1,11 @@
-//! MTA-STS (RFC 8461): domains publish by which names and certificates their servers are recognized, so
-//! that nobody can read or redirect mail on its way.
+//! MTA-STS (RFC 8461): domains publish by which names and certificates their servers are
+//! recognized, so that nobody can read or redirect mail on its way.
 //!
 //! A domain announces the *id* of its current policy in a TXT record. If the cache lacks a valid
 //! policy with that id, its file is fetched over HTTPS, one fetch at a time for each domain.
 //!
-//! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes tell
-//! each other about them.
+//! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes
+//! tell each other about them.
 
 pub mod policy;
 mod refresh;
@@ -181,7 +181,7 @@ impl StsPolicies {
         Self(Arc::new(Shared { dns, fetcher, clock, ca_file, cache, domains_to_announce }))
     }
 
-    /// Returns the policy of a domain, also if the domain only tests it.
+    /// Returns the policy of a domain, even in testing mode. An unavailable policy counts as none.
     pub async fn published(&self, domain: &str) -> Option<PublishedPolicy> {
         self.look_up(domain).await.unwrap_or_default()
     }
@@ -193,8 +193,8 @@ impl StsPolicies {
         if let Some(id) = &id
             && self.needs_fetch(domain, id)
         {
-            let fetching = self.update_entry(domain, |entry| Arc::clone(&entry.fetch_lock));
-            let _fetch_guard = fetching.lock().await;
+            let fetch_lock = self.update_entry(domain, |entry| Arc::clone(&entry.fetch_lock));
+            let _fetch_guard = fetch_lock.lock().await;
             // Another task may have fetched it while this one waited for the lock.
             if self.needs_fetch(domain, id)
                 && let Err(why) = Box::pin(self.fetch(domain, id)).await
@@ -220,8 +220,9 @@ impl StsPolicies {
         }
     }
 
-    /// Fetches a policy whatever the cache has, and also returns whether the cache has another one with this id. That one
-    /// stays, as it does at other senders.
+    /// Fetches a policy, bypassing the cache. The flag is true if the domain has changed its policy
+    /// without changing the `id`. An unexpired cached policy with this id is kept, as it is at
+    /// other senders. Otherwise the fetched one is cached.
     pub async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
         let (policy, text) = self.fetch_file(domain).await.map_err(|error| error.to_string())?;
         let now = self.now();
@@ -325,28 +326,29 @@ impl StsPolicies {
         let mut cache = self.lock();
         if cache.len() >= HOSTS_KNOWN_MAX && !cache.contains_key(domain) {
             cache.retain(|_, entry| entry.unexpired_file(now).is_some());
-            let oldest =
+            let least_recently_used =
                 cache.iter().min_by_key(|(_, entry)| entry.last_used).map(|(name, _)| name.clone());
             if cache.len() >= HOSTS_KNOWN_MAX
-                && let Some(oldest) = oldest
+                && let Some(least_recently_used) = least_recently_used
             {
-                cache.remove(&oldest);
+                cache.remove(&least_recently_used);
             }
         }
         change(cache.entry(domain.to_owned()).or_default())
     }
 
-    /// Takes a policy that another node has fetched, or that was known before a restart.
+    /// Caches a policy from another node or from before a restart, unless the cached one was
+    /// fetched at least as recently.
     fn adopt(&self, file: pb::StsPolicy) {
         let Some(policy) = Policy::parse(&file.text) else { return };
-        let is_older = {
+        let is_cache_up_to_date = {
             let cache = self.lock();
             let cached = cache.get(&file.domain).and_then(|entry| entry.policy.as_ref());
             cached.is_some_and(|(cached_policy, cached_file)| {
                 fetch_time(cached_policy, cached_file) >= fetch_time(&policy, &file)
             })
         };
-        if !is_older {
+        if !is_cache_up_to_date {
             self.store(policy, file);
         }
     }
@@ -399,10 +401,10 @@ impl Topic for StsPolicies {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let update = std::mem::take(&mut *self.0.domains_to_announce.locked());
+        let domains = std::mem::take(&mut *self.0.domains_to_announce.locked());
         let cache = self.lock();
         let mut policies = Vec::new();
-        for domain in &update {
+        for domain in &domains {
             if let Some(entry) = cache.get(domain)
                 && let Some((_, file)) = &entry.policy
             {
@@ -419,6 +421,7 @@ impl Topic for StsPolicies {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
+        // The running total of bytes decides the page number of each policy.
         let mut pages = BTreeMap::<usize, pb::ClientNews>::new();
         let mut bytes = 0;
         for file in self.unexpired_policies(self.now()) {
