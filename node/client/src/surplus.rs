@@ -3,7 +3,8 @@
 //!
 //! Some servers announce their limits. For the others, [`RcptReplies`] infers them: if all replies
 //! after some accepted recipient may mean "too many", those recipients are the *surplus*. A further
-//! transaction follows only if this one has settled a recipient or found a limit, so the series ends.
+//! transaction follows only if this one has settled a recipient or found a limit, so the series
+//! ends.
 
 use std::collections::HashSet;
 
@@ -24,7 +25,8 @@ pub(super) struct RcptReplies {
     accepted: Vec<usize>,
     /// Refused after the last accepted recipient, perhaps because there were too many.
     surplus: Vec<usize>,
-    /// Refused because of the first recipient: Exchange Online takes one region in a transaction, and Google one domain.
+    /// Refused because they cannot share a transaction with the first recipient. Exchange Online
+    /// takes only one region in a transaction, and Google only one domain.
     needing_own_transaction: Vec<usize>,
     /// A recipient has failed for good.
     has_failure: bool,
@@ -42,8 +44,8 @@ pub struct NextTransaction {
 }
 
 impl NextTransaction {
-    pub(super) const fn with_room(room: usize) -> Self {
-        Self { recipients: Vec::new(), recipient_limit: Some(room) }
+    pub(super) const fn with_recipient_limit(limit: usize) -> Self {
+        Self { recipients: Vec::new(), recipient_limit: Some(limit) }
     }
 }
 
@@ -74,18 +76,18 @@ fn count_within_domain_limit(recipients: &[Rcpt], limit: usize) -> usize {
 }
 
 impl RcptReplies {
-    pub(super) fn note_reply(&mut self, number: usize, reply: &Reply) {
+    pub(super) fn note_reply(&mut self, index: usize, reply: &Reply) {
         if reply.is_positive() {
-            self.accepted.push(number);
+            self.accepted.push(index);
             // The host had room for another one, so earlier refusals had a different reason.
             self.surplus.clear();
         } else if !self.accepted.is_empty() && may_be_surplus(reply) {
-            self.surplus.push(number);
+            self.surplus.push(index);
         } else {
             self.has_failure |= reply.is_permanent();
         }
         if !reply.is_positive() && reply.meaning(Step::Rcpt).limit == Some(Limit::Transaction) {
-            self.needing_own_transaction.push(number);
+            self.needing_own_transaction.push(index);
         }
     }
 
@@ -94,6 +96,8 @@ impl RcptReplies {
     pub(super) fn refused_at_data(&mut self) {
         if !self.surplus.is_empty() {
             self.recipient_limit = Some(self.accepted.len());
+            // The accepted recipients move to the front of `surplus`, which leaves `accepted`
+            // empty.
             self.accepted.append(&mut self.surplus);
             std::mem::swap(&mut self.accepted, &mut self.surplus);
         }
@@ -113,8 +117,8 @@ impl RcptReplies {
             has_failure,
             mut recipient_limit,
         } = self;
-        for number in &surplus {
-            if let Some(answer) = answers.get_mut(*number)
+        for index in &surplus {
+            if let Some(answer) = answers.get_mut(*index)
                 && let RecipientResult::Failed(why) = answer
             {
                 *answer = RecipientResult::Deferred {
@@ -125,21 +129,23 @@ impl RcptReplies {
             }
         }
 
-        let has_progress = accepted.iter().any(|number| is_settled(answers.get(*number)));
-        // A recipient that the host does not know may also have determined the region.
+        let has_progress = accepted.iter().any(|index| is_settled(answers.get(*index)));
+        // Even an unknown recipient may have bound the transaction to its region. It has failed
+        // now, so a transaction without it can get further.
         let only_failures =
             accepted.is_empty() && has_failure && !needing_own_transaction.is_empty();
         if recipient_limit.is_none() && !has_progress && !only_failures {
             return None;
         }
 
-        let at_end = surplus.len();
+        let trailing_refusal_count = surplus.len();
         surplus.extend(needing_own_transaction);
         surplus.sort_unstable();
         surplus.dedup();
         // If the host accepted others after a refusal, their number was not the reason.
-        let is_full = at_end > 0 && surplus.len() == at_end;
-        if recipient_limit.is_none() && is_full {
+        let has_reached_limit =
+            trailing_refusal_count > 0 && surplus.len() == trailing_refusal_count;
+        if recipient_limit.is_none() && has_reached_limit {
             recipient_limit = Some(accepted.len());
         }
         Some(NextTransaction { recipients: surplus, recipient_limit })
@@ -150,14 +156,15 @@ fn is_settled(answer: Option<&RecipientResult>) -> bool {
     matches!(answer, Some(RecipientResult::Delivered(_) | RecipientResult::Failed(_)))
 }
 
-/// Returns subject and detail of the enhanced status code.
+/// Returns the enhanced status code without its class, such as `5.3` for `4.5.3`.
 fn status_detail(reply: &Reply) -> &str {
     let status = reply.lines.first().and_then(|line| line.split(' ').next()).unwrap_or_default();
     status.split_once('.').map_or("", |(_, rest)| rest)
 }
 
 /// Whether a refusal of `RCPT` may be due to the number of recipients: `452`, or `552` as in RFC
-/// 821, unless the status is about a mailbox. With the status x.5.3 (RFC 3463 §3.6), any code.
+/// 821, unless the status is about a mailbox. The status x.5.3 (RFC 3463 §3.6) counts with any
+/// reply code.
 fn may_be_surplus(reply: &Reply) -> bool {
     let status = status_detail(reply);
     status == "5.3" || matches!(reply.code, 452 | 552) && !status.starts_with("2.")
@@ -199,12 +206,12 @@ mod tests {
             (&[OTHER, OTHER], None),
             (&["451 4.7.500 busy", OTHER], None),
         ] {
-            let mut counted = RcptReplies::default();
-            for (number, text) in replies.iter().enumerate() {
-                counted.note_reply(number, &reply(text));
+            let mut rcpt_replies = RcptReplies::default();
+            for (index, text) in replies.iter().enumerate() {
+                rcpt_replies.note_reply(index, &reply(text));
             }
             let mut answers = vec![RecipientResult::Delivered("ok".into()); replies.len()];
-            let further = counted
+            let further = rcpt_replies
                 .next_transaction(&mut answers)
                 .map(|it| (it.recipients, it.recipient_limit));
             assert_eq!(further, expected, "{replies:?}");
@@ -213,17 +220,17 @@ mod tests {
 
     #[test]
     fn only_recipients_after_the_last_accepted_one_are_surplus() {
-        let mut counted = RcptReplies::default();
-        for (number, text) in ["452 no", "250 ok", "452 no", "250 ok", "452 no", "550 no", "452 no"]
+        let mut rcpt_replies = RcptReplies::default();
+        for (index, text) in ["452 no", "250 ok", "452 no", "250 ok", "452 no", "550 no", "452 no"]
             .into_iter()
             .enumerate()
         {
-            counted.note_reply(number, &reply(text));
+            rcpt_replies.note_reply(index, &reply(text));
         }
         let mut answers = vec![RecipientResult::Failed("x".into()); 7];
         answers[1] = RecipientResult::Delivered("ok".into());
         let further = NextTransaction { recipients: vec![4, 6], recipient_limit: Some(2) };
-        assert_eq!(counted.next_transaction(&mut answers), Some(further));
+        assert_eq!(rcpt_replies.next_transaction(&mut answers), Some(further));
         assert!(
             matches!(answers[4], RecipientResult::Deferred { .. })
                 && matches!(answers[5], RecipientResult::Failed(_))

@@ -49,14 +49,18 @@ type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
 /// Which certificates are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trust {
+    /// Any certificate is accepted.
     Anybody,
-    /// All, but with a note if [`Self::Authorities`] would refuse it: the domain tests its policy.
+    /// The domain is testing its MTA-STS policy. Any certificate is accepted, but a fault is
+    /// reported if [`Self::Authorities`] with the same host name and CA file would refuse it.
     Tested(String, Option<PathBuf>),
-    /// Those for this host name, signed by an authority in this file (PEM), or by a public one.
+    /// The certificate must be valid for this host name, and signed by a CA in this PEM file.
+    /// Without a file, the public CAs are trusted.
     Authorities(String, Option<PathBuf>),
-    /// The same, but for any of these names.
+    /// The certificate must be valid for one of these names, and signed by a CA in this PEM file.
+    /// Without a file, the public CAs are trusted.
     Named(Arc<Vec<CertificateName>>, Option<PathBuf>),
-    /// Those that fit one of the host's records (DANE).
+    /// The certificate must match one of the host's TLSA records (DANE).
     Records(Dane),
 }
 
@@ -76,7 +80,8 @@ impl Encryption {
 }
 
 impl Trust {
-    const fn label(&self) -> &'static str {
+    /// Returns the value for [`Encryption::verified`].
+    const fn verification_label(&self) -> &'static str {
         match self {
             Self::Anybody | Self::Tested(..) => "no",
             Self::Authorities(..) | Self::Named(..) => "yes",
@@ -102,8 +107,8 @@ impl Trust {
     }
 }
 
-/// Returns the encrypted stream, and what is wrong with the certificate although it is accepted. An
-/// error says why there is no such stream.
+/// Performs the TLS handshake. Returns the encrypted stream, a description of its encryption, and
+/// the fault that was tolerated under [`Trust::Tested`], if any.
 pub(super) async fn handshake(
     stream: Box<dyn Stream>,
     host: &str,
@@ -117,13 +122,15 @@ pub(super) async fn handshake(
     let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
         .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
 
+    // A policy under test must not stop mail. If its verifier cannot be built, the handshake goes
+    // ahead unverified, and the error is reported afterwards.
     let test_verifier = match trust {
         Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
         _ => None,
     };
     let config = match &test_verifier {
         Some(Ok(test_verifier)) => {
-            finish_config(verified_by(Arc::clone(test_verifier) as _), client_certificate)
+            finish_config(builder_with_verifier(Arc::clone(test_verifier) as _), client_certificate)
         }
         _ => config_for(trust, client_certificate)?,
     };
@@ -134,8 +141,10 @@ pub(super) async fn handshake(
     };
     let stream = connected?;
 
-    let encryption =
-        Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
+    let encryption = Encryption {
+        cipher: description(stream.get_ref().1),
+        verified: trust.verification_label(),
+    };
     let fault = match test_verifier {
         Some(Ok(test_verifier)) => test_verifier.fault().map(TlsFault::from),
         Some(Err(why)) => Some(TlsFault::Local(why)),
@@ -144,8 +153,8 @@ pub(super) async fn handshake(
     Ok((Box::new(stream), encryption, fault))
 }
 
-/// Returns the configuration that enforces `trust`. Apart from [`UNVERIFIED_CONFIG`], each has a separate
-/// cache, so no session is resumed under another identity.
+/// Returns the configuration that enforces `trust`. Apart from [`UNVERIFIED_CONFIG`], each has a
+/// separate cache, so no session is resumed under another identity.
 fn config_for(
     trust: &Trust,
     client_certificate: Option<Arc<SingleCertAndKey>>,
@@ -155,7 +164,7 @@ fn config_for(
             return Ok(Arc::clone(&UNVERIFIED_CONFIG));
         }
         Trust::Anybody | Trust::Tested(..) => {
-            verified_by(Arc::new(OpportunisticVerifier::default()))
+            builder_with_verifier(Arc::new(OpportunisticVerifier::default()))
         }
         Trust::Authorities(_, file) => {
             let roots =
@@ -164,9 +173,12 @@ fn config_for(
         }
         Trust::Named(names, file) => {
             let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
-            verified_by(Arc::new(NameListVerifier { names: Arc::clone(names), authorities }))
+            builder_with_verifier(Arc::new(NameListVerifier {
+                names: Arc::clone(names),
+                authorities,
+            }))
         }
-        Trust::Records(dane) => verified_by(Arc::new(TlsaVerifier(dane.clone()))),
+        Trust::Records(dane) => builder_with_verifier(Arc::new(TlsaVerifier(dane.clone()))),
     };
     Ok(finish_config(builder, client_certificate))
 }
@@ -188,7 +200,8 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups: key_exchange::groups(), ..aws_lc_rs::default_provider() })
 }
 
-/// All connections to servers outside the cluster begin here, so that they offer the same groups.
+/// All connections to servers outside the cluster begin here, so that they offer the same key
+/// exchange groups.
 #[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
 fn new_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let builder = ClientConfig::builder_with_provider(provider());
@@ -234,7 +247,7 @@ fn ca_file_error(file: &Path, reason: impl std::fmt::Display) -> CaFileError {
 }
 
 pub fn unverified_config() -> Arc<ClientConfig> {
-    finish_config(verified_by(Arc::new(OpportunisticVerifier::default())), None)
+    finish_config(builder_with_verifier(Arc::new(OpportunisticVerifier::default())), None)
 }
 
 fn finish_config(
@@ -249,6 +262,6 @@ fn finish_config(
     Arc::new(config)
 }
 
-fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Builder {
+fn builder_with_verifier(verifier: Arc<dyn ServerCertVerifier>) -> Builder {
     new_builder().dangerous().with_custom_certificate_verifier(verifier)
 }

@@ -1,4 +1,4 @@
-//! The failures that reports distinguish (RFC 8460 §4.3).
+//! The kinds of failure that SMTP TLS reports distinguish (RFC 8460 §4.3).
 
 use crate::tls_fault::TlsFault;
 

@@ -22,13 +22,17 @@ impl BodySource for BodyReader {
     }
 }
 
-/// Whether this node may still deliver a message.
+/// Stops a transaction when this node loses its right to deliver the message.
+///
+/// That right is the *lease* of the leader of the message's partition. The *final dot* ends the
+/// data in SMTP, and cannot be taken back. Before it, an *attempt mark* in the replicated log tells
+/// a later leader that the message may have been delivered.
 #[async_trait]
 pub trait Fence: Send + Sync {
     /// Whether this node may still deliver. Checked directly before the final dot.
     fn holds(&self) -> bool;
-    /// Waits until the attempt mark is in the log and any gap in the lease is over. Call this before
-    /// the final dot. Returns false if the mark is not in the log, and nothing may be sent.
+    /// Waits until the attempt mark is in the log and any gap in the lease is over. Call this
+    /// before the final dot. Returns false if the mark is not in the log, and nothing may be sent.
     async fn begun(&self) -> bool;
     /// Whether all addresses of the transaction are still to be delivered. Also checked directly
     /// before the final dot, because the outcome of a former leader may arrive late.
@@ -55,15 +59,15 @@ impl std::fmt::Debug for FormAnswer {
 /// Sends forms to web servers.
 #[async_trait]
 pub trait SendForm: Send + Sync + 'static {
-    /// Sends a form, and returns the response, whatever its status is. Trusts the CAs in `ca_pem`, or
-    /// the public ones if it is empty.
+    /// Sends a form, and returns the response, whatever its status is. Trusts the CAs in `ca_pem`,
+    /// or the public ones if it is empty.
     ///
     /// # Errors
     /// Why there is no response.
     async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<FormAnswer, String>;
 }
 
-/// A content in one piece.
+/// A message that is held in memory as one chunk. It becomes `None` once it has been read.
 pub struct InMemoryBody(pub Option<Bytes>);
 
 #[async_trait]

@@ -31,9 +31,9 @@ use super::{
     utf8::{self, FittedEnvelope, PeekableBody, Utf8Support},
 };
 
-/// Content that is held back, so that its end can go with it. Each write costs a system call here
-/// and a wake-up at the other end, and most messages fit into one write. Longer content does not
-/// wait for the attempt mark.
+/// Content is buffered up to this size, so that most messages go out in one write with their final
+/// dot. Each write costs a system call here and a wake-up at the other end. A full buffer is sent
+/// without waiting for [`Fence::begun`].
 pub const CONTENT_HELD_BYTES: usize = 32 * 1024;
 
 /// Time for the reply to DATA (RFC 5321 §4.5.3.2.4).
@@ -64,7 +64,7 @@ impl TransactionOutcome {
 pub enum SessionState {
     /// It can carry another transaction.
     Reusable,
-    /// It is over.
+    /// It must not be used again.
     Over,
     /// It ended before any content was sent. If it had been used before, a new one may work.
     Stale,
@@ -83,19 +83,20 @@ pub async fn send(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> TransactionOutcome {
-    let room = surplus::announced_recipient_limit(session.extensions.limits, recipients);
-    let (now, later) = recipients.split_at(room);
-    let mut outcome = check_and_send(session, client, mail, now, body, fence).await;
-    if later.is_empty() {
+    let recipient_limit = surplus::announced_recipient_limit(session.extensions.limits, recipients);
+    let (within_limit, beyond_limit) = recipients.split_at(recipient_limit);
+    let mut outcome = check_and_send(session, client, mail, within_limit, body, fence).await;
+    if beyond_limit.is_empty() {
         return outcome;
     }
     let why = "the server accepts fewer recipients at once".into();
     let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
     if outcome.session_state == SessionState::Reusable {
-        let next_transaction =
-            outcome.next_transaction.get_or_insert_with(|| NextTransaction::with_room(room));
-        next_transaction.recipients.extend(room..recipients.len());
+        let next_transaction = outcome
+            .next_transaction
+            .get_or_insert_with(|| NextTransaction::with_recipient_limit(recipient_limit));
+        next_transaction.recipients.extend(recipient_limit..recipients.len());
     }
     outcome
 }
@@ -115,7 +116,7 @@ async fn check_and_send(
     }
 
     let mut body = PeekableBody::new(body);
-    let utf8_header = if mail.smtputf8 {
+    let has_utf8_header = if mail.smtputf8 {
         tokio::select! {
             found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
             () = fence.broken() => Err(SessionError::Fenced),
@@ -123,7 +124,7 @@ async fn check_and_send(
     } else {
         Ok(false)
     };
-    let utf8_header = match utf8_header {
+    let has_utf8_header = match has_utf8_header {
         Ok(found) => found,
         Err(error) => {
             let answers = vec![result_of_error(&error, fence); recipients.len()];
@@ -131,10 +132,18 @@ async fn check_and_send(
         }
     };
     let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
-    let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
-        FittedEnvelope::new(mail, recipients, utf8_header, support);
+    let FittedEnvelope { mail, recipients: fitted_recipients, sendable_recipients } =
+        FittedEnvelope::new(mail, recipients, has_utf8_header, support);
     let Some(sendable) = sendable_recipients else {
-        return send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
+        return send_supported_recipients(
+            session,
+            client,
+            &mail,
+            &fitted_recipients,
+            &mut body,
+            fence,
+        )
+        .await;
     };
 
     // Only the recipients at the indexes `sendable` are sent, so their results must be mapped back.
@@ -142,14 +151,16 @@ async fn check_and_send(
     if sendable.is_empty() {
         return TransactionOutcome::unsent(answers);
     }
-    let sent = send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
-    for (number, answer) in sendable.iter().zip(sent.answers) {
-        answers[*number] = answer;
+    let sent =
+        send_supported_recipients(session, client, &mail, &fitted_recipients, &mut body, fence)
+            .await;
+    for (index, answer) in sendable.iter().zip(sent.answers) {
+        answers[*index] = answer;
     }
     let mut next_transaction = sent.next_transaction;
     if let Some(next) = &mut next_transaction {
         next.recipients =
-            next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
+            next.recipients.iter().filter_map(|index| sendable.get(*index).copied()).collect();
     }
     TransactionOutcome { answers, session_state: sent.session_state, next_transaction }
 }
@@ -220,6 +231,8 @@ async fn send_supported_recipients(
         Err(error) => return transaction.abort(&error, fence),
     }
 
+    // The final dot cannot be taken back. So the attempt must be in the log first, the addresses
+    // must still be undelivered, and this node must still have the right to deliver them.
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
@@ -314,15 +327,20 @@ impl Transaction<'_> {
             return Ok(NextStep::FinalDot);
         }
 
-        let data = if self.session.extensions.pipelining {
+        let data_reply = if self.session.extensions.pipelining {
             self.send_envelope_pipelined().await?
         } else {
             self.send_envelope_unpipelined().await?
         };
-        let Some(data) = data else { return Ok(NextStep::Reset) };
-        if data.code != 354 {
-            self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", &data));
-            if data.is_permanent() {
+        let Some(data_reply) = data_reply else { return Ok(NextStep::Reset) };
+        if data_reply.code != 354 {
+            self.answer_remaining(&result_of_refusal(
+                self.session,
+                Step::Data,
+                "DATA",
+                &data_reply,
+            ));
+            if data_reply.is_permanent() {
                 self.rcpt_replies.refused_at_data();
             }
             return Ok(NextStep::Reset);
@@ -349,13 +367,13 @@ impl Transaction<'_> {
         Ok(Some(reply))
     }
 
-    /// Sends the commands in one write, and reads the replies to all but `last` (RFC 2920).
-    async fn pipeline_envelope(&mut self, last: &str) -> Result<(), SessionError> {
+    /// Sends the commands in one write, and reads the replies to all but `last_command` (RFC 2920).
+    async fn pipeline_envelope(&mut self, last_command: &str) -> Result<(), SessionError> {
         let mut lines = commands::mail_command(self.mail, self.session.extensions);
         for recipient in self.recipients {
             lines.push_str(&commands::rcpt_command(recipient, self.session.extensions));
         }
-        lines.push_str(last);
+        lines.push_str(last_command);
         self.session.send_commands("MAIL", lines.as_bytes()).await?;
         let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
         self.note_mail_reply(&reply);
@@ -407,9 +425,9 @@ impl Transaction<'_> {
                 return Ok(());
             };
             if let Some(folder) = &mut self.line_folder {
-                let (made, rest) = folder.feed(&chunk);
-                stuffer.encode(&made, &mut self.unsent_content);
-                stuffer.encode(rest, &mut self.unsent_content);
+                let (folded, unchanged) = folder.feed(&chunk);
+                stuffer.encode(&folded, &mut self.unsent_content);
+                stuffer.encode(unchanged, &mut self.unsent_content);
             } else {
                 stuffer.encode(&chunk, &mut self.unsent_content);
             }
@@ -423,14 +441,14 @@ impl Transaction<'_> {
             let content = std::mem::take(&mut self.unsent_content);
             if let Err(error) = self.session.send_content(content, self.chunking).await {
                 self.session.end_of_content();
-                return Err(self.early_reply(error).await);
+                return Err(self.refusal_or_write_error(error).await);
             }
         }
     }
 
     /// Prefers a reply to the error of a write: a server that refuses during the data may have said
     /// why before it closed the connection.
-    async fn early_reply(&mut self, error: SessionError) -> SessionError {
+    async fn refusal_or_write_error(&mut self, error: SessionError) -> SessionError {
         match self.session.read_reply("DATA", QUIT_TIMEOUT).await {
             Ok(reply) if !reply.is_positive() => SessionError::Refused { stage: "DATA", reply },
             Err(refusal @ SessionError::Refused { .. }) => refusal,
@@ -454,12 +472,12 @@ impl Transaction<'_> {
         };
         if let Err(error) = end {
             // The server does not have the whole message.
-            let why = self.early_reply(error).await;
+            let why = self.refusal_or_write_error(error).await;
             return self.abort(&why, fence);
         }
         if let Err(error) = self.read_final_replies(stage).await {
-            // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
-            // §4.5.3.2.6, RFC 1047).
+            // Without a reply, no other host may be asked, because this one may have the message
+            // (RFC 5321 §4.5.3.2.6, RFC 1047).
             self.answer_remaining(&RecipientResult::Deferred {
                 why: error.diagnostic(),
                 elsewhere: matches!(error, SessionError::Refused { .. }),
@@ -486,6 +504,7 @@ impl Transaction<'_> {
             if self.session.protocol == Protocol::Lmtp {
                 return Err(SessionError::Refused { stage, reply });
             }
+            // Consume the reply to the last chunk, so that the session can be used again.
             self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
             return Ok(());
         }
@@ -535,9 +554,9 @@ impl Transaction<'_> {
     async fn read_reply(
         &mut self,
         stage: &'static str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Reply, SessionError> {
-        let reply = self.session.read_reply(stage, limit).await?;
+        let reply = self.session.read_reply(stage, timeout).await?;
         self.has_replied = true;
         Ok(reply)
     }
@@ -550,6 +569,7 @@ impl Transaction<'_> {
     }
 
     fn note_rcpt_reply(&mut self, index: usize, reply: &Reply) {
+        // After a refusal of `MAIL`, the replies to pipelined `RCPT` commands mean nothing.
         if self.answers[index].is_some() {
             return;
         }

@@ -44,7 +44,7 @@ pub(super) fn smtputf8_refusal() -> RecipientResult {
 
 /// Returns the value of `ORCPT` for a server without `SMTPUTF8`, with `\x{HEX}` escapes (RFC 6533
 /// §3). Only the address type `utf-8` has these, so other values that are not ASCII become empty.
-fn ascii_original(original: &str) -> String {
+fn ascii_orcpt(original: &str) -> String {
     if !original.is_ascii() && !original.to_ascii_lowercase().starts_with("utf-8;") {
         return String::new();
     }
@@ -52,6 +52,7 @@ fn ascii_original(original: &str) -> String {
     for character in original.chars() {
         match character {
             '\0'..='\x7f' => out.push(character),
+            // For example, `é` becomes `\x{E9}`.
             other => out.push_str(&format!("\\x{{{:X}}}", u32::from(other))),
         }
     }
@@ -65,9 +66,9 @@ fn is_ascii_recipient(recipient: &Rcpt) -> bool {
 /// The extent to which a server can take internationalized mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Utf8Support {
-    /// Everything, because it offers `SMTPUTF8`.
+    /// The server offers `SMTPUTF8`, so it takes any address.
     Offered,
-    /// Only what has an ASCII form.
+    /// The server lacks the extension, so it takes only addresses that have an ASCII form.
     Missing,
     /// The server lacks the extension, but is a mail store, which makes the final delivery. It can
     /// do without a sender or a subaddress that has no ASCII form.
@@ -161,7 +162,7 @@ impl<'a> FittedEnvelope<'a> {
         let mut fitted = Vec::new();
         for (index, recipient) in recipients.iter().enumerate() {
             let Some(address) = support.ascii_recipient(&recipient.address) else { continue };
-            let original = ascii_original(&recipient.original);
+            let original = ascii_orcpt(&recipient.original);
             sendable.push(index);
             fitted.push(Rcpt { address, original, notify: recipient.notify.clone() });
         }
@@ -249,9 +250,9 @@ mod tests {
 
     #[test]
     fn original_recipients_are_escaped() {
-        assert_eq!(ascii_original("rfc822;a@b"), "rfc822;a@b");
-        assert_eq!(ascii_original("UTF-8;pelé@b"), r"UTF-8;pel\x{E9}@b");
-        assert_eq!(ascii_original("rfc822;pelé@b"), "");
+        assert_eq!(ascii_orcpt("rfc822;a@b"), "rfc822;a@b");
+        assert_eq!(ascii_orcpt("UTF-8;pelé@b"), r"UTF-8;pel\x{E9}@b");
+        assert_eq!(ascii_orcpt("rfc822;pelé@b"), "");
     }
 
     #[test]

@@ -17,7 +17,9 @@ use crate::connect::{Connector, Dialer, ExitNode, Stream, TcpConnector};
 /// Finds the certificate that this node has for a name.
 type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
 
+/// Opens connections from this node, or asks another node to open and relay them.
 pub struct ClusterConnector {
+    /// The control plane, through which the other nodes are reached.
     plane: Plane,
     direct: TcpConnector,
     find_certificate: FindCertificate,
@@ -29,14 +31,9 @@ impl ClusterConnector {
     pub fn new(
         plane: Plane,
         find_certificate: FindCertificate,
-        has_certificates: watch::Receiver<bool>,
+        certificates_loaded: watch::Receiver<bool>,
     ) -> Self {
-        Self {
-            plane,
-            direct: TcpConnector::default(),
-            find_certificate,
-            certificates_loaded: has_certificates,
-        }
+        Self { plane, direct: TcpConnector::default(), find_certificate, certificates_loaded }
     }
 }
 
@@ -46,9 +43,9 @@ impl Dialer for ClusterConnector {
         &self,
         from: Option<IpAddr>,
         to: SocketAddr,
-        limit: Duration,
+        timeout: Duration,
     ) -> io::Result<Box<dyn Stream>> {
-        self.direct.connect(from, to, limit).await
+        self.direct.connect(from, to, timeout).await
     }
 
     async fn connect_to_socket(&self, path: &str) -> io::Result<Box<dyn Stream>> {
@@ -63,8 +60,9 @@ impl Dialer for ClusterConnector {
 #[async_trait]
 impl Connector for ClusterConnector {
     async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
-        // The first deliveries after a start must not be deferred, or present an old file.
-        self.certificates_loaded.clone().wait_for(|has| *has).await.ok()?;
+        // Wait for the cluster's certificates, so that the first deliveries after a start are not
+        // deferred and present no outdated one. The receiver is cloned because waiting mutates it.
+        self.certificates_loaded.clone().wait_for(|is_loaded| *is_loaded).await.ok()?;
         (self.find_certificate)(name)
     }
 
@@ -85,11 +83,11 @@ impl Connector for ClusterConnector {
         &self,
         node: &str,
         to: SocketAddr,
-        limit: Duration,
+        timeout: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         if self.plane.is_here(node) {
-            return self.direct.connect(None, to, limit).await;
+            return self.direct.connect(None, to, timeout).await;
         }
-        Ok(Box::new(self.plane.reach(node, to, limit).await?))
+        Ok(Box::new(self.plane.reach(node, to, timeout).await?))
     }
 }

@@ -1,4 +1,7 @@
 //! A set of queued addresses that wait for the same event.
+//!
+//! A recipient of a message may lead to several final addresses, such as the members of an alias.
+//! [`FinalAddress::others`] stands for all of them that the queue does not track separately.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +13,10 @@ pub type MessageKey = (PartitionId, MessageId);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Waiters {
-    /// Recipients that lead to a single address. There may be a million, so they are stored without a text.
+    /// The waiters of the form [`FinalAddress::others`], each with the index of its recipient.
+    /// There may be a million, so they are stored without an address string.
     recipients: BTreeSet<(PartitionId, MessageId, u32)>,
+    /// The waiters that name one of the several addresses of a recipient.
     members: BTreeSet<(MessageKey, FinalAddress)>,
 }
 
@@ -54,7 +59,7 @@ impl Waiters {
         of_recipient.into_iter().chain(of_member).min()
     }
 
-    /// Removes the oldest message, and returns it with its addresses.
+    /// Removes the message with the lowest key, and returns it with its addresses.
     pub fn pop_message(&mut self) -> Option<(MessageKey, Vec<FinalAddress>)> {
         let message = self.first_message()?;
         let mut addresses = Vec::new();

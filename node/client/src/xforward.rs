@@ -25,7 +25,7 @@ impl XforwardAttributes {
 pub struct Xforward([String; ATTRIBUTES.len()]);
 
 impl Xforward {
-    pub fn new(origin: &Origin, id: String, is_trusted: bool) -> Self {
+    pub fn new(origin: &Origin, message_id: String, is_trusted: bool) -> Self {
         let client = origin.client.parse::<SocketAddr>().ok();
         let address = client.map(|client| match client.ip() {
             IpAddr::V4(address) => address.to_string(),
@@ -37,7 +37,7 @@ impl Xforward {
             origin.client_name.clone(),
             origin.helo.clone(),
             if origin.protocol == "SMTP" { "SMTP" } else { "ESMTP" }.to_owned(),
-            id,
+            message_id,
             if is_trusted { "LOCAL" } else { "REMOTE" }.to_owned(),
         ])
     }
@@ -55,7 +55,7 @@ impl Xforward {
     }
 }
 
-/// Encodes a value (RFC 3461 §4).
+/// Encodes a value as xtext (RFC 3461 §4). An empty or overlong one becomes `[UNAVAILABLE]`.
 fn xtext(value: &str) -> String {
     let mut text = String::new();
     for byte in value.bytes() {

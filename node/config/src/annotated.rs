@@ -105,13 +105,13 @@ const HEAD: &str = "Configuration of a ppswitch node, with all settings. `ppswd 
                     Settings with a `#` show the default, or an example if there is no default.\n";
 
 /// The comment above a setting that has no default.
-const OPTIONAL: &str = "# Not set by default.\n";
+const NO_DEFAULT_COMMENT: &str = "# Not set by default.\n";
 
 /// One setting.
 struct Setting {
     name: &'static str,
     /// The doc comment of its field.
-    text: &'static str,
+    description: &'static str,
     /// Default or example, in TOML.
     value: String,
     kind: Kind,
@@ -130,11 +130,11 @@ enum Kind {
 /// A section: `[name]` or `[[name]]`.
 struct Section {
     name: &'static str,
-    text: &'static str,
+    description: &'static str,
     form: Form,
     settings: Vec<Setting>,
     /// Further examples of the same section.
-    more: Vec<Table>,
+    further_examples: Vec<Table>,
     /// The settings that only further examples have, because they conflict with the first.
     alternatives: Table,
 }
@@ -156,15 +156,15 @@ enum Form {
 pub fn annotated() -> Result<String, toml::de::Error> {
     let (settings, sections) = settings_and_sections()?;
     let mut text = String::new();
-    comment(&mut text, HEAD);
+    push_comment(&mut text, HEAD);
     for setting in &settings {
         text.push('\n');
-        comment(&mut text, setting.text);
+        push_comment(&mut text, setting.description);
         if setting.kind == Kind::Optional {
-            text.push_str(OPTIONAL);
+            text.push_str(NO_DEFAULT_COMMENT);
         }
-        let hash = if setting.kind == Kind::Required { "" } else { "#" };
-        line(&mut text, &format!("{hash}{} = {}", setting.name, setting.value));
+        let prefix = if setting.kind == Kind::Required { "" } else { "#" };
+        push_line(&mut text, &format!("{prefix}{} = {}", setting.name, setting.value));
     }
     for section in &sections {
         text.push('\n');
@@ -192,16 +192,16 @@ pub fn page() -> Result<Vec<u8>, toml::de::Error> {
 
     page.control("SH", ["SETTINGS"]);
     for setting in &settings {
-        setting.describe(&mut page);
+        setting.write_man_entry(&mut page);
     }
     for section in &sections {
         page.control("SS", [section.heading().as_str()]);
-        page.text([roman(unwrapped(section.text))]);
+        page.text([roman(plain_paragraph(section.description))]);
         if section.form != Form::Table {
             page.text([roman("May be repeated.")]);
         }
         for setting in &section.settings {
-            setting.describe(&mut page);
+            setting.write_man_entry(&mut page);
         }
     }
 
@@ -224,39 +224,38 @@ impl Section {
 
     /// Appends the section to the annotated file, followed by its further examples.
     fn write(&self, text: &mut String) {
-        comment(text, self.text);
+        push_comment(text, self.description);
         // An uncommented heading without settings is valid: all defaults apply.
         let heading =
             if self.form == Form::List { format!("#{}", self.heading()) } else { self.heading() };
-        let hash = if self.form == Form::RequiredList { "" } else { "#" };
-        line(text, &heading);
+        let prefix = if self.form == Form::RequiredList { "" } else { "#" };
+        push_line(text, &heading);
         for setting in self.settings.iter().filter(|setting| !self.is_alternative(setting)) {
-            comment(text, setting.text);
+            push_comment(text, setting.description);
             if self.form == Form::Table && setting.kind == Kind::Optional {
-                text.push_str(OPTIONAL);
+                text.push_str(NO_DEFAULT_COMMENT);
             }
-            line(text, &format!("{hash}{} = {}", setting.name, setting.value));
+            push_line(text, &format!("{prefix}{} = {}", setting.name, setting.value));
         }
 
-        for table in &self.more {
-            line(text, &format!("\n{heading}"));
+        for table in &self.further_examples {
+            push_line(text, &format!("\n{heading}"));
             for setting in &self.settings {
-                if let Some(value) = table.get(setting.name) {
-                    if self.is_alternative(setting) {
-                        comment(text, setting.text);
-                    }
-                    line(text, &format!("{hash}{} = {value}", setting.name));
+                let Some(value) = table.get(setting.name) else { continue };
+                if self.is_alternative(setting) {
+                    push_comment(text, setting.description);
                 }
+                push_line(text, &format!("{prefix}{} = {value}", setting.name));
             }
         }
     }
 }
 
 impl Setting {
-    fn describe(&self, page: &mut Roff) {
+    fn write_man_entry(&self, page: &mut Roff) {
         page.control("TP", []);
         page.text([bold(self.name)]);
-        page.text([roman(unwrapped(self.text))]);
+        page.text([roman(plain_paragraph(self.description))]);
         let label = match self.kind {
             Kind::Required => "Required. Example:",
             Kind::Default => "Default:",
@@ -269,19 +268,21 @@ impl Setting {
 /// All settings at the top level, and all sections.
 fn settings_and_sections() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
     let example: Table = EXAMPLE.parse()?;
-    let mut rest = settings::<NodeConfig>(&example, &defaults::<NodeConfig>(&example)?);
+    let mut top_level = settings::<NodeConfig>(&example, &defaults::<NodeConfig>(&example)?);
     let mut sections = Vec::new();
-    let tables = [
+    let section_forms = [
         ("listener", Form::RequiredList),
         ("source", Form::List),
         ("table_source", Form::List),
         ("https_domains", Form::Table),
         ("manage", Form::Table),
     ];
-    for (name, form) in tables {
+    for (name, form) in section_forms {
         // A section is a field of `NodeConfig` too, so it moves out of the top-level settings.
-        let Some(at) = rest.iter().position(|setting| setting.name == name) else { continue };
-        let text = rest.remove(at).text;
+        let Some(index) = top_level.iter().position(|setting| setting.name == name) else {
+            continue;
+        };
+        let description = top_level.remove(index).description;
 
         let mut tables = match example.get(name) {
             Some(Value::Array(all)) => all.iter().filter_map(Value::as_table).cloned().collect(),
@@ -290,27 +291,36 @@ fn settings_and_sections() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Err
         };
 
         // The first example borrows the settings that only later ones have, so that all have values.
-        let mut first = if tables.is_empty() { Table::new() } else { tables.remove(0) };
+        let mut first_example = if tables.is_empty() { Table::new() } else { tables.remove(0) };
         let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
-        alternatives.retain(|name, _| !first.contains_key(name));
-        first.extend(alternatives.clone());
+        alternatives.retain(|name, _| !first_example.contains_key(name));
+        first_example.extend(alternatives.clone());
 
         let settings = match name {
-            "listener" => settings::<ListenerConfig>(&first, &Table::new()),
-            "source" => settings::<SourceConfig>(&first, &Table::new()),
-            "table_source" => settings::<TableSourceConfig>(&first, &Table::new()),
-            "manage" => settings::<ManageConfig>(&first, &defaults::<ManageConfig>(&first)?),
-            _ => settings::<HttpsConfig>(&first, &defaults::<HttpsConfig>(&first)?),
+            "listener" => settings::<ListenerConfig>(&first_example, &Table::new()),
+            "source" => settings::<SourceConfig>(&first_example, &Table::new()),
+            "table_source" => settings::<TableSourceConfig>(&first_example, &Table::new()),
+            "manage" => {
+                settings::<ManageConfig>(&first_example, &defaults::<ManageConfig>(&first_example)?)
+            }
+            _ => settings::<HttpsConfig>(&first_example, &defaults::<HttpsConfig>(&first_example)?),
         };
-        sections.push(Section { name, text, form, settings, more: tables, alternatives });
+        sections.push(Section {
+            name,
+            description,
+            form,
+            settings,
+            further_examples: tables,
+            alternatives,
+        });
     }
-    Ok((rest, sections))
+    Ok((top_level, sections))
 }
 
 /// The settings of a type, in declaration order.
 fn settings<T: Documented + DeserializeOwned>(example: &Table, defaults: &Table) -> Vec<Setting> {
     let mut settings = Vec::new();
-    for &(name, text) in T::FIELDS {
+    for &(name, description) in T::FIELDS {
         // An empty array counts as no default, so that an example is shown.
         let default =
             defaults.get(name).filter(|value| !value.as_array().is_some_and(Vec::is_empty));
@@ -323,7 +333,7 @@ fn settings<T: Documented + DeserializeOwned>(example: &Table, defaults: &Table)
         };
         let value = if kind == Kind::Default { default } else { example.get(name) };
         let value = value.map(Value::to_string).unwrap_or_default();
-        settings.push(Setting { name, text, value, kind });
+        settings.push(Setting { name, description, value, kind });
     }
     settings
 }
@@ -333,9 +343,9 @@ fn defaults<T>(example: &Table) -> Result<Table, toml::de::Error>
 where
     T: Documented + DeserializeOwned + Serialize,
 {
-    let mut least = example.clone();
-    least.retain(|name, _| is_required::<T>(example, name));
-    Table::try_from(least.try_into::<T>()?).map_err(serde::de::Error::custom)
+    let mut required_only = example.clone();
+    required_only.retain(|name, _| is_required::<T>(example, name));
+    Table::try_from(required_only.try_into::<T>()?).map_err(serde::de::Error::custom)
 }
 
 /// Whether the example can no longer be parsed once a setting is removed from it.
@@ -345,19 +355,19 @@ fn is_required<T: DeserializeOwned>(example: &Table, name: &str) -> bool {
 }
 
 /// Writes text as comment lines.
-fn comment(to: &mut String, text: &str) {
+fn push_comment(output: &mut String, text: &str) {
     for text in text.lines() {
-        line(to, format!("# {}", text.trim()).trim_end());
+        push_line(output, format!("# {}", text.trim()).trim_end());
     }
 }
 
-fn line(to: &mut String, text: &str) {
+fn push_line(output: &mut String, text: &str) {
     // Writing to a string cannot fail.
-    let _ = writeln!(to, "{text}");
+    let _ = writeln!(output, "{text}");
 }
 
 /// Joins the lines of a paragraph, and removes backticks.
-fn unwrapped(text: &str) -> String {
+fn plain_paragraph(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace('`', "")
 }
 

@@ -11,21 +11,23 @@ pub(super) trait Documented {
 macro_rules! documented {
     (
         $(#[$($attribute:tt)+])+
-        $visible:vis struct $name:ident {
-            $($(#[$($of_field:tt)+])+ $field_visible:vis $field:ident: $type:ty,)+
+        $visibility:vis struct $name:ident {
+            $($(#[$($field_attribute:tt)+])+ $field_visibility:vis $field:ident: $type:ty,)+
         }
     ) => {
         $(#[$($attribute)+])+
-        $visible struct $name {
-            $($(#[$($of_field)+])+ $field_visible $field: $type,)+
+        $visibility struct $name {
+            $($(#[$($field_attribute)+])+ $field_visibility $field: $type,)+
         }
 
         impl $crate::documented::Documented for $name {
             const ABOUT: &'static str = concat!($(documented!(@ $($attribute)+)),+);
             const FIELDS: &'static [(&'static str, &'static str)] =
-                &[$((stringify!($field), concat!($(documented!(@ $($of_field)+)),+))),+];
+                &[$((stringify!($field), concat!($(documented!(@ $($field_attribute)+)),+))),+];
         }
     };
+    // The internal `@` rules turn one attribute into text. A doc comment yields its line, and any
+    // other attribute yields nothing.
     (@ doc = $line:literal) => {
         concat!($line, "\n")
     };

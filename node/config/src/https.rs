@@ -23,11 +23,12 @@ const FETCH_CONNECT_TIME: Duration = Duration::from_secs(20);
 /// Default of `fetch_time`: enough for half a megabyte over a slow line.
 const FETCH_TIME: Duration = Duration::from_secs(120);
 
-/// Minimum of both timeouts. With less, fetches from healthy but distant servers fail.
+/// Minimum of `connect_time` and `fetch_time`. With less, fetches from healthy but distant servers
+/// fail.
 const FETCH_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum of both timeouts. With more, a server that hangs would hold a permit for much of an
-/// hour.
+/// Maximum of `connect_time` and `fetch_time`. With more, a server that hangs would occupy one of
+/// the concurrent fetches for much of an hour.
 const FETCH_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// Default of `size_max`: some hundred thousand short lines.

@@ -302,17 +302,17 @@ impl NodeConfig {
     pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
         let text = decode(bytes).map_err(|error| ConfigError::parse(path, error.to_string()))?;
         let mut config: Self = toml::from_str(&text)
-            .map_err(|error| ConfigError::parse(path, with_hint(&text, &error)))?;
+            .map_err(|error| ConfigError::parse(path, error_with_hint(&text, &error)))?;
         if let Err(error) = config.check() {
             return Err(ConfigError::Value { path: path.to_owned(), what: error.to_string() });
         }
 
-        config.resolve(path.parent().unwrap_or_else(|| Path::new(".")));
+        config.resolve_paths(path.parent().unwrap_or_else(|| Path::new(".")));
         Ok(config)
     }
 
     /// Resolves relative paths against the directory of the configuration file.
-    fn resolve(&mut self, base: &Path) {
+    fn resolve_paths(&mut self, base: &Path) {
         for dir in [&mut self.data, &mut self.log, &mut self.config, &mut self.certificates] {
             *dir = base.join(&*dir);
         }
@@ -321,7 +321,7 @@ impl NodeConfig {
         for file in optional_files.into_iter().flatten() {
             *file = base.join(&*file);
         }
-        self.manage.resolve(base);
+        self.manage.resolve_paths(base);
     }
 
     /// Interval between scrubs of the log; `None` if disabled.
@@ -361,7 +361,8 @@ impl NodeConfig {
         all.into_iter().filter_map(|(name, path, access)| Some((name, path?.as_path(), access)))
     }
 
-    /// Checks that the runner may start a program as `user`.
+    /// Checks that `ppswd-runner`, which starts the programs of `pipe` transports, may run one as
+    /// `user`.
     pub fn permit_pipe_user(&self, user: &str) -> Result<(), String> {
         if self.pipe_users.iter().any(|permitted| permitted == user) {
             return Ok(());
@@ -399,7 +400,7 @@ fn line_with_error<'a>(text: &'a str, error: &toml::de::Error) -> Option<&'a str
 
 /// Adds a hint to a TOML error if the line has typographic characters, which word processors and web
 /// pages insert.
-fn with_hint(text: &str, error: &toml::de::Error) -> String {
+fn error_with_hint(text: &str, error: &toml::de::Error) -> String {
     let message = error.to_string();
     let Some(line) = line_with_error(text, error) else { return message };
     let hint = if let Some(c) = files::typographic_quote(line) {

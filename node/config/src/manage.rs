@@ -119,10 +119,12 @@ impl ManageConfig {
     fn parse_host(&self) -> Result<String, ManageError> {
         let text = self.url.as_deref().unwrap_or_default();
         let url = Url::parse(text).map_err(|_| ManageError::Url(text.to_owned()))?;
-        let is_plain = url.path() == "/" && url.query().is_none() && !text.ends_with('/');
+        let is_bare_origin = url.path() == "/" && url.query().is_none() && !text.ends_with('/');
         match url.host() {
-            Some(Host::Domain(host)) if is_plain && url.scheme() == "https" => Ok(host.to_owned()),
-            Some(host) if is_plain && matches!(url.scheme(), "http" | "https") => {
+            Some(Host::Domain(host)) if is_bare_origin && url.scheme() == "https" => {
+                Ok(host.to_owned())
+            }
+            Some(host) if is_bare_origin && matches!(url.scheme(), "http" | "https") => {
                 Ok(host.to_string())
             }
             _ => Err(ManageError::Url(text.to_owned())),
@@ -130,7 +132,7 @@ impl ManageConfig {
     }
 
     /// Resolves relative paths against the directory of the configuration file.
-    pub(super) fn resolve(&mut self, base: &Path) {
+    pub(super) fn resolve_paths(&mut self, base: &Path) {
         let files = [
             &mut self.oidc_secret_file,
             &mut self.oidc_ca_file,

@@ -9,7 +9,7 @@ use ppsw_policy::{self as policy, Configuration, dns::FixedDns, route};
 
 use crate::NodeConfig;
 
-/// One clean file of each kind.
+/// The path and content of one clean file of each kind.
 const FILES: [(&str, &str); 7] = [
     (
         "domains/d.example/aliases",
@@ -44,12 +44,13 @@ const FILES: [(&str, &str); 7] = [
 #[derive(Clone, Copy)]
 enum Expected {
     Same,
-    /// An error with one of these texts. If the change does not affect a file, the same result.
+    /// Loading fails with one of these texts, unless the change does not affect the file.
     Error(&'static [&'static str]),
 }
 
 type Change = fn(&str) -> Vec<u8>;
 
+/// The ways to change a file, each with its name and the expected result.
 const CHANGES: [(&str, Change, Expected); 22] = [
     ("byte order mark", |text| format!("\u{feff}{text}").into_bytes(), Same),
     ("UTF-16, little endian", |text| utf16(&format!("\u{feff}{text}"), u16::to_le_bytes), Same),
@@ -113,7 +114,7 @@ fn blank_before_colon(text: &str) -> Vec<u8> {
 }
 
 /// Returns what a node makes of the files in a directory, or all errors that a push would report.
-fn result(dir: &Path) -> Result<String, String> {
+fn load_and_describe(dir: &Path) -> Result<String, String> {
     let node = NodeConfig::read(&dir.join("ppswd.toml")).map_err(|error| error.to_string())?;
     let config = dir.join("config");
     let configuration = Configuration::load(&config).map_err(|errors| {
@@ -162,14 +163,14 @@ fn files_are_read_as_people_save_them() {
     for (path, clean) in FILES {
         write(dir.path(), path, clean.as_bytes());
     }
-    let expected = result(dir.path()).unwrap();
+    let expected = load_and_describe(dir.path()).unwrap();
     assert!(expected.contains("anna@box.example deliver"), "{expected}");
-    let mut wrong = String::new();
+    let mut failures = String::new();
     for (path, clean) in FILES {
         for (name, change, wanted) in CHANGES {
             let changed = change(clean);
             write(dir.path(), path, &changed);
-            let good = match (result(dir.path()), wanted) {
+            let verdict = match (load_and_describe(dir.path()), wanted) {
                 (Ok(found), _) if found == expected => Ok(()),
                 (Ok(found), _) => Err(format!("something else: {found}\nexpected: {expected}")),
                 (Err(error), Error(texts)) if texts.iter().any(|text| error.contains(text)) => {
@@ -177,11 +178,11 @@ fn files_are_read_as_people_save_them() {
                 }
                 (Err(error), _) => Err(error),
             };
-            if let Err(why) = good {
-                let _ = writeln!(wrong, "== {path}, {name}: {why}");
+            if let Err(why) = verdict {
+                let _ = writeln!(failures, "== {path}, {name}: {why}");
             }
         }
         write(dir.path(), path, clean.as_bytes());
     }
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(failures.is_empty(), "{failures}");
 }

@@ -79,7 +79,9 @@ impl Sources {
         self.0.iter().filter_map(|source| Some(source.public_address?.to_string())).collect()
     }
 
-    /// Returns the source for a connection to `to`. `None` leaves it to the operating system.
+    /// Returns the source for a connection to `to`: the one with the `name` that the transport asks
+    /// for, or without a name, the one for the mail's personality or for `*`. `None` leaves the
+    /// choice to the operating system.
     pub fn choose(
         &self,
         name: Option<&str>,

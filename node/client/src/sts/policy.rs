@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// Longest time for which a policy may be kept: a year and a day.
+/// Longest time for which a policy may be kept: 365.25 days (RFC 8461 §3.2).
 const AGE_MAX: Duration = Duration::from_secs(31_557_600);
 
-/// Patterns for hosts. In practice there are a few.
+/// Maximum number of `mx` patterns that are kept. Real policies have only a few.
 const HOSTS_MAX: usize = 100;
 
 /// A policy file.

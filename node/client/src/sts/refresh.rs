@@ -18,19 +18,22 @@ const REFRESH_AGE: Duration = Duration::from_secs(86_400);
 /// Policies that no mail has needed for this long are left to expire, so that they make room.
 const UNUSED_MAX: Duration = Duration::from_secs(35 * 86_400);
 
-/// Fetches at the same time.
-const AT_ONCE: usize = 8;
+/// Maximum number of policies that are refreshed at the same time.
+const CONCURRENT_FETCHES_MAX: usize = 8;
 
 impl CacheEntry {
     /// Returns the id and the mode of the policy, if it is time to refresh it.
-    fn due(&self, now: UnixMs) -> Option<(String, Mode)> {
+    fn policy_to_refresh(&self, now: UnixMs) -> Option<(String, Mode)> {
         let (policy, file) = self.policy.as_ref()?;
-        let age = REFRESH_AGE.min(policy.max_age / 2);
-        let pause = FETCH_PAUSE.max(age / 8);
+        let refresh_age = REFRESH_AGE.min(policy.max_age / 2);
+        let pause_after_failure = FETCH_PAUSE.max(refresh_age / 8);
         let is_due = now.0 < file.expires_ms
             && now.since(self.last_used?) < UNUSED_MAX
-            && now.since(fetch_time(policy, file)) >= age
-            && self.failed.as_ref().is_none_or(|failed| now.since(failed.at) >= pause);
+            && now.since(fetch_time(policy, file)) >= refresh_age
+            && self
+                .failed
+                .as_ref()
+                .is_none_or(|failed| now.since(failed.at) >= pause_after_failure);
         if is_due { Some((file.id.clone(), policy.mode)) } else { None }
     }
 }
@@ -46,14 +49,16 @@ impl StsPolicies {
 
     pub(super) async fn refresh_due(&self) {
         let due = self.due_domains(self.now());
-        stream::iter(due).for_each_concurrent(AT_ONCE, |domain| self.refresh_one(domain)).await;
+        stream::iter(due)
+            .for_each_concurrent(CONCURRENT_FETCHES_MAX, |domain| self.refresh_one(domain))
+            .await;
     }
 
     fn due_domains(&self, now: UnixMs) -> Vec<String> {
         let cache = self.lock();
         let mut domains = Vec::new();
         for (domain, entry) in cache.iter() {
-            if entry.due(now).is_some() {
+            if entry.policy_to_refresh(now).is_some() {
                 domains.push(domain.clone());
             }
         }
@@ -61,15 +66,15 @@ impl StsPolicies {
     }
 
     async fn refresh_one(&self, domain: String) {
-        let fetching = self.lock().get(&domain).map(|known| Arc::clone(&known.fetch_lock));
-        let Some(fetching) = fetching else { return };
-        let _one = fetching.lock().await;
+        let fetch_lock = self.lock().get(&domain).map(|entry| Arc::clone(&entry.fetch_lock));
+        let Some(fetch_lock) = fetch_lock else { return };
+        let _fetch_guard = fetch_lock.lock().await;
         // A delivery or another node may have fetched it meanwhile.
-        let due = self.lock().get(&domain).and_then(|known| known.due(self.now()));
-        let Some((id, mode)) = due else { return };
+        let due = self.lock().get(&domain).and_then(|entry| entry.policy_to_refresh(self.now()));
+        let Some((cached_id, mode)) = due else { return };
         // An attacker can hide the record, so the fetch does not depend on it.
         let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await.unwrap_or_default();
-        let id = policy::id(&records).unwrap_or(id);
+        let id = policy::id(&records).unwrap_or(cached_id);
         if let Err(why) = self.fetch(&domain, &id).await
             && mode != Mode::None
         {

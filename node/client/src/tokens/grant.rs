@@ -72,7 +72,7 @@ pub(super) struct Grant {
 pub(super) struct TokenResponse {
     pub(super) access_token: Zeroizing<String>,
     pub(super) lifetime: Duration,
-    /// Replaces the one that was used. Empty if that one stays valid.
+    /// The next refresh token. It is empty if the one in the request stays valid.
     pub(super) refresh_token: Zeroizing<String>,
 }
 
@@ -90,8 +90,8 @@ struct ResponseFields {
 }
 
 /// Deserialises a string that is wiped when dropped. `null` becomes the empty string.
-fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Zeroizing<String>, D::Error> {
-    Option::<String>::deserialize(text).map(|text| Zeroizing::new(text.unwrap_or_default()))
+fn secret<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zeroizing<String>, D::Error> {
+    Option::<String>::deserialize(deserializer).map(|text| Zeroizing::new(text.unwrap_or_default()))
 }
 
 fn unusable_file(file: &Path, why: impl ToString) -> TokenError {
@@ -107,11 +107,11 @@ impl Grant {
         let grant: Self = serde_json::from_slice(&Zeroizing::new(text))
             .map_err(|error| unusable_file(file, format!("{EXPECTED}: {error}")))?;
 
-        let (name, needed) = match grant.grant_type() {
+        let (name, required_secret) = match grant.grant_type() {
             GrantType::RefreshToken => ("refresh_token", &grant.refresh_token),
             GrantType::ClientCredentials => ("client_secret", &grant.client_secret),
         };
-        if needed.is_empty() {
+        if required_secret.is_empty() {
             return Err(unusable_file(file, format!("{EXPECTED}: {name} is missing")));
         }
         Ok(grant)
@@ -140,33 +140,33 @@ impl Grant {
         Some(BASE64_URL_SAFE_NO_PAD.encode(hash.finalize()))
     }
 
-    /// Returns the CAs of the token endpoint in PEM. Empty: the public ones.
+    /// Returns the CAs of the token endpoint in PEM. An empty string stands for the public CAs.
     pub(super) fn authorities(&self) -> Result<String, TokenError> {
         let Some(file) = &self.ca_file else { return Ok(String::new()) };
         let pem = files::read(file, CA_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
         String::from_utf8(pem).map_err(|error| unusable_file(file, error))
     }
 
-    /// Returns the request as a form. `newest_token` replaces the refresh token of the file, unless it is
-    /// empty.
+    /// Returns the request as a form. `newest_token` replaces the refresh token of the file, unless
+    /// it is empty.
     pub(super) fn request_form(&self, newest_token: &str) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         match self.grant_type() {
-            GrantType::RefreshToken => form
-                .append_pair("grant_type", "refresh_token")
-                .append_pair("client_id", &self.client_id)
-                .append_pair(
-                    "refresh_token",
-                    if newest_token.is_empty() {
-                        self.refresh_token.as_str()
-                    } else {
-                        newest_token
-                    },
-                ),
-            GrantType::ClientCredentials => form
-                .append_pair("grant_type", "client_credentials")
-                .append_pair("client_id", &self.client_id),
-        };
+            GrantType::RefreshToken => {
+                let refresh_token = if newest_token.is_empty() {
+                    self.refresh_token.as_str()
+                } else {
+                    newest_token
+                };
+                form.append_pair("grant_type", "refresh_token");
+                form.append_pair("client_id", &self.client_id);
+                form.append_pair("refresh_token", refresh_token);
+            }
+            GrantType::ClientCredentials => {
+                form.append_pair("grant_type", "client_credentials");
+                form.append_pair("client_id", &self.client_id);
+            }
+        }
         if !self.client_secret.is_empty() {
             form.append_pair("client_secret", &self.client_secret);
         }
@@ -176,8 +176,8 @@ impl Grant {
         Zeroizing::new(form.finish())
     }
 
-    /// Interprets the response to [`Self::request_form`]. `newest_token` is the same token as there, and
-    /// is only needed to redact it from errors.
+    /// Interprets the response to [`Self::request_form`]. `newest_token` is the same token as
+    /// there, and is only needed to redact it from errors.
     pub(super) fn parse_response(
         &self,
         newest_token: &str,

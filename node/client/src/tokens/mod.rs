@@ -32,18 +32,21 @@ pub(crate) use grant::TokenError;
 use grant::{Grant, TokenResponse};
 
 /// A token is replaced this long before it expires, so that it does not expire on its way.
-const RESERVE: Duration = Duration::from_secs(60);
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
 /// Pause before a refresh token that the cluster did not store is offered to it again.
 const STORE_PAUSE: Duration = Duration::from_secs(5);
 
-/// Number of such attempts. After them, the next renewal stores its own token.
+/// Maximum number of retries to store a refresh token. After them, the next renewal stores its own
+/// token.
 const STORE_TRIES: u32 = 720;
 
 /// The refresh tokens that all nodes share. See [`Grants`].
 #[async_trait]
 pub trait SharedGrants: Send + Sync + 'static {
+    /// Reserves a grant for this node, and returns the refresh token that the cluster has stored.
     async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError>;
+    /// Ends a claim. Unless `next_token` is empty, it replaces the token with `replaced_serial`.
     async fn release(
         &self,
         id: &str,
@@ -90,11 +93,11 @@ enum CachedToken {
     Nothing,
     Token {
         token: Token,
-        until: Instant,
+        usable_until: Instant,
     },
     Failure {
         error: TokenError,
-        at: Instant,
+        failed_at: Instant,
     },
 }
 
@@ -113,16 +116,18 @@ impl Tokens {
         }
     }
 
-    /// Returns a valid token.
+    /// Returns a valid access token for a grant file, from the cache or else from the provider.
     pub async fn get(&self, file: &Path) -> Result<Token, TokenError> {
         let asked_at = self.clock.instant();
         let mut cached = self.cache_entry(file).lock_owned().await;
         match &*cached {
-            CachedToken::Token { token, until } if self.clock.instant() < *until => {
+            CachedToken::Token { token, usable_until } if self.clock.instant() < *usable_until => {
                 return Ok(Arc::clone(token));
             }
             // Callers that have waited for a request share its failure, instead of repeating it.
-            CachedToken::Failure { error, at } if *at > asked_at => return Err(error.clone()),
+            CachedToken::Failure { error, failed_at } if *failed_at > asked_at => {
+                return Err(error.clone());
+            }
             _ => {}
         }
 
@@ -135,12 +140,12 @@ impl Tokens {
             match granted {
                 Ok(TokenResponse { access_token, lifetime, .. }) => {
                     let token = Arc::new(access_token);
-                    let until = now + lifetime.saturating_sub(RESERVE);
-                    *cached = CachedToken::Token { token: Arc::clone(&token), until };
+                    let usable_until = now + lifetime.saturating_sub(EXPIRY_MARGIN);
+                    *cached = CachedToken::Token { token: Arc::clone(&token), usable_until };
                     Ok(token)
                 }
                 Err(error) => {
-                    *cached = CachedToken::Failure { error: error.clone(), at: now };
+                    *cached = CachedToken::Failure { error: error.clone(), failed_at: now };
                     Err(error)
                 }
             }
@@ -148,7 +153,7 @@ impl Tokens {
         renewal.await.map_err(|error| TokenError::Unreachable(error.to_string()))?
     }
 
-    /// Does not use a token again, because a server has refused it.
+    /// Removes a token that a server has refused from the cache, unless it is already replaced.
     pub async fn discard(&self, file: &Path, refused: &Token) {
         let mut cached = self.cache_entry(file).lock_owned().await;
         if matches!(&*cached, CachedToken::Token { token, .. } if Arc::ptr_eq(token, refused)) {
@@ -167,29 +172,33 @@ impl Tokens {
 
         // Claim the grant, and use the newest refresh token. This node is ahead of the cluster if
         // it has received a token that could not be stored yet.
-        let received =
+        let local_token =
             Arc::clone(self.latest_refresh_tokens.locked().entry(id.clone()).or_default());
-        let mut received = received.lock().await;
-        let stored = self.shared.claim(&id).await;
-        let stored = stored.map_err(|error| TokenError::Cluster(error.to_string()))?;
-        let is_ahead = received.serial > stored.serial;
-        let newest = if is_ahead { &received.text } else { &stored.text };
-        let granted = self.request_token(grant, newest).await;
+        let mut local_token = local_token.lock().await;
+        let cluster_token = self.shared.claim(&id).await;
+        let cluster_token =
+            cluster_token.map_err(|error| TokenError::Cluster(error.to_string()))?;
+        let is_ahead = local_token.serial > cluster_token.serial;
+        let newest_token = if is_ahead { &local_token.text } else { &cluster_token.text };
+        let granted = self.request_token(grant, newest_token).await;
 
         // Choose the token to store: a new one from the provider, or else the one that the cluster
         // still lacks. An empty one leaves the stored token as it is.
         let next_token = match &granted {
-            Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
-                it.refresh_token.clone()
+            Ok(response)
+                if !response.refresh_token.is_empty()
+                    && response.refresh_token != *newest_token =>
+            {
+                response.refresh_token.clone()
             }
-            _ if is_ahead => newest.clone(),
+            _ if is_ahead => newest_token.clone(),
             _ => Zeroizing::default(),
         };
         // An earlier token may still be on its way to the cluster in the background. Counting from
         // the higher serial keeps that token from overwriting this one.
-        let replaced_serial = stored.serial.max(received.serial);
+        let replaced_serial = cluster_token.serial.max(local_token.serial);
         if !next_token.is_empty() {
-            *received = RefreshToken { text: next_token.clone(), serial: replaced_serial + 1 };
+            *local_token = RefreshToken { text: next_token.clone(), serial: replaced_serial + 1 };
         }
         self.release(id, next_token, replaced_serial).await;
         granted
@@ -198,12 +207,12 @@ impl Tokens {
     async fn request_token(
         &self,
         grant: &Grant,
-        newest: &str,
+        newest_token: &str,
     ) -> Result<TokenResponse, TokenError> {
-        let form = grant.request_form(newest);
+        let form = grant.request_form(newest_token);
         let authorities = grant.authorities()?;
         let answer = self.form_sender.send_form(&grant.token_url, &form, &authorities).await;
-        grant.parse_response(newest, &answer.map_err(TokenError::Unreachable)?)
+        grant.parse_response(newest_token, &answer.map_err(TokenError::Unreachable)?)
     }
 
     /// Ends the claim. If the cluster cannot store the new token now, retries in the background.

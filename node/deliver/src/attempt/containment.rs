@@ -129,16 +129,17 @@ impl Containment {
         check: Pin<&mut F>,
     ) -> Option<F::Output> {
         let clock = &context.deps.clock;
-        let until = clock.instant() + RECHECK_WAIT;
+        let deadline = clock.instant() + RECHECK_WAIT;
         let work = loop {
             match self.suspects.begin(id, clock.instant()) {
                 Some(work) => break work,
-                None if clock.instant() >= until => return None,
+                None if clock.instant() >= deadline => return None,
                 None => sleep(FENCE_POLL).await,
             }
         };
 
-        // The journal must name the message before the check runs, in case that crashes the node.
+        // The journal of messages in flight must name the message before the check runs, in case
+        // that crashes the node.
         self.suspects.write_journal().await;
         let checked = work.scope(Task::Recheck).catch(check).await;
         drop(work);
@@ -157,8 +158,8 @@ impl Containment {
         replica: &Arc<Replica>,
         id: MessageId,
     ) -> Option<Duration> {
-        let earlier = self.panic_counts.get(&id).unwrap_or(0);
-        let count = (earlier + 1).min(PANICS_MAX);
+        let earlier_panics = self.panic_counts.get(&id).unwrap_or(0);
+        let count = (earlier_panics + 1).min(PANICS_MAX);
         self.panic_counts.insert(id, count);
         if count == PANICS_MAX && self.hold(context, replica, id, PANIC_HOLD_REASON).await {
             return None;
@@ -185,15 +186,17 @@ impl Containment {
         why: &str,
     ) -> bool {
         let Some(message) = replica.get(id) else { return true };
-        let before = message.envelope.quarantine.clone().unwrap_or_default();
+        let earlier_hold = message.envelope.quarantine.clone().unwrap_or_default();
         // The reason of an earlier hold is kept. It may say that filters have not checked the
         // message, which an operator must know, because a release does not run them again.
-        let reason = match before.reason.as_str() {
-            before if before.is_empty() || message.state != MessageState::Held => why.to_owned(),
-            before if before.starts_with(why) => before.to_owned(),
-            before => format!("{why}; it was already held: {before}"),
+        let reason = match earlier_hold.reason.as_str() {
+            earlier_reason if earlier_reason.is_empty() || message.state != MessageState::Held => {
+                why.to_owned()
+            }
+            earlier_reason if earlier_reason.starts_with(why) => earlier_reason.to_owned(),
+            earlier_reason => format!("{why}; it was already held: {earlier_reason}"),
         };
-        let quarantine = Quarantine { reason, score: before.score, ..Quarantine::default() };
+        let quarantine = Quarantine { reason, score: earlier_hold.score, ..Quarantine::default() };
 
         // The reason is stored with the hold only if the cluster supports that.
         let held = match self.suspects.reasons() {
@@ -236,11 +239,11 @@ async fn defer(
     let now = context.deps.clock.now();
     let next_due = now.plus(delay);
     let recipients = (0_u32..).zip(&message.recipients);
-    let due = recipients.filter(|(_, attempt)| attempt.is_open() && attempt.next_due < next_due);
+    let due = recipients.filter(|(_, entry)| entry.is_open() && entry.next_due < next_due);
     let reason = Reason::Local { status: Status::SYSTEM.in_class(4) };
-    let results = due.map(|(recipient, attempt)| {
+    let results = due.map(|(recipient, entry)| {
         let verdict = AddressStatus::Deferred { next_due };
-        AddressOutcome::of_recipient(recipient, attempt, verdict, PANIC_TEXT.to_owned(), reason)
+        AddressOutcome::of_recipient(recipient, entry, verdict, PANIC_TEXT.to_owned(), reason)
     });
     let results: Vec<AddressOutcome> = results.collect();
     let outcome =

@@ -1,4 +1,5 @@
-//! How the sender's request for notifications follows a recipient through aliases (RFC 3461 §5.2.7).
+//! How the sender's request for notifications follows a recipient through aliases (RFC 3461
+//! §5.2.7).
 //!
 //! The sender knows a recipient by its *given* address, which may lead to several *final* ones.
 //! Reports use the given address, so that they reveal neither the members of an alias nor blind
@@ -23,7 +24,7 @@ use crate::traits::Routing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SuccessRecipient {
     pub(crate) recipient: u32,
-    /// It leads to other addresses too, so it is reported even if that one fails.
+    /// The recipient leads to further addresses, so it is reported even if the chosen one fails.
     pub(crate) is_expanded: bool,
 }
 
@@ -35,22 +36,24 @@ pub(crate) struct ReportedName<'a> {
     pub(crate) orcpt: &'a str,
 }
 
-/// Returns the recipient that has led to this one: an address that the sender has used, or the member
-/// of a list that has a return path of its own.
-fn named_recipient(message: &QueuedMessage, mut number: u32) -> u32 {
+/// Returns the index of the recipient that has led to this one: an address that the sender has
+/// used, or the member of a list that has a return path of its own.
+fn reported_recipient_index(message: &QueuedMessage, mut number: u32) -> u32 {
     // An expansion always comes from an earlier recipient, so this ends.
-    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
-        if from.errors_to.is_some() {
+    while let Some(expansion) =
+        message.expansion_of(number).filter(|expansion| expansion.recipient < number)
+    {
+        if expansion.errors_to.is_some() {
             break;
         }
-        number = from.recipient;
+        number = expansion.recipient;
     }
     number
 }
 
-/// Returns the name of the [`named_recipient`].
+/// Returns the name of the recipient at [`reported_recipient_index`].
 pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedName<'_> {
-    let number = named_recipient(message, number);
+    let number = reported_recipient_index(message, number);
     // The envelope still has the address after an operator has redirected it.
     let mut recipient = message.envelope.recipients.get(number as usize);
     if recipient.is_none() {
@@ -62,14 +65,15 @@ pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedNam
     }
 }
 
-/// Returns the address by which the sender has reached the mailbox `mailbox`, to which these recipients
-/// lead. It is `mailbox` itself if the sender has used that, or where any other could disclose a second recipient.
+/// Returns the address by which the sender has reached the mailbox `mailbox`, to which these
+/// recipients lead. It is `mailbox` itself if the sender has used that, or where any other could
+/// disclose a second recipient.
 pub(crate) fn original_recipient<'a>(
     message: &'a QueuedMessage,
     recipients: &[u32],
     mailbox: &'a str,
 ) -> &'a str {
-    let named = recipients.iter().map(|number| named_recipient(message, *number));
+    let named = recipients.iter().map(|number| reported_recipient_index(message, *number));
     let private = named.filter(|number| !shares_given_address(message, *number));
     let given = private.map(|number| reported_name(message, number).address);
     // `false` sorts first, so this is `mailbox` if that is among them, and otherwise the first one.
@@ -85,11 +89,13 @@ pub(crate) fn sender_for(message: &QueuedMessage, number: u32) -> String {
     }
     let mut number = number;
     // An expansion always comes from an earlier recipient, so this ends.
-    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
-        if let Some(errors_to) = &from.errors_to {
+    while let Some(expansion) =
+        message.expansion_of(number).filter(|expansion| expansion.recipient < number)
+    {
+        if let Some(errors_to) = &expansion.errors_to {
             return errors_to.clone();
         }
-        number = from.recipient;
+        number = expansion.recipient;
     }
     sender.clone()
 }
@@ -99,7 +105,8 @@ pub(crate) fn notify_of(message: &QueuedMessage, number: u32) -> &str {
     message.recipients.get(number as usize).map_or("", |entry| &entry.recipient.notify)
 }
 
-/// Whether the sender has asked for anything that a forger must not get.
+/// Whether the sender has asked for notifications or for the whole message in a bounce. A forged
+/// sender could use either to direct mail at a victim.
 pub(crate) fn has_dsn_requests(message: &QueuedMessage) -> bool {
     message.envelope.ret == Some(ppsw_base::Ret::Full)
         || message
@@ -125,21 +132,22 @@ pub(crate) fn has_sibling_addresses(
     if visible.any(|address| Some(address) != first) {
         return true;
     }
-    if let Some(from) = message.expansion_of(number) {
-        return from.errors_to.is_none();
+    if let Some(expansion) = message.expansion_of(number) {
+        return expansion.errors_to.is_none();
     }
     shares_given_address(message, number)
 }
 
-/// Whether a rule or a filter has changed or added this recipient, and another has the same given address.
+/// Whether a rule or a filter has changed or added this recipient, and another has the same given
+/// address.
 fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
     let accepted = &message.envelope.recipients;
     let given = accepted.get(number as usize).map_or("", |recipient| &recipient.given);
     !given.is_empty() && accepted.iter().filter(|other| other.as_given() == given).count() > 1
 }
 
-/// Chooses the one target whose delivery counts as the success of a recipient, and returns its index.
-/// So the sender gets one report, however many members an alias has.
+/// Chooses the one target whose delivery counts as the success of a recipient, and returns its
+/// index. So the sender gets one report, however many members an alias has.
 pub(crate) fn target_for_success_report(
     message: &QueuedMessage,
     number: u32,
@@ -162,14 +170,15 @@ pub(crate) fn target_for_success_report(
 pub(crate) struct NextHopDsn<'a> {
     pub(crate) message: &'a QueuedMessage,
     pub(crate) routing: &'a dyn Routing,
+    /// How far the sender's address can be trusted.
     pub(crate) path: ReturnPath,
     pub(crate) recipient_index: u32,
     /// See [`has_sibling_addresses`].
-    pub(crate) has_several: bool,
+    pub(crate) has_sibling_addresses: bool,
 }
 
 impl NextHopDsn<'_> {
-    /// Returns the command for a final address with this return path.
+    /// Returns the `RCPT` command for a final address with this return path.
     pub(crate) fn rcpt_for(
         self,
         target: &Target,
@@ -181,12 +190,13 @@ impl NextHopDsn<'_> {
         if target.is_blind {
             return Rcpt { address, notify: "NEVER".to_owned(), original: String::new() };
         }
-        let named = reported_name(message, recipient_index);
-        let is_changed = !AddrSpec::new(named.address).is_same(&address);
-        let original = match named.orcpt {
-            // An added recipient has borrowed the name of another, who may be a blind copy.
+        let reported = reported_name(message, recipient_index);
+        let is_changed = !AddrSpec::new(reported.address).is_same(&address);
+        let original = match reported.orcpt {
+            // Without an `ORCPT` from the client, the given address serves as one. That is skipped
+            // if it is shared with another recipient, who may be a blind copy.
             "" if is_changed && !shares_given_address(message, recipient_index) => {
-                orcpt(named.address)
+                orcpt(reported.address)
             }
             given => given.to_owned(),
         };
@@ -197,18 +207,19 @@ impl NextHopDsn<'_> {
             return Rcpt { address, notify: String::new(), original };
         }
         // The next hop would name the final address in its report.
-        let is_private = is_changed && !self.is_same_mailbox(named.address, &address);
-        let success = !is_private && success_recipient.is_some_and(|it| !it.is_expanded);
+        let is_private = is_changed && !self.is_same_mailbox(reported.address, &address);
+        let may_report_success = !is_private && success_recipient.is_some_and(|it| !it.is_expanded);
         let notify = passed_notify(
             notify_of(message, recipient_index),
-            success,
+            may_report_success,
             &message.envelope,
             self.path,
         );
         Rcpt { address, notify, original }
     }
 
-    /// Whether an address has only moved to another one of our domains, such as that of a mail store.
+    /// Whether an address has only moved to another one of our domains, such as that of a mail
+    /// store.
     fn is_same_mailbox(self, given: &str, final_address: &str) -> bool {
         let final_address = AddrSpec::new(final_address);
         AddrSpec::new(given).local().eq_ignore_ascii_case(final_address.local())

@@ -1,4 +1,5 @@
-//! Finds out what the answers of an attempt say about their next hops, for the verdict on the flow of mail.
+//! Finds out what the answers of an attempt say about their next hops, for the verdict on the flow
+//! of mail.
 //!
 //! The cluster warns operators when mail to a next hop stops flowing, but one bad message must not
 //! raise that alarm. So each failure becomes an [`Obstacle`] with a [`Blame`], which says whether
@@ -22,18 +23,20 @@ use super::{
 };
 use crate::context::DeliveryContext;
 
-/// The subjects and details of the statuses that blame the sender's address, or a mailbox that a sender can fill (RFC 3463 §3).
+/// The subjects and details of the statuses that blame the sender's address, or a mailbox that a
+/// sender can fill (RFC 3463 §3).
 const CAUSED_BY_SENDERS: [(u16, u16); 4] = [(1, 7), (1, 8), (2, 2), (2, 3)];
 
 /// The subject of the statuses that give a reason of policy, such as greylisting.
-const POLICY: u16 = 7;
+const POLICY_SUBJECT: u16 = 7;
 
 const fn kind_of_domain(is_own: bool) -> HopKind {
     if is_own { HopKind::OwnDomain } else { HopKind::ForeignDomain }
 }
 
 impl DeliveryContext {
-    /// Records that the next hop of a transaction works, if it does.
+    /// Records that the next hop of a transaction works, if its answers show that. `is_own` says
+    /// that the delivery is for our own domains, or does not use SMTP.
     pub(super) fn note_answers(
         &self,
         delivery: &Delivery,
@@ -42,7 +45,7 @@ impl DeliveryContext {
     ) {
         let destination = &delivery.destination;
         let now = self.deps.clock.now();
-        let mut noted = None;
+        let mut last_noted_domain = None;
         for (address, sent) in delivery.addresses.iter().zip(answers) {
             let has_worked = match sent.answer {
                 RecipientResult::Delivered(_) => destination.protocol != Protocol::List,
@@ -51,18 +54,21 @@ impl DeliveryContext {
                 _ => false,
             };
             let address = AddrSpec::new(&address.rcpt.address);
-            if !has_worked || noted.replace(address.domain()) == Some(address.domain()) {
+            if !has_worked || last_noted_domain == Some(address.domain()) {
                 continue;
             }
+            last_noted_domain = Some(address.domain());
+
             let flow = &self.deps.flow;
-            let named = named_hop(destination, address.domain());
-            if let Some(name) = named {
+            let hop_name = named_hop(destination, address.domain());
+            if let Some(name) = hop_name {
                 flow.succeeded(FlowStep::Store, name, now);
             }
-            // If the name of a store is not found, its mail waits under its domain.
+            // Mail whose store could not be looked up is counted under its domain, so the success
+            // is recorded for the domain too.
             if is_own {
                 flow.succeeded(FlowStep::OwnDomain, &address.canonical_domain(), now);
-            } else if named.is_none() {
+            } else if hop_name.is_none() {
                 flow.succeeded(FlowStep::ForeignDomain, &address.canonical_domain(), now);
                 flow.succeeded(FlowStep::Outbound, "", now);
             }
@@ -82,7 +88,8 @@ impl DeliveryContext {
 }
 
 impl AttemptContext<'_> {
-    /// Returns the narrowest explanation of a failure. `None` if the answer says nothing against its next hop.
+    /// Returns the narrowest explanation of a failure. `None` if the answer says nothing against
+    /// its next hop.
     pub(super) fn blame(
         &self,
         destination: &Destination,
@@ -113,7 +120,9 @@ impl AttemptContext<'_> {
         let is_temporary = reply.code < 500;
         Some(match reply.step {
             Step::Connect => Blame::Hop,
-            _ if CAUSED_BY_SENDERS.contains(&codes) || is_temporary && subject == POLICY => {
+            _ if CAUSED_BY_SENDERS.contains(&codes)
+                || is_temporary && subject == POLICY_SUBJECT =>
+            {
                 Blame::Message
             }
             // Anybody can make up an address that does not exist.
@@ -128,8 +137,8 @@ impl AttemptContext<'_> {
     fn is_known_mailbox(&self, address: &Address) -> bool {
         let mut recipients = address.recipients.iter();
         let is_account = recipients.any(|number| {
-            let attempt = self.message.recipients.get(*number as usize);
-            attempt.is_some_and(|it| matches!(it.recipient.owner, Owner::Account(_)))
+            let entry = self.message.recipients.get(*number as usize);
+            entry.is_some_and(|it| matches!(it.recipient.owner, Owner::Account(_)))
         });
         is_account && self.routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
     }
@@ -151,22 +160,24 @@ impl AttemptContext<'_> {
             }
         };
         let blame = match (hop.kind, blame) {
-            // Any computer in our domains may be turned off, so only the mailboxes of our users count there.
+            // Any computer in our domains may be turned off, so only the mailboxes of our users
+            // count there.
             (HopKind::OwnDomain, Blame::Hop | Blame::Mailbox) if self.is_known_mailbox(address) => {
                 Blame::Mailbox
             }
             (HopKind::OwnDomain, _) => Blame::Message,
             _ => blame,
         };
-        // Old mail for dead domains and broken mailboxes fails all night.
-        let is_news =
+        // Retries for dead domains and broken mailboxes keep failing, which says nothing new about
+        // the hop. Such failures are dated back to the arrival of the message.
+        let is_fresh_evidence =
             address.schedule.attempts == 0 || hop.kind == HopKind::Named && blame == Blame::Hop;
         Box::new(Obstacle {
             hop,
             blame,
             status: result.status,
             mailbox: if blame == Blame::Hop { 0 } else { mailbox_checksum(&address.rcpt.address) },
-            at: if is_news { self.now } else { self.message.envelope.received },
+            at: if is_fresh_evidence { self.now } else { self.message.envelope.received },
         })
     }
 

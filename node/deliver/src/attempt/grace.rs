@@ -1,4 +1,8 @@
 //! Keeps mail from bouncing because of our own trouble: a wrong push, or an outage of the cluster.
+//!
+//! A *push* installs a new configuration. During the [`Grace`] period after it, the failures that
+//! it has caused are temporary. After an *outage*, in which this node could not deliver, mail that
+//! would have expired gets an *extension* with a few more attempts.
 
 use std::{
     collections::HashSet,
@@ -26,7 +30,8 @@ const OUTAGE_POLLS: u32 = 5;
 #[derive(Debug)]
 pub struct ProtectedAddresses {
     pub grace: Arc<Grace>,
-    /// `None`: all, because there is no baseline to compare with.
+    /// The keys of the protected addresses. `None` protects all addresses, because the
+    /// configuration before the push is not available for comparison.
     pub keys: Option<HashSet<String>>,
 }
 
@@ -44,20 +49,27 @@ impl ProtectedAddresses {
 /// Remembers when this node was last unable to deliver. Its start counts as the end of an outage.
 pub(crate) struct Outages {
     end_ms: AtomicU64,
-    idle_polls: AtomicU32,
+    consecutive_failed_polls: AtomicU32,
 }
 
 impl Outages {
     pub(crate) const fn new(now: UnixMs) -> Self {
-        Self { end_ms: AtomicU64::new(now.0), idle_polls: AtomicU32::new(OUTAGE_POLLS) }
+        Self {
+            end_ms: AtomicU64::new(now.0),
+            consecutive_failed_polls: AtomicU32::new(OUTAGE_POLLS),
+        }
     }
 
+    /// Notes whether the node may deliver now. During an outage, each call moves its end to `now`.
     pub(crate) fn poll(&self, may_deliver: bool, now: UnixMs) {
         if may_deliver {
-            self.idle_polls.store(0, Ordering::Relaxed);
+            self.consecutive_failed_polls.store(0, Ordering::Relaxed);
             // The clock may have been set back.
             self.end_ms.fetch_min(now.0, Ordering::Relaxed);
-        } else if self.idle_polls.fetch_add(1, Ordering::Relaxed) >= OUTAGE_POLLS {
+            return;
+        }
+        let earlier_failures = self.consecutive_failed_polls.fetch_add(1, Ordering::Relaxed);
+        if earlier_failures >= OUTAGE_POLLS {
             self.end_ms.store(now.0, Ordering::Relaxed);
         }
     }
@@ -67,22 +79,24 @@ impl Outages {
     }
 }
 
-/// Returns for how long after an outage no mail expires. This never outlasts the rule of mail that arrives afterwards.
+/// Returns for how long after an outage no mail expires. It is at most the normal lifetime
+/// `expires_after`, so mail that arrives after the outage gains nothing.
 pub(crate) fn expiry_extension(expires_after: Duration) -> Duration {
     expires_after.min(EXTENSION_MAX)
 }
 
-/// Returns the wait for the next attempt of overdue mail, whose rule begins again when an outage ends.
+/// Returns the wait for the next attempt of overdue mail, whose rule begins again when an outage
+/// ends.
 pub(crate) fn extra_wait_after_outage(
     rule: &RetryRule,
     since_outage: Duration,
 ) -> Option<Duration> {
     let extension = expiry_extension(rule.expires_after());
-    let left = extension.saturating_sub(since_outage);
-    if left.is_zero() {
+    let remaining = extension.saturating_sub(since_outage);
+    if remaining.is_zero() {
         return None;
     }
-    Some(rule.next(since_outage)?.min(extension / EXTRA_ATTEMPTS).min(left))
+    Some(rule.next(since_outage)?.min(extension / EXTRA_ATTEMPTS).min(remaining))
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
 //! Decides whether this node may still send a message to one destination.
+//!
+//! Only the node with the *lease* on a partition delivers its messages. Before the final dot of
+//! SMTP, it writes an *attempt mark* to the replicated log, which tells a later leader that the
+//! message may have been delivered.
 
 use std::sync::atomic::Ordering;
 
@@ -11,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Attempt, plan::Delivery};
 use crate::operations::standing_rules::is_suspended;
 
-/// Holds while the attempt may go on, no operator has stopped it, and the destination is not suspended. Also writes
-/// the attempt mark.
+/// The [`Fence`] of one delivery. It holds while the attempt may go on, no operator has stopped it,
+/// and the destination is not suspended. It also writes the attempt mark.
 #[derive(Clone, Copy)]
 pub(crate) struct Lease<'a> {
     pub(super) attempt: &'a Attempt<'a>,
@@ -25,11 +29,13 @@ pub(crate) struct Lease<'a> {
 impl Lease<'_> {
     /// Writes the attempt mark, and returns whether it is in the log.
     pub(crate) async fn write_attempt_mark(&self) -> bool {
-        let Attempt { replica, first, .. } = *self.attempt;
-        *self.is_marked.get_or_init(|| replica.begin(first.id)).await
+        let Attempt { replica, first: message, .. } = *self.attempt;
+        *self.is_marked.get_or_init(|| replica.begin(message.id)).await
     }
 
-    /// See [`Fence::begun`], whose future is boxed.
+    /// Writes the attempt mark, waits out any short gap in the lease, and notes that the final dot
+    /// is being sent. Returns false if the mark is not in the log. Unlike [`Fence::begun`], this
+    /// does not box its future.
     pub(crate) async fn begun(&self) -> bool {
         if !self.write_attempt_mark().await {
             return false;
@@ -42,17 +48,19 @@ impl Lease<'_> {
         true
     }
 
-    /// See [`Fence::broken`], whose future is boxed.
+    /// Waits until the round is cancelled. Unlike [`Fence::broken`], this does not box its future.
     pub(crate) async fn broken(&self) {
         self.cancellation.cancelled().await;
     }
 
     /// Whether the addresses whose index is `wanted` are all still to be delivered.
     pub(crate) fn are_open(&self, wanted: impl Fn(usize) -> bool) -> bool {
+        // The queue identifies an address by the index of its recipient and its key.
         let mut addresses: Vec<(u32, &str)> = Vec::new();
-        let all = self.delivery.addresses.iter().enumerate();
-        for (_, address) in all.filter(|(number, _)| wanted(*number)) {
-            addresses.extend(address.recipients.iter().map(|number| (*number, &*address.key)));
+        for (index, address) in self.delivery.addresses.iter().enumerate() {
+            if wanted(index) {
+                addresses.extend(address.recipients.iter().map(|number| (*number, &*address.key)));
+            }
         }
         self.attempt.replica.are_open(self.attempt.first.id, &addresses)
     }

@@ -37,7 +37,7 @@ pub(super) struct Ledger {
 }
 
 /// The results of one outcome for one recipient, by key.
-type Results<'a> = HashMap<&'a str, &'a AddressOutcome>;
+type ResultsByKey<'a> = HashMap<&'a str, &'a AddressOutcome>;
 
 /// Returns an outcome with these results, which finishes no recipient and has no reports.
 pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> AttemptOutcome {
@@ -66,7 +66,7 @@ pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> Attem
 pub(crate) fn completes(message: &QueuedMessage, outcome: &AttemptOutcome) -> bool {
     let finished: HashSet<u32> = outcome.finished.iter().copied().collect();
     let mut recipients = (0_u32..).zip(&message.recipients);
-    recipients.all(|(number, attempt)| !attempt.is_open() || finished.contains(&number))
+    recipients.all(|(number, entry)| !entry.is_open() || finished.contains(&number))
 }
 
 impl Ledger {
@@ -102,66 +102,68 @@ impl Ledger {
     /// Adds to an outcome the recipients that it finishes, and the waits that are no longer needed.
     pub(super) fn conclude(&self, message: &QueuedMessage, outcome: &mut AttemptOutcome) {
         let AttemptOutcome { results, finished, obsolete, .. } = outcome;
-        let mut by_recipient: BTreeMap<u32, Results<'_>> = BTreeMap::new();
+        let mut by_recipient: BTreeMap<u32, ResultsByKey<'_>> = BTreeMap::new();
         for result in results.iter() {
             by_recipient.entry(result.recipient).or_default().insert(&result.address, result);
         }
 
-        let none = Results::new();
+        let no_results = ResultsByKey::new();
         for (&number, keys) in &self.keys_by_recipient {
-            let attempt = message.recipients.get(number as usize);
-            let Some(attempt) = attempt.filter(|attempt| attempt.is_open()) else { continue };
-            let results = by_recipient.get(&number).unwrap_or(&none);
-            if keys.iter().all(|key| self.has_ended(key, attempt, results)) {
+            let entry = message.recipients.get(number as usize);
+            let Some(entry) = entry.filter(|entry| entry.is_open()) else { continue };
+            let results = by_recipient.get(&number).unwrap_or(&no_results);
+            if keys.iter().all(|key| self.has_ended(key, entry, results)) {
                 finished.push(number);
-            } else if !attempt.waits.is_empty() || results.values().any(|it| splits(it)) {
-                self.find_obsolete(number, attempt, keys, results, obsolete);
+            } else if !entry.waits.is_empty()
+                || results.values().any(|result| needs_separate_waits(result))
+            {
+                self.append_obsolete_waits(number, entry, keys, results, obsolete);
             }
         }
     }
 
     /// Whether an address is finished: by this outcome, by an earlier delivery, or in the queue.
-    fn has_ended(&self, key: &str, attempt: &RecipientEntry, results: &Results<'_>) -> bool {
+    fn has_ended(&self, key: &str, entry: &RecipientEntry, results: &ResultsByKey<'_>) -> bool {
         results.get(key).is_some_and(|result| result.is_final())
             || self.delivered_keys.contains(key)
-            || attempt.done.contains(key)
+            || entry.done.contains(key)
     }
 
     /// Appends the waits that an unfinished recipient no longer needs. `keys` are its addresses.
-    fn find_obsolete(
+    fn append_obsolete_waits(
         &self,
         recipient: u32,
-        attempt: &RecipientEntry,
+        entry: &RecipientEntry,
         keys: &[String],
-        results: &Results<'_>,
+        results: &ResultsByKey<'_>,
         obsolete: &mut Vec<FinalAddress>,
     ) {
-        let mut open: HashSet<&str> = keys.iter().map(String::as_str).collect();
-        open.retain(|key| !self.has_ended(key, attempt, results));
+        let mut open_keys: HashSet<&str> = keys.iter().map(String::as_str).collect();
+        open_keys.retain(|key| !self.has_ended(key, entry, results));
         let others = FinalAddress::others(recipient);
 
         // A wait is obsolete if the alias has lost this member, or another recipient has delivered
         // to it. An address with a final result in this outcome need not be listed.
-        for key in attempt.waits.keys().filter(|key| **key != others.address) {
+        for key in entry.waits.keys().filter(|key| **key != others.address) {
             let is_ending = results.get(key.as_str()).is_some_and(|result| result.is_final());
-            if !open.contains(key.as_str()) && !is_ending {
+            if !open_keys.contains(key.as_str()) && !is_ending {
                 obsolete.push(FinalAddress { recipient, address: key.clone() });
             }
         }
 
         // The wait for the other addresses is obsolete once every open address has its own.
-        let all_have_waits = open.into_iter().all(|key| {
+        let all_have_waits = open_keys.into_iter().all(|key| {
             results.contains_key(key)
-                || attempt.waits.contains_key(key)
+                || entry.waits.contains_key(key)
                 || self.recorded_keys.contains(key)
         });
-        if all_have_waits && (!results.is_empty() || attempt.waits.contains_key(&others.address)) {
+        if all_have_waits && (!results.is_empty() || entry.waits.contains_key(&others.address)) {
             obsolete.push(others);
         }
     }
 }
 
 /// Whether a result makes the queue keep a separate wait for each address of its recipient.
-fn splits(result: &AddressOutcome) -> bool {
+fn needs_separate_waits(result: &AddressOutcome) -> bool {
     result.has_siblings && result.verdict != AddressStatus::Delivered
 }

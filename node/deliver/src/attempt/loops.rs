@@ -70,16 +70,17 @@ impl LoopGuard {
         delivery: &Delivery,
         fields: Bytes,
     ) -> Bytes {
-        let is_marked = matches!(delivery.destination.protocol, Protocol::Smtp | Protocol::Lmtp);
-        let mut steps =
+        let carries_marks =
+            matches!(delivery.destination.protocol, Protocol::Smtp | Protocol::Lmtp);
+        let mut redirected =
             delivery.addresses.iter().flat_map(|it| redirections(message, it)).peekable();
-        if !is_marked || steps.peek().is_none() {
+        if !carries_marks || redirected.peek().is_none() {
             return fields;
         }
 
         // The copy is shared if its addresses come from more than one original recipient.
         let salt = message.id.to_string();
-        let mut seen = BTreeSet::new();
+        let mut marked_recipients = BTreeSet::new();
         let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
         let mut originals = numbers.map(|number| original_address(message, *number));
         let first = originals.next();
@@ -88,8 +89,8 @@ impl LoopGuard {
 
         // One redirection of each recipient is enough to recognise it. The padding is random.
         let mut marks: BTreeSet<String> = BTreeSet::new();
-        for (recipient, to) in steps {
-            if seen.insert(recipient) {
+        for (recipient, to) in redirected {
+            if marked_recipients.insert(recipient) {
                 marks.insert(self.loop_mark([hashed_salt, recipient, to]));
             }
         }
@@ -113,6 +114,7 @@ impl LoopGuard {
         message: &QueuedMessage,
         plan: &mut Plan,
     ) {
+        // A message without `Received` fields cannot have been here before.
         if message.envelope.received_count == 0 || all_redirections(message, plan).next().is_none()
         {
             return;
@@ -144,21 +146,33 @@ impl LoopGuard {
                 continue;
             };
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
-            let own_weight = if is_resent { 1 } else { PROOF_WEIGHT };
-            for (hashed_salt, weight) in [(salt, own_weight), (&salt_for_shared_copy(salt), 1)] {
-                let mut repeated: BTreeSet<&str> = BTreeSet::new();
-                for (recipient, to) in all_redirections(message, plan) {
-                    if marks.contains(&*self.loop_mark([hashed_salt, recipient, to])) {
-                        repeated.insert(recipient);
-                    }
-                }
-                for recipient in repeated {
+            let unshared_weight = if is_resent { 1 } else { PROOF_WEIGHT };
+            for (hashed_salt, weight) in [(salt, unshared_weight), (&salt_for_shared_copy(salt), 1)]
+            {
+                for recipient in self.marked_recipients(message, plan, hashed_salt, &marks) {
                     *evidence.entry(recipient).or_default() += weight;
                 }
             }
         }
         evidence.retain(|_, weight| *weight >= PROOF_WEIGHT);
         evidence.into_keys().collect()
+    }
+
+    /// Returns the recipients that have a planned redirection whose mark is among `marks`.
+    fn marked_recipients<'m>(
+        &self,
+        message: &'m QueuedMessage,
+        plan: &Plan,
+        hashed_salt: &str,
+        marks: &BTreeSet<&str>,
+    ) -> BTreeSet<&'m str> {
+        let mut repeated: BTreeSet<&str> = BTreeSet::new();
+        for (recipient, to) in all_redirections(message, plan) {
+            if marks.contains(&*self.loop_mark([hashed_salt, recipient, to])) {
+                repeated.insert(recipient);
+            }
+        }
+        repeated
     }
 }
 
@@ -175,7 +189,7 @@ fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&
 
     // Fail the looping addresses. `is_blind` suppresses all but one bounce for each recipient.
     let Plan { deliveries, unsent, .. } = plan;
-    deliveries.retain_mut(|delivery| {
+    for delivery in &mut *deliveries {
         let failed =
             delivery.addresses.extract_if(.., |address| is_looping(message, address, looping));
         for mut address in failed {
@@ -189,15 +203,15 @@ fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&
                 decision: UnsentReason::Failed(Some(Status::LOOP)),
             });
         }
-        !delivery.addresses.is_empty()
-    });
+    }
+    deliveries.retain(|delivery| !delivery.addresses.is_empty());
 }
 
 /// Whether all recipients that lead to an address are among those that are in a loop.
 fn is_looping(message: &QueuedMessage, address: &Address, looping: &BTreeSet<&str>) -> bool {
-    let steps =
+    let redirected =
         redirections(message, address).filter(|(recipient, _)| looping.contains(*recipient));
-    steps.count() == address.recipients.len()
+    redirected.count() == address.recipients.len()
 }
 
 /// Returns the salt that is hashed for a shared copy. The field still shows the plain salt, so it
@@ -224,10 +238,10 @@ fn redirections<'m, 'a>(
     message: &'m QueuedMessage,
     address: &'a Address,
 ) -> impl Iterator<Item = (&'m str, &'a str)> {
-    let counts = !address.is_blind && kind_of(&message.envelope) != SenderKind::ListPost;
+    let is_guarded = !address.is_blind && kind_of(&message.envelope) != SenderKind::ListPost;
     let to = address.rcpt.address.as_str();
     address.recipients.iter().filter_map(move |number| {
-        if !counts || (address.parents.is_empty() && message.expansion_of(*number).is_none()) {
+        if !is_guarded || (address.parents.is_empty() && message.expansion_of(*number).is_none()) {
             return None;
         }
         let recipient = original_address(message, *number);
@@ -241,5 +255,5 @@ fn original_address(message: &QueuedMessage, mut number: u32) -> &str {
     while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
         number = from.recipient;
     }
-    message.recipients.get(number as usize).map_or("", |attempt| &attempt.recipient.address)
+    message.recipients.get(number as usize).map_or("", |entry| &entry.recipient.address)
 }

@@ -74,8 +74,8 @@ pub(crate) struct Attempt<'a> {
     /// The facts that the rounds share. The lock lets only one round at a time claim its addresses
     /// or record an outcome.
     ledger: tokio::sync::Mutex<Ledger>,
-    /// Whether a transaction has reached its final dot. Until then, a short gap in the lease does not end the
-    /// attempt: on a long link, slow deliveries would otherwise never finish.
+    /// Whether a transaction has reached its final dot. Until then, a short gap in the lease does
+    /// not end the attempt: on a long link, slow deliveries would otherwise never finish.
     has_sent_final_dot: AtomicBool,
     activity: Activity,
     open_rounds: AtomicUsize,
@@ -88,7 +88,8 @@ pub(crate) struct Attempt<'a> {
 /// The message as it was last read from the queue.
 struct Latest {
     message: Arc<QueuedMessage>,
-    /// The standing rules that were last found not to apply to `message`. They need no new check.
+    /// The standing rules (lasting orders of operators) that were last found not to apply to
+    /// `message`. They need no new check.
     checked_rules: Option<Arc<ActiveRules>>,
 }
 
@@ -136,12 +137,13 @@ pub(crate) async fn attempt(
         is_closing: AtomicBool::new(false),
         review: Notify::new(),
     };
-    let first = pin!(attempt.run_round(attempt.open_round(), routing, running.cancellation()));
+    let first_round =
+        pin!(attempt.run_round(attempt.open_round(), routing, running.cancellation()));
     tokio::select! {
         // The rounds are polled first, so an attempt that ends at once never starts the timer of
         // `watch`.
         biased;
-        ended = attempt.run_rounds(first) => ended,
+        ended = attempt.run_rounds(first_round) => ended,
         () = attempt.watch() => AttemptEnd::Done,
     }
 }
@@ -168,19 +170,28 @@ impl Attempt<'_> {
     }
 
     /// Runs the first round, and further ones for as long as any is running.
-    async fn run_rounds(&self, first: Pin<&mut impl Future<Output = AttemptEnd>>) -> AttemptEnd {
-        let mut first = Some(first);
+    async fn run_rounds(
+        &self,
+        first_round: Pin<&mut impl Future<Output = AttemptEnd>>,
+    ) -> AttemptEnd {
+        let mut first_round = Some(first_round);
         // Most attempts have no further round, and so allocate nothing.
         let mut further_rounds: Option<FuturesUnordered<_>> = None;
         let mut ended = AttemptEnd::Done;
-        while first.is_some() || further_rounds.as_ref().is_some_and(|rounds| !rounds.is_empty()) {
+        // The greatest `AttemptEnd` of all rounds wins. A branch whose future yields `None` has no
+        // round to wait for, so `select!` disables it.
+        while first_round.is_some()
+            || further_rounds.as_ref().is_some_and(|rounds| !rounds.is_empty())
+        {
             tokio::select! {
                 biased;
-                Some(round_end) = async { Some(first.as_mut()?.await) } => {
-                    first = None;
+                Some(round_end) = async { Some(first_round.as_mut()?.await) } => {
+                    first_round = None;
                     ended = ended.max(round_end);
                 }
-                Some(round_end) = async { further_rounds.as_mut()?.next().await } => ended = ended.max(round_end),
+                Some(round_end) = async { further_rounds.as_mut()?.next().await } => {
+                    ended = ended.max(round_end);
+                }
                 () = self.review.notified() => {
                     if let Some(cancellation) = self.begin_further_round() {
                         let routing = self.context.deps.router.current();
@@ -200,7 +211,7 @@ impl Attempt<'_> {
     /// Plans, transmits and records what is due now.
     async fn run_round(
         &self,
-        open: OpenRound<'_>,
+        open_round: OpenRound<'_>,
         routing: Arc<dyn Routing>,
         cancellation: CancellationToken,
     ) -> AttemptEnd {
@@ -210,34 +221,43 @@ impl Attempt<'_> {
             () = cancellation.cancelled() => Err(AttemptEnd::Done),
             planned = self.plan_round(routing) => planned,
         };
-        let (admitted, slow) = match planned {
+        let (admitted, slow_routing) = match planned {
             Ok(planned) => planned,
             Err(ended) => return ended,
         };
-        let Some(slow) = slow else {
-            return self.transmit_and_record(open, admitted, routing, &cancellation, None).await;
+        let Some(slow_routing) = slow_routing else {
+            return self
+                .transmit_and_record(open_round, admitted, routing, &cancellation, None)
+                .await;
         };
 
         // Some lookups are slow. Their addresses get a second round, so that the others need not
         // wait. The `Meeting` lets the two rounds share their reports to the sender.
         let meeting = &Meeting::default();
         let cancellation = &cancellation;
-        let slow_open = self.open_round();
+        let slow_open_round = self.open_round();
         // Boxed, so that the future of every attempt does not grow.
-        let fast = Box::pin(async {
+        let fast_round = Box::pin(async {
             let _signals_end_on_drop = meeting.ended.drop_guard_ref();
-            self.transmit_and_record(open, admitted, routing, cancellation, Some(meeting)).await
+            self.transmit_and_record(open_round, admitted, routing, cancellation, Some(meeting))
+                .await
         });
-        let rest = Box::pin(self.run_slow_round(slow_open, slow, routing, cancellation, meeting));
-        let (fast, rest) = tokio::join!(fast, rest);
-        fast.max(rest)
+        let slow_round = Box::pin(self.run_slow_round(
+            slow_open_round,
+            slow_routing,
+            routing,
+            cancellation,
+            meeting,
+        ));
+        let (fast_end, slow_end) = tokio::join!(fast_round, slow_round);
+        fast_end.max(slow_end)
     }
 
     /// Runs the round for the addresses whose lookups have taken too long for the first one.
     async fn run_slow_round(
         &self,
-        open: OpenRound<'_>,
-        slow: SlowRouting<'_>,
+        open_round: OpenRound<'_>,
+        slow_routing: SlowRouting<'_>,
         routing: &dyn Routing,
         cancellation: &CancellationToken,
         meeting: &Meeting,
@@ -246,14 +266,16 @@ impl Attempt<'_> {
         let admitted = tokio::select! {
             biased;
             () = cancellation.cancelled() => Err(AttemptEnd::Done),
-            admitted = async { self.admit(routing, slow.await).await } => admitted,
+            admitted = async { self.admit(routing, slow_routing.await).await } => admitted,
         };
         match admitted {
             Ok(Some(admitted)) => {
-                self.transmit_and_record(open, admitted, routing, cancellation, Some(meeting)).await
+                self.transmit_and_record(open_round, admitted, routing, cancellation, Some(meeting))
+                    .await
             }
             Ok(None) => {
-                // Expansions were recorded instead, so the message must be routed again.
+                // Members of a list or alias were added as recipients instead, so the message must
+                // be routed again.
                 self.running.review_by(self.now());
                 AttemptEnd::Done
             }
@@ -263,7 +285,7 @@ impl Attempt<'_> {
 
     async fn transmit_and_record(
         &self,
-        open: OpenRound<'_>,
+        open_round: OpenRound<'_>,
         Admitted { message, round }: Admitted,
         routing: &dyn Routing,
         cancellation: &CancellationToken,
@@ -273,6 +295,6 @@ impl Attempt<'_> {
         if let Some(meeting) = meeting {
             Box::pin(self.meet(meeting, &round, routing, &mut progress, cancellation)).await;
         }
-        self.end_round(open, &round, routing, progress).await
+        self.end_round(open_round, &round, routing, progress).await
     }
 }

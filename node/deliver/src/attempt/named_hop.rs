@@ -2,8 +2,10 @@
 
 use ppsw_policy::route::{Destination, Protocol};
 
-/// Returns the name that the policy has given to the next hop for a domain. `None` if the DNS has chosen it.
+/// Returns the name that the policy has given to the next hop for a domain. `None` if the DNS has
+/// chosen it.
 pub(super) fn named_hop<'a>(destination: &'a Destination, domain: &str) -> Option<&'a str> {
+    // A destination without hosts, such as a program, is known by the name of its transport.
     let Some(host) = destination.best_host() else { return Some(&destination.transport) };
     let name = match host.demands.gateway.as_deref() {
         Some(gateway) => gateway,

@@ -1,4 +1,7 @@
 //! Chooses the sender that the next hop gets: the return path, or its form for VERP, SRS or BATV.
+//!
+//! These forms are called *tagged*. VERP encodes the member of a list, SRS lets forwarded mail pass
+//! SPF, and BATV signs the sender so that forged bounces can be recognised.
 
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
@@ -9,11 +12,11 @@ use ppsw_spool::queue::QueuedMessage;
 use super::{named_hop::named_hop, plan::Address};
 use crate::traits::Routing;
 
-/// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
-/// subscription. Larger ones go to many members at once.
-const PERSONAL_BYTES_MAX: u64 = 256 << 10;
+/// Up to this message size, each member of a list gets a separate copy, so that bounces name the
+/// member and one click ends a subscription. Larger messages go to many members at once.
+const VERP_MESSAGE_BYTES_MAX: u64 = 256 << 10;
 
-/// The choice for the addresses of one message.
+/// Chooses the senders for the addresses of one message, with at most one SPF check.
 pub(super) struct NextSender<'a> {
     message: &'a QueuedMessage,
     routing: &'a dyn Routing,
@@ -26,43 +29,49 @@ impl<'a> NextSender<'a> {
         Self { message, routing, fails_spf: None }
     }
 
-    /// Returns the sender for an address of the recipient `number`, if it is not the return path itself.
-    /// Addresses of lists in `errors-to` are our own.
+    /// Returns the tagged sender for an address, or `None` if the plain return path is to be used.
     pub(super) async fn tagged(
         &mut self,
-        number: u32,
+        recipient_index: u32,
         address: &Address,
         destination: &Destination,
     ) -> Option<String> {
         let Self { message, routing, .. } = *self;
-        if message.size <= PERSONAL_BYTES_MAX
-            && let Some(member) = message.recipients.get(number as usize)
+        if message.size <= VERP_MESSAGE_BYTES_MAX
+            && let Some(member) = message.recipients.get(recipient_index as usize)
             && let Some(path) =
                 routing.verp_sender_for_member(&address.return_path, &member.recipient.address)
         {
             return Some(path);
         }
         let sender = &message.envelope.sender;
+        // Neither the null sender nor the `errors-to` of a list, which is our own, needs SRS or
+        // BATV.
         if sender.is_empty() || address.return_path != *sender {
             return None;
         }
         let user = &message.envelope.origin.authenticated;
-        let is_redirected = !address.parents.is_empty() || message.expansion_of(number).is_some();
+        let is_redirected =
+            !address.parents.is_empty() || message.expansion_of(recipient_index).is_some();
         let tagged = routing.tagged_sender(sender, user, &address.rcpt.address, is_redirected);
         if tagged.is_some() || is_redirected || !self.may_forward_to(address, destination) {
             return tagged;
         }
+        // We have not redirected the message, but our client may have. If the sender would fail SPF
+        // from this node, it is tagged as for forwarded mail.
         if self.fails_spf.is_none() {
             self.fails_spf = Some(routing.fails_spf(sender).await);
         }
         if self.fails_spf != Some(true) {
             return None;
         }
-        routing.tagged_sender(sender, user, &address.rcpt.address, true)
+        let is_forwarded = true;
+        routing.tagged_sender(sender, user, &address.rcpt.address, is_forwarded)
     }
 
-    /// Whether one of our own clients may be forwarding the message straight to another site. A smarthost sends from
-    /// addresses that we do not know, and may refuse a sender that has been rewritten.
+    /// Whether one of our own clients may be forwarding the message straight to another site. A
+    /// smarthost sends from addresses that we do not know, and may refuse a sender that has been
+    /// rewritten.
     fn may_forward_to(&self, address: &Address, destination: &Destination) -> bool {
         self.routing.options().srs_domain.is_some()
             && destination.protocol == Protocol::Smtp

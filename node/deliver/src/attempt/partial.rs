@@ -39,22 +39,22 @@ pub(crate) struct PartialOutcomes<'a> {
 
 impl PartialOutcomes<'_> {
     /// Finds the deliveries that are not recorded yet, each with the index of its address. Those
-    /// that need a report wait for the end of the attempt. `sent` has the answers in the order of
+    /// that need a report wait for the end of the attempt. `answers` is in the order of
     /// the addresses.
     fn unrecorded_deliveries(
         &self,
-        attempted: &AttemptContext<'_>,
-        sent: &[DeliveryAnswer],
+        attempt_context: &AttemptContext<'_>,
+        answers: &[DeliveryAnswer],
     ) -> Vec<(usize, AddressResult)> {
         let recorded = self.recorded_addresses.locked();
-        let mut found = Vec::new();
-        for (number, (address, sent)) in self.delivery.addresses.iter().zip(sent).enumerate() {
-            if recorded.contains(&number) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
+        let mut unrecorded = Vec::new();
+        for (index, (address, sent)) in self.delivery.addresses.iter().zip(answers).enumerate() {
+            if recorded.contains(&index) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
                 continue;
             }
-            let judged =
-                attempted.apply_retry_rules(address, sent.answer.clone(), sent.is_mx, None);
-            let Some(judged) = judged else { continue };
+            let decision =
+                attempt_context.apply_retry_rules(address, sent.answer.clone(), sent.is_mx, None);
+            let Some(decision) = decision else { continue };
 
             let success_report = if sent.sends_dsn {
                 None
@@ -66,20 +66,20 @@ impl PartialOutcomes<'_> {
                 transport: self.delivery.destination.transport.clone(),
                 host: sent.host.clone(),
                 duration: sent.duration,
-                shares_transaction: !found.is_empty(),
+                shares_transaction: !unrecorded.is_empty(),
                 success_report,
                 encryption: sent.encryption.clone(),
                 other_host_replies: sent.other_host_replies.clone(),
-                ..AddressResult::from_decision(address.clone(), judged)
+                ..AddressResult::from_decision(address.clone(), decision)
             };
-            if attempted.reports(std::slice::from_ref(&result)).is_empty() {
-                found.push((number, result));
+            if attempt_context.reports(std::slice::from_ref(&result)).is_empty() {
+                unrecorded.push((index, result));
             }
         }
-        found
+        unrecorded
     }
 
-    /// See [`Lease::write_attempt_mark`].
+    /// Notes in the replicated log that an attempt has begun, and returns whether that succeeded.
     pub(crate) async fn write_attempt_mark(&self) -> bool {
         self.lease.write_attempt_mark().await
     }
@@ -97,7 +97,7 @@ impl Fence for PartialOutcomes<'_> {
 
     fn is_open(&self) -> bool {
         let recorded = self.recorded_addresses.locked();
-        self.lease.are_open(|number| !recorded.contains(&number))
+        self.lease.are_open(|index| !recorded.contains(&index))
     }
 
     async fn broken(&self) {
@@ -105,11 +105,11 @@ impl Fence for PartialOutcomes<'_> {
     }
 
     /// Records and logs what has been delivered so far, before the next transaction begins.
-    async fn settled(&self, sent: &[DeliveryAnswer]) {
+    async fn settled(&self, answers: &[DeliveryAnswer]) {
         self.delivery.final_dot.note_answer();
-        let attempted = self.context.attempt_context(self.message, self.routing);
-        let (numbers, results): (Vec<usize>, Vec<AddressResult>) =
-            self.unrecorded_deliveries(&attempted, sent).into_iter().unzip();
+        let attempt_context = self.context.attempt_context(self.message, self.routing);
+        let (indexes, results): (Vec<usize>, Vec<AddressResult>) =
+            self.unrecorded_deliveries(&attempt_context, answers).into_iter().unzip();
         if results.is_empty() {
             return;
         }
@@ -128,9 +128,9 @@ impl Fence for PartialOutcomes<'_> {
         }
 
         // Remember these addresses, so that the end of the attempt does not log them again.
-        self.context.log(&attempted, &results);
+        self.context.log(&attempt_context, &results);
         let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
         self.context.logged_deliveries.lock().extend(logged);
-        self.recorded_addresses.locked().extend(numbers);
+        self.recorded_addresses.locked().extend(indexes);
     }
 }

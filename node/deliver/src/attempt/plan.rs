@@ -57,7 +57,7 @@ pub(crate) struct Plan {
     pub(crate) unsent: Vec<UnsentAddress>,
     /// For each recipient that was routed: the keys of all addresses that it leads to.
     pub(crate) keys_by_recipient: BTreeMap<u32, Vec<String>>,
-    /// Keys that have the message through any of its recipients.
+    /// The keys of the addresses that have received the message through any of its recipients.
     pub(crate) delivered_keys: HashSet<String>,
     /// The addresses that must not fail during the grace period after a change of the policy.
     pub(crate) protected: Option<ProtectedAddresses>,
@@ -118,13 +118,14 @@ pub(crate) struct Address {
     pub(crate) parents: Vec<String>,
     /// Receives bounces; empty: nobody does.
     pub(crate) return_path: String,
-    /// The sender that the next hop gets, if it is a tagged form of `return_path`.
+    /// The sender that the next hop gets, if it is a VERP, SRS or BATV form of `return_path`.
     pub(crate) tagged_sender: Option<String>,
     /// The sender must get no report about this address.
     pub(crate) is_blind: bool,
     /// The recipients for which its delivery is reported as a success.
     pub(crate) success_recipients: Vec<SuccessRecipient>,
-    /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
+    /// One of its recipients leads to other addresses too, so its failure says nothing about that
+    /// recipient.
     pub(crate) has_sibling_addresses: bool,
     /// The largest number of addresses that routing has given to one of its recipients.
     pub(crate) alias_size: usize,
@@ -138,7 +139,7 @@ impl Address {
         self.alias_size > 1
     }
 
-    /// Returns the names under which it can be made due.
+    /// Returns the identifiers of this address in the queue, one for each of its recipients.
     pub(crate) fn in_queue(&self) -> impl Iterator<Item = FinalAddress> {
         let address = if self.is_one_of_several() { self.key.as_str() } else { "" };
         let recipients = self.recipients.iter().copied();
@@ -220,17 +221,20 @@ pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
     due
 }
 
-/// Plans the addresses that were due when they were routed, and that `message` still has to be sent to.
+/// Plans the addresses that were due when they were routed, and that `message` still has to be sent
+/// to.
 pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed: Routed) -> Plan {
-    let Routed { at, recipients: due, targets: mut routed, is_whole } = routed;
+    let Routed { at: routed_at, recipients: due, targets: mut targets_by_recipient, is_whole } =
+        routed;
+    // Trust in the return path decides which requests for notifications are passed on.
     let path = match provenance::return_path(&message.envelope) {
         Some(recorded) => recorded,
         None if has_dsn_requests(message) => routing.return_path(&message.envelope).await,
         None => ReturnPath::Plausible,
     };
     let delivered_keys = delivered_keys(message);
-    let mut plan = Plan { routed_at: at, delivered_keys, ..Plan::default() };
-    super::duplicates::unify_spellings(&mut routed, &plan.delivered_keys);
+    let mut plan = Plan { routed_at, delivered_keys, ..Plan::default() };
+    super::duplicates::unify_spellings(&mut targets_by_recipient, &plan.delivered_keys);
     if routing.grace_rule().is_some() {
         plan.protected = routing.protected_addresses(message, &due).await;
     }
@@ -238,7 +242,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
     let mut deliveries = DeliveryGrouper::default();
     let mut expansions = Expansions::new(message);
     let mut next_sender = NextSender::new(message, routing);
-    for (recipient_index, targets) in due.into_iter().zip(routed) {
+    for (recipient_index, targets) in due.into_iter().zip(targets_by_recipient) {
         // A long list must not keep other tasks waiting.
         consume_budget().await;
         let entry = message.recipients.get(recipient_index as usize);
@@ -249,8 +253,13 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
         }
 
         let alias_size = targets.len();
-        let has_several = has_sibling_addresses(message, recipient_index, &targets);
-        let next_hop_dsn = NextHopDsn { message, routing, path, recipient_index, has_several };
+        let next_hop_dsn = NextHopDsn {
+            message,
+            routing,
+            path,
+            recipient_index,
+            has_sibling_addresses: has_sibling_addresses(message, recipient_index, &targets),
+        };
         let success_target = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
             let success_recipient = match success_target {
@@ -260,7 +269,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             let key = target.key();
             let schedule = entry.schedule_of(&key);
             let is_finished = plan.delivered_keys.contains(&key) || entry.done.contains(&key);
-            if is_finished || schedule.due > at {
+            if is_finished || schedule.due > routed_at {
                 continue;
             }
 
@@ -283,7 +292,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
                     let text = format!("{} {why}", Status::BAD_SYNTAX);
                     plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
                 }
-                // The sender is tagged when the message has come back.
+                // A content filter sends the message back, and the sender is only tagged then.
                 RouteResult::Deliver(filter) if filter.client.is_content_filter => {
                     deliveries.add(filter, address);
                 }
@@ -298,6 +307,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
                 RouteResult::Defer(text) => {
                     plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Deferred));
                 }
+                // `absorb` has already taken all expansions.
                 RouteResult::Expand(_) => {}
             }
         }
@@ -332,8 +342,9 @@ fn sort_position(order: &[String], delivery: &Delivery) -> usize {
     order.len()
 }
 
-/// Returns the keys that have the message, so that nobody gets it twice when a second alias leads to the same address
-/// later. An address that has failed, or was dropped, is tried again for another recipient.
+/// Returns the keys of the addresses that have received the message, so that nobody gets it twice
+/// when a second alias leads to the same address later. An address that has failed, or was dropped,
+/// is tried again for another recipient.
 fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
     let mut delivered = HashSet::new();
     for entry in &message.recipients {
@@ -346,7 +357,8 @@ fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
     delivered
 }
 
-/// The queue does not keep the recipient's own address once it is finished, but only its copies.
+/// Whether the message was delivered to the recipient's own address. This has to be inferred,
+/// because the queue drops that key from a finished recipient and keeps only those of copies.
 fn has_delivered_own_address(entry: &RecipientEntry) -> bool {
     !entry.is_open()
         && !entry.has_failed_itself()
@@ -357,7 +369,7 @@ fn has_delivered_own_address(entry: &RecipientEntry) -> bool {
 #[derive(Default)]
 struct DeliveryGrouper {
     /// The addresses of each delivery.
-    list: Vec<Vec<Address>>,
+    addresses_by_delivery: Vec<Vec<Address>>,
     /// By sender and destination: the index of the delivery.
     by_destination: BTreeMap<(String, Box<Destination>), usize>,
     /// By key: the index of the delivery, and the index of the address in it.
@@ -367,38 +379,41 @@ struct DeliveryGrouper {
 impl DeliveryGrouper {
     /// Adds an address. Two recipients that lead to the same address get one copy.
     fn add(&mut self, destination: Box<Destination>, address: Address) {
-        if let Some((delivery, at)) = self.positions_by_address.get(&address.key) {
-            let known = &mut self.list[*delivery][*at];
-            known.recipients.extend(address.recipients);
-            if !address.success_recipients.is_empty() && asks(&known.rcpt.notify, Event::Success) {
+        if let Some((delivery_index, address_index)) = self.positions_by_address.get(&address.key) {
+            let existing = &mut self.addresses_by_delivery[*delivery_index][*address_index];
+            existing.recipients.extend(address.recipients);
+            if !address.success_recipients.is_empty() && asks(&existing.rcpt.notify, Event::Success)
+            {
                 // The next hop can report only one of them, so we report all.
-                let others =
-                    known.rcpt.notify.split(',').filter(|word| !asks(word, Event::Success));
-                let others = others.collect::<Vec<_>>().join(",");
-                known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
+                existing.rcpt.notify = notify_without_success(&existing.rcpt.notify);
             }
-            known.success_recipients.extend(address.success_recipients);
-            known.has_sibling_addresses |= address.has_sibling_addresses;
-            known.alias_size = known.alias_size.max(address.alias_size);
+            existing.success_recipients.extend(address.success_recipients);
+            existing.has_sibling_addresses |= address.has_sibling_addresses;
+            existing.alias_size = existing.alias_size.max(address.alias_size);
             return;
         }
 
-        let place = (address.sender().to_owned(), destination);
-        let delivery = *self.by_destination.entry(place).or_insert(self.list.len());
-        if delivery == self.list.len() {
-            self.list.push(Vec::with_capacity(1));
+        let group_key = (address.sender().to_owned(), destination);
+        let delivery_index =
+            *self.by_destination.entry(group_key).or_insert(self.addresses_by_delivery.len());
+        if delivery_index == self.addresses_by_delivery.len() {
+            self.addresses_by_delivery.push(Vec::with_capacity(1));
         }
-        self.positions_by_address
-            .insert(address.key.clone(), (delivery, self.list[delivery].len()));
-        self.list[delivery].push(address);
+        self.positions_by_address.insert(
+            address.key.clone(),
+            (delivery_index, self.addresses_by_delivery[delivery_index].len()),
+        );
+        self.addresses_by_delivery[delivery_index].push(address);
     }
 
     /// Returns the deliveries in the order of their first addresses.
     fn into_deliveries(self, ret: Option<Ret>) -> Vec<Delivery> {
-        let mut places = Vec::from_iter(self.by_destination);
-        places.sort_unstable_by_key(|(_, delivery)| *delivery);
-        let mut deliveries = Vec::with_capacity(places.len());
-        for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
+        let mut groups = Vec::from_iter(self.by_destination);
+        groups.sort_unstable_by_key(|(_, delivery_index)| *delivery_index);
+        let mut deliveries = Vec::with_capacity(groups.len());
+        for (((return_path, destination), _), addresses) in
+            groups.into_iter().zip(self.addresses_by_delivery)
+        {
             // A program gets one address at a time, as in Exim, because its environment names the
             // address.
             let recipients_max = match destination.program {
@@ -423,6 +438,13 @@ impl DeliveryGrouper {
     }
 }
 
+/// Returns a value of `NOTIFY` without its request for a report of success.
+fn notify_without_success(notify: &str) -> String {
+    let others = notify.split(',').filter(|word| !asks(word, Event::Success));
+    let others = others.collect::<Vec<_>>().join(",");
+    if others.is_empty() { "NEVER".to_owned() } else { others }
+}
+
 /// The expansions of one attempt.
 struct Expansions<'a> {
     message: &'a QueuedMessage,
@@ -433,19 +455,20 @@ struct Expansions<'a> {
     /// Number of recipients that the message will have.
     recipient_count: usize,
     /// Bytes of the recipients that come from expansions.
-    bytes: usize,
+    expanded_bytes: usize,
 }
 
 impl<'a> Expansions<'a> {
     fn new(message: &'a QueuedMessage) -> Self {
-        let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
-        let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
+        let from_expansions = message.recipients.iter().filter(|entry| entry.expansion.is_some());
+        let expanded_bytes =
+            from_expansions.map(|entry| entry.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
         Self {
             message,
             existing_addresses: HashSet::new(),
             newly_expanded: HashSet::new(),
             recipient_count: message.recipients.len(),
-            bytes,
+            expanded_bytes,
         }
     }
 
@@ -496,31 +519,32 @@ impl<'a> Expansions<'a> {
         }
     }
 
-    /// Notes and returns the members of an expansion that are not recipients yet. With `reports_success`,
-    /// the first one inherits the request for a report of success.
+    /// Notes and returns the members of an expansion that are not recipients yet. With
+    /// `reports_success`, the first one inherits the request for a report of success.
     fn register_members(
         &mut self,
         from: &Expansion,
         into: Vec<String>,
         reports_success: bool,
     ) -> Vec<Recipient> {
+        // The set is filled on first use, because most messages have no expansion.
         if self.existing_addresses.is_empty() {
             self.existing_addresses = self
                 .message
                 .recipients
                 .iter()
-                .filter(|a| a.is_open() || !a.has_failed_itself())
-                .map(|a| canonical_key(&a.recipient.address))
+                .filter(|entry| entry.is_open() || !entry.has_failed_itself())
+                .map(|entry| canonical_key(&entry.recipient.address))
                 .collect();
         }
 
         // An expansion may contain the address that it came from, or an ancestor. Keep these
         // although they are known: they still need a route.
         let number = from.recipient;
-        let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
+        let parent = self.message.recipients.get(number as usize).map(|entry| &entry.recipient);
         let ancestors = self.ancestor_keys(from, parent);
         let mut seen = HashSet::new();
-        let mut new = Vec::new();
+        let mut new_members = Vec::new();
         for address in into {
             let key = canonical_key(&address);
             if seen.insert(key.clone())
@@ -529,9 +553,9 @@ impl<'a> Expansions<'a> {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
                 let inherited = if from.errors_to.is_none() { parent } else { None };
                 let notify = inherited.map_or("", |parent| &parent.notify);
-                let success = reports_success && new.is_empty();
+                let success = reports_success && new_members.is_empty();
                 let envelope = &self.message.envelope;
-                new.push(Recipient {
+                new_members.push(Recipient {
                     address,
                     notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
                     original: inherited.map(|parent| parent.original.clone()).unwrap_or_default(),
@@ -539,7 +563,7 @@ impl<'a> Expansions<'a> {
                 });
             }
         }
-        new
+        new_members
     }
 
     /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
@@ -553,32 +577,35 @@ impl<'a> Expansions<'a> {
         if self.newly_expanded.contains(&from.address) {
             return Ok(None);
         }
-        let new = self.register_members(&from, into, reports_success);
+        let new_members = self.register_members(&from, into, reports_success);
 
-        let mut bytes = self.bytes;
-        for to in &new {
-            bytes += to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD;
+        let mut expanded_bytes = self.expanded_bytes;
+        for member in &new_members {
+            expanded_bytes += member.address.len()
+                + member.notify.len()
+                + member.original.len()
+                + RECIPIENT_OVERHEAD;
         }
-        let count = self.recipient_count + new.len();
+        let count = self.recipient_count + new_members.len();
         if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
-            || bytes > EXPANDED_BYTES_MAX
+            || expanded_bytes > EXPANDED_BYTES_MAX
         {
             let why = format!(
                 "{} expands to {} addresses, more than a message can have; shorten its lists",
                 from.address,
-                new.len()
+                new_members.len()
             );
             return Err((from, why));
         }
 
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
-        self.bytes = bytes;
+        self.expanded_bytes = expanded_bytes;
         self.recipient_count = count;
         self.newly_expanded.insert(from.address.clone());
         Ok(Some(Expand {
             message: self.message.id,
             from,
-            into: new,
+            into: new_members,
             due: self.message.envelope.received,
             first,
             partial: false,
@@ -623,7 +650,7 @@ fn planned_address(
         tagged_sender: None,
         is_blind: target.is_blind,
         success_recipients: Vec::from_iter(success_recipient),
-        has_sibling_addresses: next_hop_dsn.has_several,
+        has_sibling_addresses: next_hop_dsn.has_sibling_addresses,
         alias_size: 1,
         schedule: Schedule::default(),
     };
