@@ -54,11 +54,13 @@ impl ActiveFiles {
         Ok(Self { state, manifest_hash, manifest, listing })
     }
 
-    /// Returns the files that are compiled. Edits are applied to the result.
+    /// Returns the first two layers, which are compiled together. The edits of the journal are
+    /// applied to the compiled configuration afterwards.
     pub(crate) fn file_set(&self) -> FileSet {
         self.file_set_with(&self.listing)
     }
 
+    /// Returns the file set that would result if `listing` replaced the active listing.
     pub(crate) fn file_set_with(&self, listing: &Listing) -> FileSet {
         FileSet { manifest: self.manifest_hash, changes: listing.hashes() }
     }
@@ -67,11 +69,12 @@ impl ActiveFiles {
     /// first edit pins that file, so that a later push does not replace it.
     pub(crate) fn base(&self, path: &str) -> Option<BlobHash> {
         self.listing.get(path).or_else(|| match self.state.journal.of(path).next() {
-            Some(first) => BlobHash::from_bytes(&first.base),
+            Some(first_edit) => BlobHash::from_bytes(&first_edit.base),
             None => self.manifest.get(path),
         })
     }
 
+    /// Whether the journal has an edit of this table.
     pub(crate) fn is_edited(&self, path: &str) -> bool {
         self.state.journal.of(path).next().is_some()
     }
@@ -80,17 +83,21 @@ impl ActiveFiles {
     pub(crate) fn edited(&self) -> BTreeMap<&str, Option<&pb::Credit>> {
         let mut edited = BTreeMap::new();
         for edit in self.state.journal.since(0) {
-            edited.extend(edit.tables.iter().map(|it| (it.path.as_str(), edit.credit.as_ref())));
+            edited.extend(
+                edit.tables.iter().map(|table| (table.path.as_str(), edit.credit.as_ref())),
+            );
         }
         edited
     }
 
-    /// Returns the tables that a push does not replace.
+    /// Returns the tables that were replaced or edited separately from a push. A later push does
+    /// not replace them.
     pub(crate) fn separate_tables(&self) -> BTreeSet<&str> {
         self.listing.0.keys().map(String::as_str).chain(self.edited().into_keys()).collect()
     }
 
-    /// Whether a manifest or the separately changed tables define a domain or list.
+    /// Whether `manifest` or the `separate` tables define a domain or list. `owner` is its
+    /// directory, such as `lists/staff`.
     pub(crate) fn exists(owner: &str, manifest: &Manifest, separate: &BTreeSet<&str>) -> bool {
         let mut paths = MAIN_TABLES.iter().map(|table| format!("{owner}/{table}"));
         paths.any(|path| manifest.get(&path).is_some() || separate.contains(path.as_str()))
@@ -105,26 +112,26 @@ impl ActiveFiles {
         self.read_with(context, path, None).await
     }
 
-    /// Returns the content that a file would have after one more edit.
+    /// Returns the content of a file after the edits of the journal and then `extra_edit`, if any.
     pub(crate) async fn read_with(
         &self,
         context: &Arc<Context>,
         path: &str,
-        next: Option<&pb::TableEdit>,
+        extra_edit: Option<&pb::TableEdit>,
     ) -> Result<Option<Bytes>, VersionError> {
         let base = match self.base(path) {
             Some(hash) => Some(read(context, hash).await?),
             None => None,
         };
-        if next.is_none() && !self.is_edited(path) {
+        if extra_edit.is_none() && !self.is_edited(path) {
             return Ok(base);
         }
 
         let journal = Arc::clone(&self.state.journal);
         let path = path.to_owned();
-        let next = next.cloned();
+        let extra_edit = extra_edit.cloned();
         let text = blocking(move || {
-            let edits: Vec<_> = journal.of(&path).chain(&next).collect();
+            let edits: Vec<_> = journal.of(&path).chain(&extra_edit).collect();
             apply_edits(&String::from_utf8_lossy(&base.unwrap_or_default()), &edits)
         });
         Ok(Some(text.await?.into()))
@@ -167,13 +174,13 @@ async fn load_listing(
     context: &Arc<Context>,
     hash: BlobHash,
 ) -> Result<Arc<Listing>, VersionError> {
-    if let Some(known) = context.store.listings.get(&hash) {
-        return Ok(known);
+    if let Some(cached) = context.store.listings.get(&hash) {
+        return Ok(cached);
     }
     let encoded = read(context, hash).await?;
     let listing = blocking(move || Listing::decode(&encoded)).await?;
     let listing = listing.map_err(|error| VersionError::Unable(error.to_string()))?;
-    Ok(context.store.listings.keep(hash, listing))
+    Ok(context.store.listings.insert(hash, listing))
 }
 
 /// Returns an active file. `None` if there is none at this path.
@@ -190,11 +197,11 @@ pub(crate) async fn one(context: &Arc<Context>, path: &str) -> Result<Option<Fil
 
 /// Reads a blob, and fetches it from another node if it is missing or damaged.
 pub(crate) async fn read(context: &Arc<Context>, hash: BlobHash) -> Result<Bytes, VersionError> {
-    if let Ok(content) = prepare::read(context, hash).await {
+    if let Ok(content) = prepare::read_local_blob(context, hash).await {
         return Ok(content.into());
     }
     transfer::fetch(context, vec![hash], None).await?;
-    let content = prepare::read(context, hash).await?;
+    let content = prepare::read_local_blob(context, hash).await?;
     Ok(content.into())
 }
 
@@ -205,7 +212,8 @@ pub(crate) async fn store(context: &Context, contents: Vec<Bytes>) -> Result<(),
     let stored = blocking(move || {
         for content in contents {
             let hash = blobs.put(&content)?;
-            // This marks a blob that existed already as used, which protects it from removal.
+            // Only the side effect is needed: looking for a blob marks it as used, which protects
+            // one that existed already from removal.
             blobs.missing([hash], now);
         }
         blobs.sync()
@@ -213,7 +221,7 @@ pub(crate) async fn store(context: &Context, contents: Vec<Bytes>) -> Result<(),
     stored.await?.map_err(|error| VersionError::Unable(error.to_string()))
 }
 
-/// Runs work that grows with the size of a table, without delaying mail.
+/// Runs CPU-heavy work, such as parsing a table, on the blocking pool so that mail is not delayed.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, VersionError> {

@@ -29,36 +29,38 @@ use crate::{
 };
 
 /// How often unused blobs are deleted.
-const COLLECT_INTERVAL: Duration = Duration::from_secs(600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Time between two tries to switch to the active version.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Time between two tries to fetch blobs of older versions that this node lacks.
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs until the control plane stops. `before` is the version that ran last.
-pub(crate) async fn run(context: Arc<Context>, before: Option<RunningVersion>) {
+/// Runs until the control plane stops. `previous` is the version that ran last.
+pub(crate) async fn run(context: Arc<Context>, previous: Option<RunningVersion>) {
     let stop = context.stop.clone();
     tokio::select! {
         () = stop.cancelled() => {}
-        () = follow(context, before) => {}
+        () = follow(context, previous) => {}
     }
 }
 
-async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
+async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
     let mut grace = grace::Follower::default();
     grace.resume(&context);
-    resume(&context, before).await;
+    resume(&context, previous).await;
     let mut states = context.state.subscribe();
     let mut retention = Retention::default();
     loop {
         let state = states.borrow_and_update().clone();
         if state.known() && !state.versions.any() {
-            // Without a version, the directory of the node's own configuration file counts.
+            // Nothing was ever pushed, so it is now certain that the node has to run the files in
+            // its own configuration directory.
             context.store.settle();
         }
-        // In this order, a version that refuses mail never runs without its grace period.
+        // A risky version has a grace period, in which mail that it would fail is only deferred.
+        // The period begins before the switch, so that the version never runs without it.
         grace.begin(&context, &state).await;
         let up_to_date = catch_up(&context, &state).await;
         if up_to_date && state.known() {
@@ -68,7 +70,7 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
         if up_to_date {
             retention.update(&context, &state).await;
         }
-        let max_wait = if up_to_date { FETCH_INTERVAL } else { RETRY };
+        let max_wait = if up_to_date { FETCH_INTERVAL } else { RETRY_DELAY };
         tokio::select! {
             // The sender lives in `context`.
             _ = states.changed() => {}
@@ -78,24 +80,26 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
 }
 
 /// Activates the version that ran last and its edits, usually from this node's own files.
-async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
-    let Some(before) = before else { return };
-    let Some(file_set) = before.file_set.clone() else { return };
+async fn resume(context: &Arc<Context>, previous: Option<RunningVersion>) {
+    let Some(previous) = previous else { return };
+    let Some(file_set) = previous.file_set.clone() else { return };
 
     match prepare::prepare(context, &file_set, None, Review::Stored).await {
         Ok(prepared) => {
-            let RunningVersion { version, generation, .. } = before;
+            let RunningVersion { version, generation, .. } = previous;
             tracing::info!(
                 version,
                 generation,
                 "running the same version of policy and tables as before the restart"
             );
             prepared.compiled.activate();
-            context.store.set_running(before);
-            if let Some(Some(edited)) = on_disk(context, "read", active::load_edits).await
-                && edited.versions.generation >= generation
+            context.store.set_running(previous);
+            if let Some(Some(saved_state)) =
+                access_version_record(context, "read", active::load_edits).await
+                && saved_state.versions.generation >= generation
             {
-                catch_up(context, &Arc::new(edited)).await;
+                // If the saved edits cannot be applied, the main loop catches up later.
+                catch_up(context, &Arc::new(saved_state)).await;
             }
             context.store.settle();
         }
@@ -113,14 +117,14 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
 /// Switches to the active version, and applies new edits. Returns false if it cannot do so yet.
 async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     let versions = &state.versions;
-    let before = context.store.running();
+    let previous = context.store.running();
     let has_new_files =
-        before.generation != versions.generation || before.listing != versions.listing;
-    if !versions.any() || (!has_new_files && before.edit == state.journal.last) {
+        previous.generation != versions.generation || previous.listing != versions.listing;
+    if !versions.any() || (!has_new_files && previous.edit == state.journal.last) {
         return true;
     }
 
-    let running = match switch(context, state, &before).await {
+    let running = match switch(context, state, &previous).await {
         Ok(running) => running,
         Err(error) => {
             tracing::error!(
@@ -137,7 +141,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     context.store.set_running(running.clone());
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
-    if before.generation != running.generation {
+    if previous.generation != running.generation {
         tracing::info!(
             version = running.version,
             generation = running.generation,
@@ -146,62 +150,68 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     }
 
     // The file with the edits is written first, because it also names the version.
-    if running.edit > 0 || before.edit > 0 {
+    if running.edit > 0 || previous.edit > 0 {
         let state = Arc::clone(state);
-        on_disk(context, "store", move |data| active::store_edits(data, &state)).await;
+        access_version_record(context, "store", move |data| active::store_edits(data, &state))
+            .await;
     }
     if has_new_files {
-        on_disk(context, "store", move |data| active::store(data, &running)).await;
+        access_version_record(context, "store", move |data| active::store(data, &running)).await;
     }
     true
 }
 
 /// Reads or stores which version is running. A failure is only logged, because the node then merely
 /// starts with older tables and catches up.
-async fn on_disk<T: Send + 'static>(
+async fn access_version_record<T: Send + 'static>(
     context: &Context,
     verb: &str,
     access: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Option<T> {
     let data = context.options.data.clone();
     // The task only fails when the runtime stops.
-    let done = spawn_blocking(move || access(&data)).await.ok()?;
-    done.inspect_err(|error| tracing::error!(%error, "cannot {verb} which version is running")).ok()
+    let outcome = spawn_blocking(move || access(&data)).await.ok()?;
+    outcome
+        .inspect_err(|error| tracing::error!(%error, "cannot {verb} which version is running"))
+        .ok()
 }
 
 /// Activates the tables of a state. Within a generation, only edited tables are read again.
 async fn switch(
     context: &Arc<Context>,
     state: &Arc<State>,
-    before: &RunningVersion,
+    previous: &RunningVersion,
 ) -> Result<RunningVersion, VersionError> {
     let versions = &state.versions;
     let journal = &state.journal;
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
-    let is_incremental = before.generation == versions.generation && before.edit <= journal.last;
+    let is_incremental =
+        previous.generation == versions.generation && previous.edit <= journal.last;
     // The running files, if the running configuration can be updated instead of replaced.
-    let old = before.file_set.as_ref().filter(|_| is_incremental);
-    let file_set = match old {
-        Some(old) if before.listing == versions.listing => Arc::clone(old),
+    let old_files = previous.file_set.as_ref().filter(|_| is_incremental);
+    let file_set = match old_files {
+        Some(old_files) if previous.listing == versions.listing => Arc::clone(old_files),
         _ => Arc::new(files.file_set()),
     };
 
-    let edits = journal.tables_since(if old.is_some() { before.edit } else { 0 });
-    let mut paths: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
-    let compiled = match old {
-        Some(old) if Arc::ptr_eq(old, &file_set) => edit::running(context)?,
-        Some(old) => {
-            paths.extend(fetch_folded_tables(context, old, &file_set).await?);
+    let edits = journal.tables_since(if old_files.is_some() { previous.edit } else { 0 });
+    let mut paths_to_reload: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
+    let compiled = match old_files {
+        // The files are unchanged, so there are only new edits.
+        Some(old_files) if Arc::ptr_eq(old_files, &file_set) => edit::running(context)?,
+        // Edits have been folded into new files.
+        Some(old_files) => {
+            paths_to_reload.extend(fetch_folded_tables(context, old_files, &file_set).await?);
             edit::running(context)?
         }
         None => compile(context, &file_set).await?,
     };
 
-    edit::with_tables(context, &files, compiled, paths).await?.activate();
+    edit::with_tables(context, &files, compiled, paths_to_reload).await?.activate();
     Ok(RunningVersion {
         generation: versions.generation,
         version: versions.active,
-        since: if is_incremental { before.since } else { context.now() },
+        since: if is_incremental { previous.since } else { context.now() },
         listing: versions.listing,
         edit: journal.last,
         file_set: Some(file_set),
@@ -232,7 +242,7 @@ async fn compile(
     context: &Arc<Context>,
     file_set: &FileSet,
 ) -> Result<Arc<dyn Compiled>, VersionError> {
-    match context.store.ready(file_set) {
+    match context.store.get_ready(file_set) {
         Some(compiled) => Ok(compiled),
         None => Ok(prepare::prepare(context, file_set, None, Review::Done).await?.compiled),
     }
@@ -256,9 +266,9 @@ struct Retention {
     /// The last generation whose blobs are all on this node.
     complete_generation: Option<u64>,
     /// When missing blobs were last fetched.
-    fetched: Option<Instant>,
+    last_fetch: Option<Instant>,
     /// When unused blobs were last removed.
-    collected: Option<Instant>,
+    last_cleanup: Option<Instant>,
 }
 
 impl Retention {
@@ -269,18 +279,18 @@ impl Retention {
             return;
         }
         let generation = Some(state.versions.generation);
-        if self.complete_generation != generation && is_due(self.fetched, FETCH_INTERVAL, now) {
-            self.fetched = Some(now);
-            let wanted = referenced_blobs(context, state).await.into_iter().flatten().collect();
-            match transfer::fetch(context, wanted, None).await {
+        if self.complete_generation != generation && is_due(self.last_fetch, FETCH_INTERVAL, now) {
+            self.last_fetch = Some(now);
+            let referenced = referenced_blobs(context, state).await.into_iter().flatten().collect();
+            match transfer::fetch(context, referenced, None).await {
                 Ok(_) => self.complete_generation = generation,
                 Err(error) => {
                     tracing::warn!(why = error.to_string(), "cannot fetch blobs of older versions")
                 }
             }
         }
-        if is_due(self.collected, COLLECT_INTERVAL, now) {
-            self.collected = Some(now);
+        if is_due(self.last_cleanup, CLEANUP_INTERVAL, now) {
+            self.last_cleanup = Some(now);
             remove_unused(context, state).await;
         }
     }
@@ -298,17 +308,17 @@ async fn referenced_blobs(
 ) -> Option<BTreeSet<BlobHash>> {
     let versions = &state.versions;
     let files = ActiveFiles::of(context, Arc::clone(state)).await.ok()?;
-    let mut wanted: BTreeSet<BlobHash> = files.listing.hashes().into_values().collect();
-    wanted.extend(versions.listing);
-    wanted.extend(files.edited().into_keys().filter_map(|path| files.base(path)));
+    let mut referenced: BTreeSet<BlobHash> = files.listing.hashes().into_values().collect();
+    referenced.extend(versions.listing);
+    referenced.extend(files.edited().into_keys().filter_map(|path| files.base(path)));
     for number in versions.kept.keys() {
         let Some(hash) = versions.manifest(*number) else { continue };
-        wanted.insert(hash);
+        referenced.insert(hash);
         if let Ok((manifest, _)) = prepare::manifest(context, hash, None).await {
-            wanted.extend(manifest.hashes());
+            referenced.extend(manifest.hashes());
         }
     }
-    Some(wanted)
+    Some(referenced)
 }
 
 async fn remove_unused(context: &Arc<Context>, state: &Arc<State>) {
@@ -330,6 +340,7 @@ async fn remove_unused(context: &Arc<Context>, state: &Arc<State>) {
             metrics::gauge!("ppsw_blobs_bytes").set(usage.bytes as f64);
         }
         Ok(Err(error)) => tracing::warn!(%error, "cannot remove unused blobs"),
+        // The task has panicked or was cancelled. The next cleanup tries again.
         Err(_) => {}
     }
 }

@@ -1,11 +1,13 @@
 //! The grace period that follows a new version which affects many recipients.
 //!
-//! It is a standing rule, which the activation itself creates. While it lasts, nodes keep the
+//! While a grace period lasts, nodes keep the compiled configuration of the
 //! previous version as a *baseline*. Mail that would fail under the new version, but not under the
 //! baseline, is deferred, so that an operator has time to roll back a mistake.
 //!
 //! [`after_activation`] decides on the period, from what the new version would do to two samples:
 //! the queued mail and the recently delivered mail. On each node, a [`Follower`] then applies it.
+//!
+//! The period is stored in the cluster's state as a *standing rule*, by the activation itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,12 +26,13 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(3_600);
 
 /// This many affected recipients start a grace period. One user who leaves affects fewer.
-const MANY: u64 = 10;
+const AFFECTED_MIN: u64 = 10;
 
 /// In a small sample this many are enough, if they are at least half of it.
-const MANY_OF_FEW: u64 = 3;
+const SMALL_SAMPLE_AFFECTED_MIN: u64 = 3;
 
-const _: () = assert!(2 * MANY as usize <= IMPACT_ADDRESSES_MAX);
+// The address lists of a sample are truncated, which must not lower the result of `threshold`.
+const _: () = assert!(2 * AFFECTED_MIN as usize <= IMPACT_ADDRESSES_MAX);
 
 /// Returns the grace period that is in force once `version` has been activated.
 pub(super) fn after_activation(
@@ -39,33 +42,38 @@ pub(super) fn after_activation(
     credit: &pb::Credit,
     now: UnixMs,
 ) -> Option<pb::StandingRule> {
-    let current = state.grace(now);
-    let is_baseline = current.and_then(|rule| rule.grace).is_some_and(|it| it.baseline == version);
-    if state.settings.feature_level < GRACE_LEVEL || is_baseline {
+    let current_rule = state.grace(now);
+    let returns_to_baseline =
+        current_rule.and_then(|rule| rule.grace).is_some_and(|it| it.baseline == version);
+    if state.settings.feature_level < GRACE_LEVEL || returns_to_baseline {
         return None;
     }
 
     let queued = Sample::new(impact.queued, impact.queued_addresses.as_ref());
     let recent = Sample::new(impact.recent, impact.recent_addresses.as_ref());
     // The two samples overlap, so they are not added up.
-    let refuses_many =
-        queued.has_many_queued(Effect::Refused) || recent.has_many_recent(Effect::Refused);
-    let affects_many = queued.has_many_queued(Effect::Any) || recent.has_many_recent(Effect::Any);
+    let refuses_many = queued.meets_queued_threshold(Effect::Refused)
+        || recent.meets_recent_threshold(Effect::Refused);
+    let affects_many = queued.meets_queued_threshold(Effect::RefusedOrRerouted)
+        || recent.meets_recent_threshold(Effect::RefusedOrRerouted);
 
-    // Ending a period takes evidence, as the affected mail may merely have left the samples.
+    // A recipient is repaired if the new version treats it as the baseline did. The period ends
+    // early only if a check without gaps finds some such recipients and no unrepaired ones. Finding
+    // none proves nothing, as the affected mail may merely have left the samples.
     let is_repaired = impact.repaired > 0 && impact.unrepaired == 0 && impact.gaps.is_empty();
     if is_repaired && !refuses_many {
         return None;
     }
-    let current = current.filter(|_| !is_repaired);
+    let current_rule = current_rule.filter(|_| !is_repaired);
     if !affects_many {
-        return current.cloned();
+        return current_rule.cloned();
     }
 
     // `refuses` raises an alert. The queued mail of a single person is protected without one.
-    let refuses = recent.has_many_recent(Effect::Refused)
-        || (queued.has_many_queued(Effect::Refused) && queued.has_many_addresses(Effect::Refused));
-    let grace = match current.and_then(|rule| rule.grace) {
+    let refuses = recent.meets_recent_threshold(Effect::Refused)
+        || (queued.meets_queued_threshold(Effect::Refused)
+            && queued.has_many_addresses(Effect::Refused));
+    let grace = match current_rule.and_then(|rule| rule.grace) {
         // The active version is itself in doubt, so it cannot be the baseline.
         Some(earlier) => pb::PushGrace { refuses: refuses || earlier.refuses, ..earlier },
         None => pb::PushGrace { version, baseline: state.versions.active, refuses },
@@ -85,8 +93,7 @@ pub(super) fn after_activation(
 #[derive(Clone, Copy)]
 enum Effect {
     Refused,
-    /// Refused or rerouted.
-    Any,
+    RefusedOrRerouted,
 }
 
 /// How a new version affects some queued or recently delivered mail.
@@ -105,18 +112,18 @@ impl<'a> Sample<'a> {
     const fn deliveries(&self, effect: Effect) -> u64 {
         match effect {
             Effect::Refused => self.counts.refused,
-            Effect::Any => self.counts.refused + self.counts.rerouted,
+            Effect::RefusedOrRerouted => self.counts.refused + self.counts.rerouted,
         }
     }
 
-    /// The threshold for queued mail, which is also met by much mail for a single address.
-    fn has_many_queued(&self, effect: Effect) -> bool {
+    /// Whether enough queued deliveries are affected, even if they all go to a single address.
+    fn meets_queued_threshold(&self, effect: Effect) -> bool {
         self.deliveries(effect) >= threshold(self.counts.checked)
     }
 
-    /// The threshold for delivered mail, which needs many deliveries and many different addresses.
-    fn has_many_recent(&self, effect: Effect) -> bool {
-        self.deliveries(effect) >= MANY && self.has_many_addresses(effect)
+    /// Whether enough recent deliveries are affected, and they went to many different addresses.
+    fn meets_recent_threshold(&self, effect: Effect) -> bool {
+        self.deliveries(effect) >= AFFECTED_MIN && self.has_many_addresses(effect)
     }
 
     /// Whether many different addresses are affected. This is assumed if they are not known.
@@ -124,7 +131,7 @@ impl<'a> Sample<'a> {
         let Some(addresses) = self.addresses else { return true };
         let affected = match effect {
             Effect::Refused => addresses.refused.len() as u64,
-            Effect::Any => addresses.affected.len() as u64,
+            Effect::RefusedOrRerouted => addresses.affected.len() as u64,
         };
         let checked = addresses.checked.len() as u64;
         affected >= threshold(checked) || (affected > 1 && affected == checked)
@@ -133,7 +140,7 @@ impl<'a> Sample<'a> {
 
 /// Returns how many affected recipients count as many in a sample of this size.
 fn threshold(checked: u64) -> u64 {
-    checked.div_ceil(2).clamp(MANY_OF_FEW, MANY)
+    checked.div_ceil(2).clamp(SMALL_SAMPLE_AFFECTED_MIN, AFFECTED_MIN)
 }
 
 /// Tells this node when a grace period begins and ends. The node cannot simply read that from the
@@ -141,7 +148,7 @@ fn threshold(checked: u64) -> u64 {
 #[derive(Default)]
 pub(super) struct Follower {
     /// The number of the rule that the node applies.
-    rule: Option<u64>,
+    applied_rule_id: Option<u64>,
     /// The version that was loaded as the baseline, with its number.
     baseline: Option<(u64, Arc<dyn Compiled>)>,
 }
@@ -175,8 +182,8 @@ impl Follower {
     /// because the deferred mail is retried when the period ends.
     pub(super) fn settle(&mut self, context: &Context, state: &State) {
         match state.grace(context.now()) {
-            Some(rule) if self.rule != Some(rule.id) => self.apply(context, rule),
-            None if self.rule.is_some() => {
+            Some(rule) if self.applied_rule_id != Some(rule.id) => self.apply(context, rule),
+            None if self.applied_rule_id.is_some() => {
                 *self = Self::default();
                 context.hooks.end_grace();
             }
@@ -184,12 +191,14 @@ impl Follower {
         }
     }
 
+    /// Hands the period in `rule` and the loaded baseline to the part of the node that handles
+    /// mail.
     fn apply(&mut self, context: &Context, rule: &pb::StandingRule) {
         let version = rule.grace.unwrap_or_default().version;
         let suspension = Suspension::after_push(rule.id, version, UnixMs(rule.until_ms));
         let baseline = self.baseline.as_ref().map(|(_, compiled)| Arc::clone(compiled));
         context.hooks.begin_grace(suspension, baseline);
-        self.rule = Some(rule.id);
+        self.applied_rule_id = Some(rule.id);
     }
 }
 

@@ -19,10 +19,11 @@ use crate::{
     state::{FileSet, State},
 };
 
-/// How long this may delay a push. A member normally stops much earlier, and reports what it has.
+/// How long a push waits for an assessment. A member normally stops much earlier, and reports what
+/// it has checked so far.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Enough refused recipients to recognise a mistake by.
+/// How many refused recipients are shown to the operator, to help them recognise a mistake.
 const EXAMPLES_MAX: usize = 3;
 
 /// Adds up the findings of all members, and lists the nodes and partitions that were not checked.
@@ -32,21 +33,22 @@ pub(super) async fn everywhere(
     file_set: &FileSet,
     prepared: &members::Prepared,
 ) -> pb::PushImpact {
-    let request = &members::request(context, Some(file_set), &[]);
-    let with_mail = prepared.ready.iter().copied().filter(|node| has_mail(state, *node));
-    let asked = with_mail.map(|node| async move {
-        let answer = timeout(ANSWER_TIMEOUT, ask(context, node, request)).await;
+    let request = &members::prepare_request(context, Some(file_set), &[]);
+    let mail_nodes = prepared.ready.iter().copied().filter(|node| delivers_mail(state, *node));
+    let assessments = mail_nodes.map(|node| async move {
+        let answer = timeout(ANSWER_TIMEOUT, assess_on_node(context, node, request)).await;
         (node, answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
     });
 
+    // The address lists start as `Some`, because `None` would mean that they are unknown.
     let mut sum = pb::PushImpact {
         queued_addresses: Some(pb::ImpactAddresses::default()),
         recent_addresses: Some(pb::ImpactAddresses::default()),
         ..pb::PushImpact::default()
     };
-    for (node, answer) in join_all(asked).await {
+    for (node, answer) in join_all(assessments).await {
         match answer {
-            Ok(part) => add(&mut sum, node, part),
+            Ok(part) => add_node_impact(&mut sum, node, part),
             Err(status) if status.code() == Code::Unimplemented => {
                 sum.gaps.push(format!("node {node}: it runs an older ppswd"));
             }
@@ -54,21 +56,23 @@ pub(super) async fn everywhere(
         }
     }
 
-    let behind = prepared.behind.iter().map(|left| left.node).filter(|node| has_mail(state, *node));
+    let behind =
+        prepared.behind.iter().map(|member| member.node).filter(|node| delivers_mail(state, *node));
     sum.gaps.extend(behind.map(|node| format!("node {node}: it does not have the version")));
-    let missing = state.partitions.keys().filter(|id| !sum.partitions.contains(id));
-    sum.gaps.extend(missing.map(|id| format!("the queue of partition {id}")));
+    let unchecked = state.partitions.keys().filter(|id| !sum.partitions.contains(id));
+    sum.gaps.extend(unchecked.map(|id| format!("the queue of partition {id}")));
     sum.examples.sort();
     sum.examples.dedup();
     sum.examples.truncate(EXAMPLES_MAX);
     sum
 }
 
-fn has_mail(state: &State, node: NodeId) -> bool {
+/// Whether a node is a member that delivers mail, which a witness does not.
+fn delivers_mail(state: &State, node: NodeId) -> bool {
     state.members.get(&node).is_some_and(|member| !member.witness)
 }
 
-async fn ask(
+async fn assess_on_node(
     context: &Arc<Context>,
     node: NodeId,
     request: &pb::PrepareRequest,
@@ -81,20 +85,22 @@ async fn ask(
     Ok(client.assess(request.clone()).await?.into_inner())
 }
 
-/// Checks the mail of this node.
+/// Assesses the requested version, which must have been prepared, against the mail of this node.
 pub(crate) async fn here(
     context: &Arc<Context>,
     request: &pb::PrepareRequest,
 ) -> Result<pb::PushImpact, Status> {
-    let new = prepare::file_set(request).and_then(|file_set| context.store.ready(&file_set));
-    let new = new.ok_or_else(|| Status::failed_precondition("it does not have the version"))?;
+    let compiled = prepare::requested_file_set(request)
+        .and_then(|file_set| context.store.get_ready(&file_set));
+    let compiled =
+        compiled.ok_or_else(|| Status::failed_precondition("it does not have the version"))?;
     // Without the edits, an alias that a manager has just added would count as refused.
-    let new = edit::with_journal(context, &context.state(), new).await;
-    let new = new.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok(context.hooks.assess(new, context.led()).await?)
+    let compiled = edit::with_journal(context, &context.state(), compiled).await;
+    let compiled = compiled.map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(context.hooks.assess(compiled, context.led()).await?)
 }
 
-fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
+fn add_node_impact(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
     add_counts(sum.queued.get_or_insert_default(), part.queued.unwrap_or_default());
     add_counts(sum.recent.get_or_insert_default(), part.recent.unwrap_or_default());
     add_addresses(&mut sum.queued_addresses, part.queued_addresses);
@@ -109,14 +115,14 @@ fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
 /// Merges the addresses of one node. `None` means unknown, and makes the sum unknown as well.
 fn add_addresses(sum: &mut Option<pb::ImpactAddresses>, part: Option<pb::ImpactAddresses>) {
     *sum = sum.take().zip(part).map(|(sum, part)| pb::ImpactAddresses {
-        checked: unite(sum.checked, part.checked),
-        refused: unite(sum.refused, part.refused),
-        affected: unite(sum.affected, part.affected),
+        checked: capped_union(sum.checked, part.checked),
+        refused: capped_union(sum.refused, part.refused),
+        affected: capped_union(sum.affected, part.affected),
     });
 }
 
 /// Returns the sorted union of two lists, cut to [`IMPACT_ADDRESSES_MAX`].
-fn unite(mut all: Vec<String>, more: Vec<String>) -> Vec<String> {
+fn capped_union(mut all: Vec<String>, more: Vec<String>) -> Vec<String> {
     all.extend(more);
     all.sort();
     all.dedup();

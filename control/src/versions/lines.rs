@@ -1,4 +1,7 @@
 //! Applies edits to the text of a table. Lines are compared literally, whatever their format.
+//!
+//! An edit lists pairs of lines. The first line that equals `before` is replaced with `after`, or
+//! deleted if there is no `after`.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,37 +10,41 @@ use ppsw_proto::control as pb;
 /// Returns the text after some edits. Other lines, including comments, stay where they are.
 #[must_use]
 pub fn apply_edits(text: &str, edits: &[&pb::TableEdit]) -> String {
-    // A deleted line becomes `None`, so that the others keep their places.
+    // A deleted line becomes `None`, so that the others keep their positions.
     let mut lines: Vec<Option<&str>> = text.lines().map(Some).collect();
 
-    // Index the places of those lines that some edit replaces.
+    // Index the positions of those lines that some edit replaces.
     let replaced =
         edits.iter().flat_map(|edit| &edit.lines).filter_map(|line| line.before.as_deref());
-    let mut places: HashMap<&str, BTreeSet<usize>> =
+    let mut positions_by_text: HashMap<&str, BTreeSet<usize>> =
         replaced.map(|line| (line, BTreeSet::new())).collect();
-    for (place, line) in lines.iter().flatten().enumerate() {
-        if let Some(places) = places.get_mut(line) {
-            places.insert(place);
+    for (position, line) in lines.iter().flatten().enumerate() {
+        if let Some(positions) = positions_by_text.get_mut(line) {
+            positions.insert(position);
         }
     }
 
     for edit in edits {
-        // All places are found first, because an edit may move a line to the place of another.
-        let mut found = Vec::with_capacity(edit.lines.len());
+        // All positions are found first, because an edit may move a line to the position of another.
+        let mut targets = Vec::with_capacity(edit.lines.len());
         for line in &edit.lines {
-            let candidates = line.before.as_deref().and_then(|before| places.get_mut(before));
-            found.push(candidates.and_then(BTreeSet::pop_first));
+            let candidates =
+                line.before.as_deref().and_then(|before| positions_by_text.get_mut(before));
+            targets.push(candidates.and_then(BTreeSet::pop_first));
         }
 
-        for (line, place) in edit.lines.iter().zip(found) {
+        for (line, position) in edit.lines.iter().zip(targets) {
             // A line that replaces nothing is appended.
-            let place = place.unwrap_or_else(|| {
+            let position = position.unwrap_or_else(|| {
                 lines.push(None);
                 lines.len() - 1
             });
-            lines[place] = line.after.as_deref();
-            if let Some(places) = lines[place].and_then(|after| places.get_mut(after)) {
-                places.insert(place);
+            lines[position] = line.after.as_deref();
+            // The new line is indexed too, because a later edit may replace it.
+            if let Some(positions) =
+                lines[position].and_then(|after| positions_by_text.get_mut(after))
+            {
+                positions.insert(position);
             }
         }
     }

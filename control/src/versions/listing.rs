@@ -10,7 +10,7 @@ use super::ListError;
 use crate::state::BlobHash;
 
 /// Format of the encoded listing.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The changed tables, by path.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,15 +22,15 @@ impl Listing {
         let list = "the list of changed tables";
         let listing =
             pb::Listing::decode(encoded).map_err(|error| ListError::Damaged { list, error })?;
-        if listing.version != VERSION {
-            return Err(ListError::Format { list, found: listing.version, known: VERSION });
+        if listing.version != FORMAT_VERSION {
+            return Err(ListError::Format { list, found: listing.version, known: FORMAT_VERSION });
         }
         Ok(Self(listing.paths.into_iter().map(|table| (table.path.clone(), table)).collect()))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
         let paths = self.0.values().cloned().collect();
-        pb::Listing { version: VERSION, paths }.encode_to_vec().into()
+        pb::Listing { version: FORMAT_VERSION, paths }.encode_to_vec().into()
     }
 
     /// Returns the hash of a changed table.

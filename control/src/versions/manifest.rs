@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Format of the encoded manifest.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The files of a version, by path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl Manifest {
     /// Creates a manifest from the files that an operator offers.
     ///
     /// # Errors
-    /// All errors in the list.
+    /// Returns a message for each invalid or duplicate file and each exceeded limit.
     pub(crate) fn new(refs: Vec<pb::FileRef>) -> Result<Self, Vec<String>> {
         let mut errors = Vec::new();
         let mut files = BTreeMap::new();
@@ -77,8 +77,8 @@ impl Manifest {
         let list = "the list of a version's files";
         let manifest =
             pb::Manifest::decode(encoded).map_err(|error| ListError::Damaged { list, error })?;
-        if manifest.version != VERSION {
-            return Err(ListError::Format { list, found: manifest.version, known: VERSION });
+        if manifest.version != FORMAT_VERSION {
+            return Err(ListError::Format { list, found: manifest.version, known: FORMAT_VERSION });
         }
         Self::new(manifest.files).map_err(ListError::InvalidFiles)
     }
@@ -90,14 +90,15 @@ impl Manifest {
             sha256: hash.to_bytes(),
             bytes: *bytes,
         });
-        pb::Manifest { version: VERSION, files: files.collect() }.encode_to_vec().into()
+        pb::Manifest { version: FORMAT_VERSION, files: files.collect() }.encode_to_vec().into()
     }
 
-    /// Describes the version with this manifest, which has the given hash.
+    /// Describes the version with this manifest. `hash` is the hash of the encoded manifest, and
+    /// `entries` is the number of entries in the compiled tables.
     pub(crate) fn version(&self, hash: BlobHash, entries: u64) -> pb::NewVersion {
         pb::NewVersion {
             manifest: hash.to_bytes(),
-            // At most VERSION_FILES_MAX.
+            // The count always fits, because `new` limits it to `VERSION_FILES_MAX`.
             files: u32::try_from(self.len()).unwrap_or(u32::MAX),
             bytes: self.bytes(),
             entries,
@@ -118,6 +119,7 @@ impl Manifest {
         self.files.len()
     }
 
+    /// Returns the total size of all files.
     pub(crate) fn bytes(&self) -> u64 {
         self.files.values().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes))
     }

@@ -1,6 +1,7 @@
 //! Requests to the other members during an activation.
 //!
-//! Before the command, [`prepare`] has them fetch and compile the files, so that a majority can run
+//! One command of the control group activates a new set of policy and table files. Before that
+//! command, [`prepare`] has the members fetch and compile the files, so that a majority can run
 //! them. After it, [`wait_until_running`] polls their reports. A member that misses either step is
 //! *left behind*: the operator is told, and the member catches up by itself.
 
@@ -8,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use ppsw_base::NodeId;
-use ppsw_proto::control::{self as pb, prepare_reply::Result as Wire};
+use ppsw_proto::control::{self as pb, prepare_reply::Result as PrepareResult};
 use tokio::time::{sleep, timeout};
 
 use super::VersionError;
@@ -33,7 +34,7 @@ impl Prepared {
     fn give_up_on_silent(&mut self, asked: &[NodeId], max_wait: Duration) {
         for &node in asked {
             let has_answered =
-                self.ready.contains(&node) || self.behind.iter().any(|left| left.node == node);
+                self.ready.contains(&node) || self.behind.iter().any(|member| member.node == node);
             if !has_answered {
                 let why = format!("was not prepared within {max_wait:?}");
                 self.behind.push(pb::LeftBehind { node, why });
@@ -61,25 +62,26 @@ pub(crate) async fn prepare(
     file_set: Option<&FileSet>,
     blobs: &[BlobHash],
 ) -> Result<Prepared, VersionError> {
-    let request = &request(context, file_set, blobs);
+    let request = &prepare_request(context, file_set, blobs);
+    // Members that are leaving or have never started do not count towards the majority.
     let members: Vec<NodeId> = state.staying().filter(|node| state.has_started(*node)).collect();
     let needed = members.len() / 2 + 1;
     let others: Vec<NodeId> = members.iter().copied().filter(|n| *n != context.node).collect();
-    let mut asked: FuturesUnordered<_> = others
+    let mut replies: FuturesUnordered<_> = others
         .iter()
-        .map(|node| async move { (*node, ask(context, *node, request.clone()).await) })
+        .map(|node| async move { (*node, ask_to_prepare(context, *node, request.clone()).await) })
         .collect();
 
     let mut prepared = Prepared { ready: vec![context.node], behind: Vec::new() };
-    let begun = context.clock.instant();
+    let started_at = context.clock.instant();
     let mut max_wait = limits::PREPARE_TIMEOUT;
     loop {
         if prepared.ready.len() >= needed {
-            let more = context.elapsed(begun) + STRAGGLER_TIMEOUT;
-            max_wait = max_wait.min(more);
+            let straggler_limit = context.elapsed(started_at) + STRAGGLER_TIMEOUT;
+            max_wait = max_wait.min(straggler_limit);
         }
-        let left = max_wait.saturating_sub(context.elapsed(begun));
-        match timeout(left, asked.next()).await {
+        let time_left = max_wait.saturating_sub(context.elapsed(started_at));
+        match timeout(time_left, replies.next()).await {
             Ok(Some((node, Readiness::Ready))) => prepared.ready.push(node),
             Ok(Some((node, Readiness::Refused(why)))) => {
                 return Err(VersionError::refused(format!("node {node} refuses it: {why}")));
@@ -99,8 +101,11 @@ pub(crate) async fn prepare(
     if prepared.ready.len() >= needed {
         return Ok(prepared);
     }
-    let why: Vec<String> =
-        prepared.behind.iter().map(|left| format!("node {} {}", left.node, left.why)).collect();
+    let why: Vec<String> = prepared
+        .behind
+        .iter()
+        .map(|member| format!("node {} {}", member.node, member.why))
+        .collect();
     Err(VersionError::Unable(format!(
         "{} of {} members are prepared, and {needed} have to be; nothing has changed: {}",
         prepared.ready.len(),
@@ -110,7 +115,7 @@ pub(crate) async fn prepare(
 }
 
 /// Builds the request to prepare. Without a file set, the members only fetch the `blobs`.
-pub(super) fn request(
+pub(super) fn prepare_request(
     context: &Context,
     file_set: Option<&FileSet>,
     blobs: &[BlobHash],
@@ -135,15 +140,15 @@ pub(crate) async fn wait_until_running(
     members: Vec<NodeId>,
     generation: u64,
 ) -> (Vec<NodeId>, Vec<pb::LeftBehind>) {
-    let begun = context.clock.instant();
+    let started_at = context.clock.instant();
     let mut running = Vec::new();
     let mut waiting = members;
-    while !waiting.is_empty() && context.elapsed(begun) < limits::ACTIVATION_TIMEOUT {
-        let asked = waiting.iter().map(|node| async move {
+    while !waiting.is_empty() && context.elapsed(started_at) < limits::ACTIVATION_TIMEOUT {
+        let polls = waiting.iter().map(|node| async move {
             let tables = context.report_of(*node).await?.tables?;
             if tables.generation >= generation { Some(*node) } else { None }
         });
-        running.extend(join_all(asked).await.into_iter().flatten());
+        running.extend(join_all(polls).await.into_iter().flatten());
         waiting.retain(|node| !running.contains(node));
         if !waiting.is_empty() {
             sleep(limits::ACTIVATION_POLL).await;
@@ -156,7 +161,11 @@ pub(crate) async fn wait_until_running(
     (running, behind.collect())
 }
 
-async fn ask(context: &Arc<Context>, node: NodeId, request: pb::PrepareRequest) -> Readiness {
+async fn ask_to_prepare(
+    context: &Arc<Context>,
+    node: NodeId,
+    request: pb::PrepareRequest,
+) -> Readiness {
     let Some(mut client) = context.dialer.transfer(node) else {
         return Readiness::Unable("has no known address".to_owned());
     };
@@ -171,9 +180,9 @@ async fn ask(context: &Arc<Context>, node: NodeId, request: pb::PrepareRequest) 
         }
         Ok(Err(status)) => Readiness::Unable(format!("says: {}", status.message())),
         Ok(Ok(reply)) => match reply.into_inner().result {
-            Some(Wire::Prepared(_)) => Readiness::Ready,
-            Some(Wire::Refused(why)) => Readiness::Refused(why),
-            Some(Wire::Unable(why)) => Readiness::Unable(format!("cannot: {why}")),
+            Some(PrepareResult::Prepared(_)) => Readiness::Ready,
+            Some(PrepareResult::Refused(why)) => Readiness::Refused(why),
+            Some(PrepareResult::Unable(why)) => Readiness::Unable(format!("cannot: {why}")),
             None => Readiness::Unable("gave an answer that this version does not know".to_owned()),
         },
     }

@@ -7,6 +7,9 @@
 //!   to it.
 //! * A *change* does the same for single tables, without a new version.
 //! * An *edit* changes some lines of a table. It needs no blobs, only a command.
+//!
+//! A *blob* is a file that is stored under the hash of its content. The *control group* is the
+//! consensus group that replicates the state of the cluster.
 
 mod activate;
 pub(crate) mod active;
@@ -108,7 +111,8 @@ pub struct NewContent {
 pub struct NewLines {
     /// The caller leaves the `base` of each table empty. It is set when the edit is submitted.
     pub tables: Vec<TableEdit>,
-    /// Taken before the tables were read. The edit is refused if its entries have changed since.
+    /// The state before the caller read the tables. The edit is refused if the entries that it
+    /// concerns have changed since.
     pub seen: Stamp,
     pub by: String,
     pub reason: String,
@@ -144,7 +148,8 @@ pub enum ActivationOutcome {
     Activated(pb::ActivatedEverywhere),
     /// The files were already active.
     Unchanged(pb::Activated),
-    /// A rollback would bring back access, and the operator wants to be asked first.
+    /// A rollback would make withdrawn passwords, rights or relay networks valid again, and the
+    /// operator wants to be asked first.
     Unconfirmed(pb::RevivedAccess),
 }
 
@@ -152,7 +157,7 @@ pub enum ActivationOutcome {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VersionError {
-    /// It is not allowed, for the reasons in these lines.
+    /// The update is not allowed, for the reasons in these lines.
     #[error("{}", lines.join("\n"))]
     Refused {
         lines: Vec<String>,
@@ -165,7 +170,7 @@ pub enum VersionError {
     /// Somebody else has changed the same table or entry.
     #[error("{0}")]
     Changed(String),
-    /// It is not possible now, or the result is unknown.
+    /// The update is not possible now, or its result is unknown.
     #[error("{0}")]
     Unable(String),
 }

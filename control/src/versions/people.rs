@@ -3,7 +3,8 @@
 //! The records keep mail and rights of a former user from passing to a new user of the same name.
 //!
 //! They are themselves lines in tables. Comparing the running configuration with the next one
-//! yields an [`Entry`] for each line to set or remove, and [`store`] submits them as one edit.
+//! yields an [`Entry`] for each line to set or remove, and [`store_entries`] submits them as one
+//! edit.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -26,7 +27,7 @@ use super::{
 use crate::{context::Context, hooks::Compiled, limits, state::BlobHash};
 
 /// Computes entries from the running configuration. An error refuses the change.
-type Plan = dyn Fn(&dyn Compiled) -> Result<Vec<Entry>, String> + Send + Sync;
+type ComputeEntries = dyn Fn(&dyn Compiled) -> Result<Vec<Entry>, String> + Send + Sync;
 
 /// Stores the result of an administrator's operation on people.
 pub(crate) async fn change(
@@ -44,12 +45,17 @@ pub(crate) async fn change(
         reason: reason.to_owned(),
         at_ms: moment.now_ms,
     };
-    store(context, credit, Arc::new(move |running: &dyn Compiled| operation(running, moment))).await
+    store_entries(
+        context,
+        credit,
+        Arc::new(move |running: &dyn Compiled| operation(running, moment)),
+    )
+    .await
 }
 
-/// Records the users that `compiled` adds and removes, before it is activated. The edits of the
-/// journal count for all tables but the `replaced` ones. A push or a rollback, which may affect any
-/// table, leaves `replaced` empty.
+/// Records the users that `compiled` adds and removes, before it is activated. `replaced` names the
+/// tables that get a whole new content, so the journal's edits are applied only to the others. A
+/// push or a rollback, which may affect any table, leaves `replaced` empty.
 pub(super) async fn before_files(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -73,7 +79,9 @@ pub(super) fn names_people(path: &str) -> bool {
         || ["/aliases", "/managers", "/moderators"].iter().any(|end| path.ends_with(end))
 }
 
-/// Stores the difference between the running configuration and `after`. See [`Compiled::turnover`].
+/// Records the users that are added and removed if `after` replaces the running configuration. If
+/// `edited` names tables, only those differ. Does nothing until the feature level of the cluster
+/// supports these records.
 pub(super) async fn record(
     context: &Arc<Context>,
     after: Arc<dyn Compiled>,
@@ -86,25 +94,26 @@ pub(super) async fn record(
     }
     let moment = Moment { now_ms: credit.at_ms, cause };
     let credit = pb::Credit { reason: "users have come or gone".to_owned(), ..credit.clone() };
-    let plan: Arc<Plan> = Arc::new(move |running| Ok(running.turnover(&*after, &edited, moment)));
-    store(context, credit, plan).await
+    let compute_entries: Arc<ComputeEntries> =
+        Arc::new(move |running| Ok(running.turnover(&*after, &edited, moment)));
+    store_entries(context, credit, compute_entries).await
 }
 
-/// Stores the entries that `plan` computes, and plans again if another change is faster. The future
-/// is boxed because of recursion: storing entries is itself a change of tables.
-fn store(
+/// Computes entries and submits them as one edit. It starts again if a concurrent change commits
+/// first. The future is boxed because of recursion: storing entries is itself a change of tables.
+fn store_entries(
     context: &Arc<Context>,
     credit: pb::Credit,
-    plan: Arc<Plan>,
+    compute_entries: Arc<ComputeEntries>,
 ) -> BoxFuture<'_, Result<(), VersionError>> {
     Box::pin(async move {
         for _ in 0..TRIES {
-            // The plan reads the running configuration, so that must include all edits so far.
+            // The entries depend on the running configuration, so it must include all edits so far.
             let state = activate::up_to_date_state(context).await?;
             edit::until_used(context, state.journal.last).await;
             let running = edit::running(context)?;
-            let plan = Arc::clone(&plan);
-            let entries = files::blocking(move || plan(&*running)).await?;
+            let compute_entries = Arc::clone(&compute_entries);
+            let entries = files::blocking(move || compute_entries(&*running)).await?;
             let entries = entries.map_err(VersionError::refused)?;
             if entries.is_empty() {
                 return Ok(());
@@ -119,7 +128,11 @@ fn store(
             }
             let credit = Some(credit.clone());
             let edit = pb::Edit { number: 0, id: super::command_id(), credit, tables };
-            if edit.tables.is_empty() || edit::try_edit(context, &files, &edit, None).await? {
+            if edit.tables.is_empty() {
+                return Ok(());
+            }
+            let is_committed = edit::try_edit(context, &files, &edit, None).await?;
+            if is_committed {
                 return Ok(());
             }
         }
@@ -144,10 +157,10 @@ async fn table_edits(
         let content = files.read(context, &path).await?.unwrap_or_default();
         let text = String::from_utf8_lossy(&content);
         // The present lines by their keys, which end at the first colon or space.
-        let old: HashMap<&str, &str> =
+        let lines_by_key: HashMap<&str, &str> =
             text.lines().filter_map(|line| Some((line.split([':', ' ']).next()?, line))).collect();
         let lines = values.iter().map(|(key, value)| pb::LineEdit {
-            before: old.get(key.as_str()).map(|line| (*line).to_owned()),
+            before: lines_by_key.get(key.as_str()).map(|line| (*line).to_owned()),
             after: value.as_ref().map(|value| format!("{key}: {value}")),
         });
         let lines: Vec<_> = lines.filter(|line| line.before != line.after).collect();

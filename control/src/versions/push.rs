@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// How many deleted domains and lists one change cleans up. Each has fewer than ten tables.
-const DELETED_AT_ONCE: usize = limits::CHANGE_PATHS_MAX / 10;
+const CLEANUP_BATCH_SIZE: usize = limits::CHANGE_PATHS_MAX / 10;
 
 /// The most passwords, rights and networks that a rollback lists as valid again.
 const REVIVED_MAX: usize = 1_000;
@@ -59,30 +59,32 @@ pub(crate) async fn push(
     for _ in 0..TRIES {
         let state = up_to_date_state(context).await?;
         check_same_version(&state, push.expected)?;
-        let before = if state.versions.any() {
+        let previous_files = if state.versions.any() {
             Some(ActiveFiles::of(context, Arc::clone(&state)).await?)
         } else {
             None
         };
-        let Some(outcome) = try_push(context, &state, before.as_ref(), &manifest, &push).await?
+        let Some(outcome) =
+            try_push(context, &state, previous_files.as_ref(), &manifest, &push).await?
         else {
             continue;
         };
         // The clean-up is a change, which takes this lock itself.
         drop(one_at_a_time);
-        if let Some(before) = &before {
-            remove_deleted(context, before, &manifest, &push.credit).await;
+        if let Some(previous_files) = &previous_files {
+            remove_orphaned_tables(context, previous_files, &manifest, &push.credit).await;
         }
         return Ok(outcome);
     }
     Err(activate::gave_up())
 }
 
-/// Makes one try at a push. Returns `None` if another change was faster.
+/// Makes one try at a push. Returns `None` if a concurrent change has committed first. There are no
+/// `previous_files` at the first push of a cluster.
 async fn try_push(
     context: &Arc<Context>,
     state: &State,
-    before: Option<&ActiveFiles>,
+    previous_files: Option<&ActiveFiles>,
     manifest: &Manifest,
     push: &Push,
 ) -> Result<Option<ActivationOutcome>, VersionError> {
@@ -93,40 +95,47 @@ async fn try_push(
     }
 
     files::store(context, vec![encoded]).await?;
-    let changes = before.map(|files| files.listing.hashes()).unwrap_or_default();
+    let changes = previous_files.map(|files| files.listing.hashes()).unwrap_or_default();
     let file_set = FileSet { manifest: hash, changes };
     // Tables that were changed separately stay active, so their problems do not concern this push.
-    let separate = before.map(ActiveFiles::separate_tables).unwrap_or_default();
-    let new = manifest.paths().filter(|path| !separate.contains(path));
-    let review = Review::New(new.map(str::to_owned).collect());
+    let separate = previous_files.map(ActiveFiles::separate_tables).unwrap_or_default();
+    let pushed_paths = manifest.paths().filter(|path| !separate.contains(path));
+    let review = Review::New(pushed_paths.map(str::to_owned).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
 
     let mut open_relays = compiled.objections().await;
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
     if !push.force {
         let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
-        check_unforced(context, compiled.as_ref(), &separate, objections)?;
+        check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections)?;
     }
 
     let entries = compiled.entries();
     let forced = push.force || !open_relays.is_empty();
     let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
+    // This future records the users that the push adds and removes. `Assessed::new` awaits it.
     let record_people = async {
-        let Some(files) = before else { return Ok(()) };
+        let Some(files) = previous_files else { return Ok(()) };
         people::before_files(context, files, &compiled, &[], &push.credit, Cause::Push).await
     };
     let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
     let version = VersionChoice::Push(version);
-    let done = assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
+    let activated =
+        assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
 
-    let kept = before.map(|files| overriding_tables(files, manifest)).unwrap_or_default();
-    let done = done.map(|done| pb::ActivatedEverywhere { kept, entries, open_relays, ..done });
-    Ok(done.map(ActivationOutcome::Activated))
+    let kept = previous_files.map(|files| overriding_tables(files, manifest)).unwrap_or_default();
+    let activated = activated.map(|activated| pb::ActivatedEverywhere {
+        kept,
+        entries,
+        open_relays,
+        ..activated
+    });
+    Ok(activated.map(ActivationOutcome::Activated))
 }
 
 /// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
 /// there must be no `open_relays`.
-fn check_unforced(
+fn check_shrinkage_and_open_relays(
     context: &Context,
     compiled: &dyn Compiled,
     separate: &BTreeSet<&str>,
@@ -150,21 +159,23 @@ fn check_unforced(
     Ok(())
 }
 
-/// Activates an earlier version again. With `asks_first`, it asks for a confirmation instead if
+/// Activates an earlier version again. With `needs_confirmation`, it asks the operator instead if
 /// that version has passwords, rights or networks that have been withdrawn since.
 pub(crate) async fn roll_back(
     context: &Arc<Context>,
     version: u64,
     credit: pb::Credit,
-    asks_first: bool,
+    needs_confirmation: bool,
 ) -> Result<ActivationOutcome, VersionError> {
     versions::check_credit(&credit).map_err(VersionError::refused)?;
     let _one_at_a_time = context.store.coordinating.lock().await;
-    let mut expected = None;
+    let mut initial_generation = None;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
         let state = &files.state;
-        check_same_version(state, *expected.get_or_insert(state.versions.generation))?;
+        // A retry must not override a push or rollback that happened after the first try.
+        let generation = *initial_generation.get_or_insert(state.versions.generation);
+        check_same_version(state, generation)?;
         let manifest = state.versions.manifest(version);
         let manifest =
             manifest.ok_or_else(|| VersionError::refused(Refusal::UnknownVersion(version)))?;
@@ -177,26 +188,29 @@ pub(crate) async fn roll_back(
         let compiled = prepare_here(context, &file_set, Review::Stored).await?;
         let entries = compiled.entries();
         let revived = revived_access(context, state, &compiled).await?;
-        if asks_first && !revived.items.is_empty() {
+        if needs_confirmation && !revived.items.is_empty() {
             return Ok(ActivationOutcome::Unconfirmed(revived));
         }
 
-        let pushed = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
-        let cause = Cause::Rollback { pushed_ms: pushed.map_or(0, |it| it.at_ms) };
+        let push_credit = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
+        let cause = Cause::Rollback { pushed_ms: push_credit.map_or(0, |it| it.at_ms) };
         let record_people = people::before_files(context, &files, &compiled, &[], &credit, cause);
         let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
         let kept = overriding_tables(&files, &prepare::manifest(context, manifest, None).await?.0);
         let choice = VersionChoice::Rollback(version);
-        let done = assessed.activate(context, state, choice, &credit, Change::Activate).await?;
-        let Some(mut done) = done else { continue };
+        let activated =
+            assessed.activate(context, state, choice, &credit, Change::Activate).await?;
+        let Some(mut activated) = activated else { continue };
 
-        // The count of withheld mail was made before former owners get their names back.
-        if let Some(queued) = done.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
+        // Mail is withheld if its address passes to another person. It was counted before the
+        // former owners get their names back below, so the count would mislead the operator.
+        if let Some(queued) = activated.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
             queued.withheld = 0;
         }
         restore_former_owners(context, compiled, version, &credit).await?;
-        let done = pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..done };
-        return Ok(ActivationOutcome::Activated(done));
+        let activated =
+            pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..activated };
+        return Ok(ActivationOutcome::Activated(activated));
     }
     Err(activate::gave_up())
 }
@@ -217,7 +231,7 @@ async fn restore_former_owners(
     })
 }
 
-/// Compares the access that an earlier version gives with the present one.
+/// Lists the withdrawn passwords, rights and relay networks that `earlier` would make valid again.
 async fn revived_access(
     context: &Arc<Context>,
     state: &Arc<State>,
@@ -254,28 +268,28 @@ fn overriding_tables(files: &ActiveFiles, manifest: &Manifest) -> Vec<String> {
 }
 
 /// Removes the settings, tokens and history of the domains and lists that a push has deleted.
-async fn remove_deleted(
+async fn remove_orphaned_tables(
     context: &Arc<Context>,
-    before: &ActiveFiles,
+    previous_files: &ActiveFiles,
     manifest: &Manifest,
     credit: &pb::Credit,
 ) {
-    let separate = before.separate_tables();
+    let separate = previous_files.separate_tables();
     let owners: BTreeSet<&str> = separate.iter().filter_map(|path| owner_of(path)).collect();
     let deleted: Vec<&str> = owners
         .into_iter()
-        .filter(|owner| ActiveFiles::exists(owner, &before.manifest, &separate))
+        .filter(|owner| ActiveFiles::exists(owner, &previous_files.manifest, &separate))
         .filter(|owner| !ActiveFiles::exists(owner, manifest, &separate))
         .collect();
 
-    for owners in deleted.chunks(DELETED_AT_ONCE) {
+    for owners in deleted.chunks(CLEANUP_BATCH_SIZE) {
         // A reset of one table removes the others, if the domain or list does not exist afterwards.
         let resets = owners.iter().map(|owner| NewContent {
             path: format!("{owner}/managers"),
             content: None,
             expected: Expected::Nothing,
         });
-        let new = NewContents {
+        let cleanup = NewContents {
             files: resets.collect(),
             by: credit.by.clone(),
             author: credit.author.clone(),
@@ -283,7 +297,7 @@ async fn remove_deleted(
             source: pb::Source::Edit,
             force: true,
         };
-        if let Err(error) = change::change(context, new).await {
+        if let Err(error) = change::change(context, cleanup).await {
             tracing::error!(
                 ?owners,
                 %error,

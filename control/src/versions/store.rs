@@ -3,6 +3,10 @@
 //! The store connects the two halves of an activation. Preparing a version leaves its compiled
 //! configuration here as *ready*. When the control group has activated the version, the node picks
 //! that up without compiling again, and records it as *running*.
+//!
+//! A *blob* is a file that is stored under its hash. A *manifest* lists the blobs of a pushed
+//! version, and a *listing* those of the tables that were replaced since. The *generation* grows
+//! with each activation.
 
 use std::{
     collections::VecDeque,
@@ -26,32 +30,38 @@ use crate::{
 /// How many nodes may fetch blobs from this one at once. In a usual cluster, all others can.
 const FETCHES_MAX: usize = 8;
 
-/// How many compiled configurations wait for their activation. Of two pushes, either may win.
+/// How many compiled configurations may wait for their activation. Two pushes can be prepared
+/// concurrently, and either may be the one that commits.
 const READY_MAX: usize = 2;
 
 /// How many manifests or listings stay in memory, which is enough for the active version and a
 /// push. Each has some megabytes at most.
-const RECENT_MAX: usize = 3;
+const DECODED_CACHE_MAX: usize = 3;
 
-/// How long the table sizes may ignore edits. Adding them up takes as long as hundreds of edits.
+/// How long the cached table sizes are still used if there are newer edits. Measuring them again
+/// takes as long as hundreds of edits.
 const SIZES_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The last blobs of one kind that were decoded.
 #[derive(Default)]
-pub(crate) struct Recent<T>(Mutex<VecDeque<(BlobHash, Arc<T>)>>);
+pub(crate) struct DecodedCache<T>(Mutex<VecDeque<(BlobHash, Arc<T>)>>);
 
-impl<T> Recent<T> {
+impl<T> DecodedCache<T> {
     pub(crate) fn get(&self, hash: &BlobHash) -> Option<Arc<T>> {
-        self.0.locked().iter().find(|(name, _)| name == hash).map(|(_, value)| Arc::clone(value))
+        self.0
+            .locked()
+            .iter()
+            .find(|(cached_hash, _)| cached_hash == hash)
+            .map(|(_, value)| Arc::clone(value))
     }
 
     /// Adds a value, and drops the oldest one if there are too many.
-    pub(crate) fn keep(&self, hash: BlobHash, value: T) -> Arc<T> {
+    pub(crate) fn insert(&self, hash: BlobHash, value: T) -> Arc<T> {
         let value = Arc::new(value);
-        let mut known = self.0.locked();
-        known.push_back((hash, Arc::clone(&value)));
-        if known.len() > RECENT_MAX {
-            known.pop_front();
+        let mut cache = self.0.locked();
+        cache.push_back((hash, Arc::clone(&value)));
+        if cache.len() > DECODED_CACHE_MAX {
+            cache.pop_front();
         }
         value
     }
@@ -65,8 +75,8 @@ pub(crate) struct VersionStore {
     running: watch::Sender<RunningVersion>,
     /// Whether it is known which configuration this node has to run.
     settled: watch::Sender<bool>,
-    pub(crate) manifests: Recent<Manifest>,
-    pub(crate) listings: Recent<Listing>,
+    pub(crate) manifests: DecodedCache<Manifest>,
+    pub(crate) listings: DecodedCache<Listing>,
     /// Cached because every node asks for them each second, and there may be many tables.
     sizes: Mutex<Option<CachedSizes>>,
     /// Why this node does not run the active version.
@@ -81,7 +91,7 @@ pub(crate) struct VersionStore {
     pub(crate) fetches: Arc<Semaphore>,
 }
 
-/// The sizes of the tables, and when they were measured.
+/// The sizes of the tables, with the generation, edit number and time at which they were measured.
 struct CachedSizes {
     generation: u64,
     edit: u64,
@@ -138,8 +148,8 @@ impl VersionStore {
             ready: Mutex::default(),
             running: watch::Sender::default(),
             settled: watch::Sender::default(),
-            manifests: Recent::default(),
-            listings: Recent::default(),
+            manifests: DecodedCache::default(),
+            listings: DecodedCache::default(),
             sizes: Mutex::default(),
             error: Mutex::default(),
             compiling: tokio::sync::Mutex::default(),
@@ -150,7 +160,7 @@ impl VersionStore {
     }
 
     /// Returns the compiled configuration of a file set, if it is waiting for its activation.
-    pub(crate) fn ready(&self, file_set: &FileSet) -> Option<Arc<dyn Compiled>> {
+    pub(crate) fn get_ready(&self, file_set: &FileSet) -> Option<Arc<dyn Compiled>> {
         let ready = self.ready.locked();
         ready
             .iter()
@@ -158,8 +168,14 @@ impl VersionStore {
             .map(|entry| Arc::clone(&entry.compiled))
     }
 
-    /// Keeps a compiled configuration for a while.
-    pub(crate) fn put(&self, file_set: FileSet, compiled: Arc<dyn Compiled>, now: Instant) {
+    /// Keeps a compiled configuration for its activation, and drops the oldest if there are too
+    /// many.
+    pub(crate) fn insert_ready(
+        &self,
+        file_set: FileSet,
+        compiled: Arc<dyn Compiled>,
+        now: Instant,
+    ) {
         let mut ready = self.ready.locked();
         ready.retain(|entry| entry.file_set != file_set);
         ready.push(ReadyConfiguration { file_set, compiled, since: now });
@@ -190,6 +206,7 @@ impl VersionStore {
 
     /// Reports that it is known which configuration this node has to run.
     pub(crate) fn settle(&self) {
+        // Only the first call wakes the waiting tasks.
         self.settled.send_if_modified(|settled| !std::mem::replace(settled, true));
     }
 

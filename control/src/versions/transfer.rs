@@ -83,8 +83,8 @@ pub(crate) async fn receive(
         }
 
         let blobs = blobs.clone();
-        let before = incoming.take();
-        let stored = spawn_blocking(move || store_chunk(&blobs, before, &chunk));
+        let unfinished = incoming.take();
+        let stored = spawn_blocking(move || store_chunk(&blobs, unfinished, &chunk));
         incoming = stored.await.map_err(TransferError::NotStored)??;
         if incoming.is_none() {
             received.blobs += 1;
@@ -102,14 +102,15 @@ pub(crate) async fn receive(
     Ok(received)
 }
 
-/// Stores a chunk. Returns the blob if it is still incomplete.
+/// Appends a chunk to the `unfinished` blob, or begins a new blob if there is none. Returns the
+/// blob if it is still incomplete.
 fn store_chunk(
     blobs: &Blobs,
-    before: Option<IncomingBlob>,
+    unfinished: Option<IncomingBlob>,
     chunk: &pb::BlobChunk,
 ) -> io::Result<Option<IncomingBlob>> {
     // Only the first chunk of a blob has a hash.
-    let mut incoming = match before {
+    let mut incoming = match unfinished {
         Some(incoming) if chunk.sha256.is_empty() => incoming,
         Some(_) => return Err(io::Error::other("a blob is incomplete")),
         None => match BlobHash::from_bytes(&chunk.sha256) {
@@ -126,18 +127,19 @@ fn store_chunk(
     Ok(None)
 }
 
-/// Sends blobs, and holds the permit until the end.
+/// Streams blobs from the disk. The permit limits concurrent transfers, and is held until the end.
 pub(crate) fn send(
     chunks: Chunks,
     permit: OwnedSemaphorePermit,
 ) -> BoxStream<'static, Result<pb::BlobChunk, Status>> {
+    // The state becomes `None` after an error, which ends the stream.
     stream::unfold(Some((chunks, permit)), |state| async move {
         let (mut chunks, permit) = state?;
-        let step = spawn_blocking(move || {
+        let read_task = spawn_blocking(move || {
             let chunk = chunks.next();
             (chunks, chunk)
         });
-        match step.await {
+        match read_task.await {
             Ok((chunks, Some(chunk))) => Some((Ok(chunk), Some((chunks, permit)))),
             Ok((_, None)) => None,
             Err(error) => Some((Err(Status::internal(error.to_string())), None)),
@@ -146,18 +148,19 @@ pub(crate) fn send(
     .boxed()
 }
 
-/// Fetches missing blobs from `first`, and then from other members. Returns the number of bytes.
+/// Fetches missing blobs from `preferred_node`, and then from other members. Returns the number of
+/// bytes that were received.
 ///
 /// # Errors
-/// How many blobs are still missing, and the errors of the nodes.
+/// If blobs are still missing at the end. The error has their number and the failures of the nodes.
 pub(crate) async fn fetch(
     context: &Arc<Context>,
     hashes: Vec<BlobHash>,
-    first: Option<NodeId>,
+    preferred_node: Option<NodeId>,
 ) -> Result<u64, TransferError> {
     let mut missing = find_missing(context, hashes).await?;
-    let mut nodes: Vec<NodeId> = first.into_iter().collect();
-    nodes.extend(context.dialer.known().into_iter().filter(|node| Some(*node) != first));
+    let mut nodes: Vec<NodeId> = preferred_node.into_iter().collect();
+    nodes.extend(context.dialer.known().into_iter().filter(|node| Some(*node) != preferred_node));
     nodes.retain(|node| *node != context.node);
 
     let mut bytes = 0;

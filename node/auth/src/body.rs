@@ -7,7 +7,7 @@
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 
-use crate::header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form, forms};
+use crate::header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form, canonical_forms};
 
 /// Input is canonicalized in blocks of this size, which bounds the memory.
 const BLOCK_BYTES: usize = 8 * 1024;
@@ -41,13 +41,13 @@ impl std::fmt::Debug for BodyHashes {
 }
 
 impl BodyHashes {
-    /// Computes the hashes that the signatures and seals in a header need.
+    /// Starts the hashes that the signatures and seals in a header need.
     #[must_use]
     pub fn for_header(header: &[u8]) -> Self {
         let mut hashers: Vec<Hasher> = Vec::new();
         for field in header::split(header) {
-            if (field.is(DKIM_SIGNATURE) || field.is(ARC_SIGNATURE))
-                && let Some((_, form)) = forms(&field.tags())
+            if (field.has_name(DKIM_SIGNATURE) || field.has_name(ARC_SIGNATURE))
+                && let Some((_, form)) = canonical_forms(&field.tags())
                 && hashers.iter().all(|hasher| hasher.form != form)
             {
                 hashers.push(Hasher::new(form));
@@ -56,7 +56,7 @@ impl BodyHashes {
         Self(hashers)
     }
 
-    /// Computes the one hash that our own signatures and seals need.
+    /// Starts the one hash that our own signatures and seals need.
     #[must_use]
     pub fn for_signing() -> Self {
         Self(vec![Hasher::new(Form::Relaxed)])
@@ -136,6 +136,7 @@ impl Hasher {
     fn add(&mut self, mut bytes: &[u8], canonical: &mut Vec<u8>) {
         canonical.clear();
         canonical.reserve(bytes.len() + 2);
+        // In `canonical`, only line ends follow this offset.
         let mut text_end = 0;
         while let Some((&first, rest)) = bytes.split_first() {
             let after_cr = std::mem::take(&mut self.has_pending_cr);
@@ -156,7 +157,8 @@ impl Hasher {
                     bytes = rest;
                 }
                 _ => {
-                    let (text, after_text) = bytes.split_at(unchanged_length(bytes, self.form));
+                    let (text, after_text) =
+                        bytes.split_at(canonical_prefix_length(bytes, self.form));
                     text_end = self.write_text(text, canonical);
                     bytes = after_text;
                 }
@@ -182,7 +184,7 @@ impl Hasher {
 
     fn finish(mut self) -> Hash {
         if self.has_pending_cr {
-            // A CR at the very end is text, which a line end after it brings out.
+            // A CR at the very end is text. Adding a line end makes `add` hash it as such.
             self.add(b"\r\n", &mut Vec::new());
         }
         let mut body = self.up_to_last_text;
@@ -198,18 +200,18 @@ impl Hasher {
 ///
 /// For `one two\r\n`, the simple form gives 7. The relaxed form is checked only in whole runs of
 /// [`RUN_BYTES`], so it gives 3: the first word always counts, which lets the caller advance.
-fn unchanged_length(bytes: &[u8], form: Form) -> usize {
+fn canonical_prefix_length(bytes: &[u8], form: Form) -> usize {
     // A bare LF is text, but the search below would skip it like a line end.
     if bytes.starts_with(b"\n") {
         return 1;
     }
     let (first_word_end, canonical_length) = match form {
         Form::Simple => (memchr::memchr(b'\r', bytes), bytes.len()),
-        Form::Relaxed => (memchr::memchr3(b'\r', b' ', b'\t', bytes), relaxed_length(bytes)),
+        Form::Relaxed => (memchr::memchr3(b'\r', b' ', b'\t', bytes), relaxed_prefix_length(bytes)),
     };
 
-    // Only white space and line ends are left for the caller. Any other byte would make it search
-    // the same lines again.
+    // The prefix extends to the last byte that is neither white space nor a line end. If it ended
+    // earlier, the caller would scan the same lines again, which takes quadratic time.
     let last_text = bytes[..canonical_length]
         .iter()
         .rposition(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
@@ -218,7 +220,7 @@ fn unchanged_length(bytes: &[u8], form: Form) -> usize {
 }
 
 /// Returns the length of the whole runs at the start of `bytes` that the relaxed form keeps.
-fn relaxed_length(bytes: &[u8]) -> usize {
+fn relaxed_prefix_length(bytes: &[u8]) -> usize {
     let (runs, _) = bytes.as_chunks();
     let (shifted_runs, _) = bytes[1..].as_chunks();
     let relaxed = runs.iter().zip(shifted_runs).take_while(|(run, next)| is_relaxed(run, next));
@@ -306,7 +308,7 @@ mod tests {
     fn lines_of_form_feeds_are_taken_at_once() {
         let body = b"\x0c\r\n".repeat(1_000);
         for form in [Form::Simple, Form::Relaxed] {
-            assert!(unchanged_length(&body, form) > body.len() - 2 * RUN_BYTES, "{form:?}");
+            assert!(canonical_prefix_length(&body, form) > body.len() - 2 * RUN_BYTES, "{form:?}");
         }
     }
 

@@ -42,7 +42,7 @@ pub enum LookupError {
 }
 
 /// Turns work that takes too long into a temporary failure.
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, LookupError>>,
 ) -> Result<T, LookupError> {

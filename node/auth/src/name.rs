@@ -27,12 +27,12 @@ pub(crate) fn is_within(name: &str, parent: &str) -> bool {
     name.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-pub(crate) fn labels(name: &str) -> usize {
+pub(crate) fn label_count(name: &str) -> usize {
     name.split('.').count()
 }
 
 /// Counts the labels at the end that two names have in common.
-pub(crate) fn shared_labels(one: &str, other: &str) -> usize {
+pub(crate) fn shared_label_count(one: &str, other: &str) -> usize {
     one.rsplit('.').zip(other.rsplit('.')).take_while(|(one, other)| one == other).count()
 }
 

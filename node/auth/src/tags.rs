@@ -24,7 +24,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The tags that could be read from a list. Callers decide which faults they tolerate.
 pub(crate) struct Tags<'a> {
     text: &'a [u8],
-    /// The name of each tag, and the place of its value including the white space around it.
+    /// The name of each tag, and the range of its value including the white space around it.
     tags: Vec<(&'a [u8], Range<usize>)>,
     /// Some part of the list is not a tag.
     pub(crate) has_junk: bool,
@@ -35,18 +35,20 @@ pub(crate) struct Tags<'a> {
 impl<'a> Tags<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Self {
         let mut list = Self { text, tags: Vec::new(), has_junk: false, is_ambiguous: false };
-        // `start..end` is the place of a part in `text`, and `at` the offset of `=` in that part.
+        // `start..end` is the range of a part in `text`. `equals_at` is relative to that part.
         let mut start = 0;
-        for (number, part) in text.split(|byte| *byte == b';').enumerate() {
-            if number == TAGS_MAX {
+        for (index, part) in text.split(|byte| *byte == b';').enumerate() {
+            if index == TAGS_MAX {
                 list.is_ambiguous = true;
                 break;
             }
             let end = start + part.len();
-            match memchr::memchr(b'=', part).map(|at| (part[..at].trim_ascii(), at)) {
-                Some((name, at)) if is_name(name) => {
-                    list.is_ambiguous |= list.tags.iter().any(|(known, _)| *known == name);
-                    list.tags.push((name, start + at + 1..end));
+            match memchr::memchr(b'=', part)
+                .map(|equals_at| (part[..equals_at].trim_ascii(), equals_at))
+            {
+                Some((name, equals_at)) if is_name(name) => {
+                    list.is_ambiguous |= list.tags.iter().any(|(tag_name, _)| *tag_name == name);
+                    list.tags.push((name, start + equals_at + 1..end));
                 }
                 // Only the part after the final semicolon may be empty.
                 _ => list.has_junk |= end < text.len() || !part.trim_ascii().is_empty(),
@@ -56,14 +58,14 @@ impl<'a> Tags<'a> {
         list
     }
 
-    /// Returns the place of a value in the text, including the white space around it.
-    pub(crate) fn place(&self, name: &str) -> Option<Range<usize>> {
-        let found = self.tags.iter().find(|(known, _)| *known == name.as_bytes());
-        found.map(|(_, place)| place.clone())
+    /// Returns the range of a value in the text, including the white space around it.
+    pub(crate) fn value_range(&self, name: &str) -> Option<Range<usize>> {
+        let found = self.tags.iter().find(|(tag_name, _)| *tag_name == name.as_bytes());
+        found.map(|(_, range)| range.clone())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&'a [u8]> {
-        self.place(name).map(|place| self.text[place].trim_ascii())
+        self.value_range(name).map(|range| self.text[range].trim_ascii())
     }
 
     /// Returns a value as text, which is empty if the tag is missing.
@@ -71,9 +73,9 @@ impl<'a> Tags<'a> {
         String::from_utf8_lossy(self.get(name).unwrap_or_default()).into_owned()
     }
 
-    /// Tells whether a tag lists a word. Returns `None` if the tag is missing.
-    pub(crate) fn lists(&self, name: &str, word: &str) -> Option<bool> {
-        Some(items(self.get(name)?).any(|item| is(item, word)))
+    /// Whether a tag's colon-separated list contains a word. Returns `None` if the tag is missing.
+    pub(crate) fn list_contains(&self, name: &str, word: &str) -> Option<bool> {
+        Some(split_list(self.get(name)?).any(|item| eq_ignore_case(item, word)))
     }
 }
 
@@ -83,23 +85,23 @@ fn is_name(name: &[u8]) -> bool {
 }
 
 /// Compares without regard to case.
-pub(crate) fn is(value: &[u8], word: &str) -> bool {
+pub(crate) fn eq_ignore_case(value: &[u8], word: &str) -> bool {
     value.eq_ignore_ascii_case(word.as_bytes())
 }
 
 /// Splits a value at its colons.
-pub(crate) fn items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn split_list(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b':').map(<[u8]>::trim_ascii)
 }
 
 /// Decodes base64 that may be folded.
-pub(crate) fn decoded(value: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(value: &[u8]) -> Option<Vec<u8>> {
     let text: Vec<u8> = value.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     BASE64.decode(text).ok()
 }
 
 /// Decodes DKIM's variant of quoted-printable (RFC 6376 §2.11).
-pub(crate) fn unquoted(value: &[u8]) -> String {
+pub(crate) fn decode_quoted_printable(value: &[u8]) -> String {
     let mut bytes = Vec::new();
     let mut rest = value;
     while let [first, tail @ ..] = rest {
@@ -117,8 +119,8 @@ pub(crate) fn unquoted(value: &[u8]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Reads a decimal number. One that is too large becomes the largest.
-pub(crate) fn number(value: &[u8]) -> Option<u64> {
+/// Parses a decimal number, and saturates at `u64::MAX`.
+pub(crate) fn parse_number(value: &[u8]) -> Option<u64> {
     if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
         return None;
     }

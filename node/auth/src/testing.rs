@@ -21,21 +21,21 @@ pub(crate) const NOW: u64 = 5_000;
 /// queries for a name. The name of a `PTR` record is the address.
 pub(crate) struct Zone {
     lines: String,
-    asked: Mutex<Vec<String>>,
+    queried_names: Mutex<Vec<String>>,
 }
 
 impl Zone {
     pub(crate) fn new(lines: &str) -> Self {
-        Self { lines: lines.to_owned(), asked: Mutex::default() }
+        Self { lines: lines.to_owned(), queried_names: Mutex::default() }
     }
 
-    pub(crate) fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+    pub(crate) fn queried_names(&self) -> Vec<String> {
+        self.queried_names.lock().unwrap().clone()
     }
 
-    async fn ask(&self, name: &str, wanted: &str) -> Result<Vec<String>, LookupError> {
+    async fn ask(&self, name: &str, record_type: &str) -> Result<Vec<String>, LookupError> {
         assert!(crate::name::fits_dns(name), "{name}");
-        self.asked.lock().unwrap().push(name.to_owned());
+        self.queried_names.lock().unwrap().push(name.to_owned());
         let mut values = Vec::new();
         let mut error = LookupError::NoName;
         for line in self.lines.lines() {
@@ -45,7 +45,7 @@ impl Zone {
             match record.split_once(' ').unwrap_or((record, "")) {
                 ("SILENT", _) => std::future::pending().await,
                 ("SERVFAIL", _) => return Err(LookupError::Temporary("SERVFAIL".into())),
-                (kind, value) if kind == wanted => values.push(value.to_owned()),
+                (kind, value) if kind == record_type => values.push(value.to_owned()),
                 _ => error = LookupError::NoRecord,
             }
         }

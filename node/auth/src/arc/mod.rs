@@ -66,7 +66,7 @@ pub struct Chain {
     pub why: String,
     /// The sealers, the newest first. Empty unless the chain passes and protects `From`.
     sealers: Vec<Sealer>,
-    /// If a key could not be fetched, those who claim to have signed the chain, in the same order.
+    /// The domains that claim to have signed, the newest first. Empty unless a key was unavailable.
     unverified: Vec<Sealer>,
 }
 
@@ -74,7 +74,7 @@ pub struct Chain {
 struct Sealer {
     domain: String,
     /// The author domains for which DMARC passed there.
-    confirmed: Vec<String>,
+    confirmed_authors: Vec<String>,
 }
 
 impl Chain {
@@ -102,7 +102,8 @@ fn witness_among(
     trusts: &dyn Fn(&str) -> bool,
 ) -> Option<String> {
     for sealer in sealers.iter().take_while(|sealer| trusts(&sealer.domain)) {
-        if sealer.confirmed.iter().any(|domain| domain.eq_ignore_ascii_case(author_domain)) {
+        if sealer.confirmed_authors.iter().any(|domain| domain.eq_ignore_ascii_case(author_domain))
+        {
             return Some(sealer.domain.clone());
         }
     }
@@ -150,10 +151,11 @@ fn claimed_signers(header: &[u8]) -> Result<Vec<Sealer>, SignatureError> {
     let sets = sets::collect(&fields)?;
     let newest = sets.last().ok_or(SignatureError::BrokenChain)?.signature;
     let signature = MessageSignature::parse(newest, &newest.tags())?;
-    let mut signers = vec![Sealer { domain: signature.signer.domain, confirmed: Vec::new() }];
+    let mut signers =
+        vec![Sealer { domain: signature.signer.domain, confirmed_authors: Vec::new() }];
     for set in sets.iter().rev() {
-        let confirmed = results::confirmed_authors(set.sealed_results());
-        signers.push(Sealer { domain: sealer_of(set)?.domain, confirmed });
+        let confirmed_authors = results::confirmed_authors(set.sealed_results());
+        signers.push(Sealer { domain: parse_seal_signer(set)?.domain, confirmed_authors });
     }
     Ok(signers)
 }
@@ -166,23 +168,25 @@ async fn validate(
     now_seconds: u64,
 ) -> Result<Vec<Sealer>, SignatureError> {
     let sets = sets::collect(&fields)?;
-    let signers = sets.iter().map(sealer_of).collect::<Result<Vec<Signer>, SignatureError>>()?;
+    let signers =
+        sets.iter().map(parse_seal_signer).collect::<Result<Vec<Signer>, SignatureError>>()?;
     // Only the newest message signature is about the message as it came.
     let newest = sets.last().ok_or(SignatureError::BrokenChain)?.signature;
     let signature = MessageSignature::parse(newest, &newest.tags())?;
-    if signature.names.iter().any(|name| tags::is(name, ARC_SEAL)) {
+    // A message signature must not cover seals.
+    if signature.signed_names.iter().any(|name| tags::eq_ignore_case(name, ARC_SEAL)) {
         return Err(SignatureError::InvalidTag("h"));
     }
     signature.check_expiry(now_seconds)?;
     signature.check_body(hashes)?;
     let index = Index::new(fields);
-    let mut keys = Keys { dns, known: Vec::new() };
+    let mut keys = KeyCache { dns, fetched: Vec::new() };
     keys.verify(&signature.signed_text(&index), &signature.signer).await?;
 
     let mut sealers = verify_seals(&mut keys, &sets, signers).await?;
 
     // If `From` is not signed, the chain is valid, but says nothing about the visible author.
-    if signature.check_authors(&index).is_err() {
+    if signature.check_from_is_signed(&index).is_err() {
         sealers.clear();
     }
     Ok(sealers)
@@ -190,7 +194,7 @@ async fn validate(
 
 /// Verifies the seal of each set, whose signer has the same index. Returns the newest sealer first.
 async fn verify_seals(
-    keys: &mut Keys<'_>,
+    keys: &mut KeyCache<'_>,
     sets: &[Set<'_>],
     signers: Vec<Signer>,
 ) -> Result<Vec<Sealer>, SignatureError> {
@@ -205,15 +209,15 @@ async fn verify_seals(
     let mut sealers = Vec::new();
     for ((set, signer), start) in sets.iter().zip(signers).zip(seal_starts).rev() {
         text.truncate(start);
-        set.seal.write_unsigned(signer.place.clone(), Form::Relaxed, &mut text);
+        set.seal.write_unsigned(signer.signature_range.clone(), Form::Relaxed, &mut text);
         keys.verify(&text, &signer).await?;
-        let confirmed = results::confirmed_authors(set.sealed_results());
-        sealers.push(Sealer { domain: signer.domain, confirmed });
+        let confirmed_authors = results::confirmed_authors(set.sealed_results());
+        sealers.push(Sealer { domain: signer.domain, confirmed_authors });
     }
     Ok(sealers)
 }
 
-fn sealer_of(set: &Set<'_>) -> Result<Signer, SignatureError> {
+fn parse_seal_signer(set: &Set<'_>) -> Result<Signer, SignatureError> {
     let tags = set.seal.tags();
     // A seal must not list header fields (RFC 8617 §4.1.3).
     if tags.get("h").is_some() {
@@ -222,10 +226,11 @@ fn sealer_of(set: &Set<'_>) -> Result<Signer, SignatureError> {
     Signer::parse(&tags)
 }
 
-/// The keys of a chain. They are fetched one by one, so a forged chain costs a single query.
-struct Keys<'a> {
+/// The keys of a chain. Each is fetched only after the previous signature has been verified, so a
+/// forged chain costs a single query.
+struct KeyCache<'a> {
     dns: &'a dyn Lookup,
-    known: Vec<FetchedKey>,
+    fetched: Vec<FetchedKey>,
 }
 
 struct FetchedKey {
@@ -234,17 +239,17 @@ struct FetchedKey {
     key: PublicKey,
 }
 
-impl Keys<'_> {
+impl KeyCache<'_> {
     /// Verifies a signature over `text`, and fetches its key unless an earlier one has used it.
     async fn verify(&mut self, text: &[u8], signer: &Signer) -> Result<(), SignatureError> {
-        for FetchedKey { name, algorithm, key } in &self.known {
+        for FetchedKey { name, algorithm, key } in &self.fetched {
             if *name == signer.key_name && *algorithm == signer.algorithm {
                 return key.verify(text, signer);
             }
         }
         let key = key::fetch(self.dns, signer).await?;
         key.verify(text, signer)?;
-        self.known.push(FetchedKey {
+        self.fetched.push(FetchedKey {
             name: signer.key_name.clone(),
             algorithm: signer.algorithm,
             key,

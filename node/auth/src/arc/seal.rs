@@ -8,7 +8,7 @@ use crate::{
     Hashes,
     dkim::{
         Key, SignError,
-        sign::{complete, sign_message},
+        sign::{finish_signature_field, sign_message},
     },
     header::{self, ARC_RESULTS, ARC_SEAL, ARC_SIGNATURE, Field, Form},
 };
@@ -30,22 +30,23 @@ pub fn seal(
     now_seconds: u64,
 ) -> Result<Option<String>, SignError> {
     let fields: Vec<Field<'_>> = header::split(header).filter(Field::is_arc).collect();
-    let Some(earlier) = sets_to_sign(&fields, chain) else { return Ok(None) };
-    let highest = sets::highest_instance(&fields);
-    if highest >= SETS_MAX {
+    let Some(earlier_sets) = sets_to_sign(&fields, chain) else { return Ok(None) };
+    let highest_instance = sets::highest_instance(&fields);
+    if highest_instance >= SETS_MAX {
         return Ok(None);
     }
 
-    let instance = format!("i={}", highest + 1);
+    let instance = format!("i={}", highest_instance + 1);
     let results = format!("{ARC_RESULTS}: {instance}; {}\r\n", results.trim());
     let signature = sign_message(ARC_SIGNATURE, &instance, key, header, &[], hashes, now_seconds)?;
 
-    let mut text = Vec::new();
-    for set in earlier {
-        set.write(&mut text);
+    // The seal signs the earlier sets, then the two other new fields, and finally itself.
+    let mut signed_text = Vec::new();
+    for set in earlier_sets {
+        set.write(&mut signed_text);
     }
     for field in [&results, &signature].into_iter().filter_map(|new| Field::parse(new.as_bytes())) {
-        field.write(Form::Relaxed, &mut text);
+        field.write(Form::Relaxed, &mut signed_text);
     }
 
     let value = format!(
@@ -55,7 +56,7 @@ pub fn seal(
         key.domain(),
         key.selector()
     );
-    let seal = complete(ARC_SEAL, &value, key, text)?;
+    let seal = finish_signature_field(ARC_SEAL, &value, key, signed_text)?;
     Ok(Some(seal + &signature + &results))
 }
 

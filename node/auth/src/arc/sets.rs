@@ -76,7 +76,7 @@ fn find_field<'a>(
     name: &str,
 ) -> Result<Field<'a>, SignatureError> {
     for (instance, field) in fields {
-        if *instance == Some(number) && field.is(name) {
+        if *instance == Some(number) && field.has_name(name) {
             return Ok(*field);
         }
     }
@@ -90,20 +90,20 @@ pub(super) fn highest_instance(fields: &[Field<'_>]) -> usize {
 
 /// Tells whether the newest seal says that the chain has failed.
 pub(super) fn has_ended(fields: &[Field<'_>]) -> bool {
-    let seals = fields.iter().filter(|field| field.is(ARC_SEAL));
+    let seals = fields.iter().filter(|field| field.has_name(ARC_SEAL));
     seals.max_by_key(|seal| instance(seal)).is_some_and(|seal| has_status(seal, "fail"))
 }
 
 fn has_status(seal: &Field<'_>, status: &str) -> bool {
-    seal.tags().get("cv").is_some_and(|found| tags::is(found, status))
+    seal.tags().get("cv").is_some_and(|found| tags::eq_ignore_case(found, status))
 }
 
 fn instance(field: &Field<'_>) -> Option<usize> {
-    let tags = if field.is(ARC_RESULTS) {
+    let tags = if field.has_name(ARC_RESULTS) {
         // This field is not a tag list: only its first part is a tag.
         Tags::parse(field.value().split(|byte| *byte == b';').next()?)
     } else {
         field.tags()
     };
-    usize::try_from(tags::number(tags.get("i")?)?).ok()
+    usize::try_from(tags::parse_number(tags.get("i")?)?).ok()
 }

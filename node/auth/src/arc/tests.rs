@@ -39,7 +39,7 @@ async fn witness_and_all_later_sealers_must_be_trusted() {
     let zone = zone();
     assert_eq!(verified(&zone, HEADER, BODY).await.result, ChainResult::None);
     let chain = verified(&zone, &sealed_twice(), BODY).await;
-    assert_eq!((chain.result, chain.sets, zone.asked().len()), (ChainResult::Pass, 2, 2));
+    assert_eq!((chain.result, chain.sets, zone.queried_names().len()), (ChainResult::Pass, 2, 2));
     assert_eq!(chain.witness("Bank.example", &|_| true).unwrap(), "one.example");
     assert_eq!(chain.witness("other.example", &|_| true), None);
     assert_eq!(chain.witness("bank.example", &|sealer| sealer == "one.example"), None);

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Lookup, LookupError,
-    lookup::within,
+    lookup::with_timeout,
     tags::{self, Tags},
 };
 
@@ -46,7 +46,7 @@ enum Material {
 
 /// Fetches the key that a signature names. Of several records, the first usable one counts.
 pub(crate) async fn fetch(dns: &dyn Lookup, signer: &Signer) -> Result<PublicKey, SignatureError> {
-    let records = match within(FETCH_TIME_MAX, dns.texts(&signer.key_name)).await {
+    let records = match with_timeout(FETCH_TIME_MAX, dns.texts(&signer.key_name)).await {
         Ok(records) => records,
         Err(LookupError::NoName | LookupError::NoRecord) => Vec::new(),
         Err(LookupError::Temporary(why)) => return Err(SignatureError::KeyUnavailable(why)),
@@ -79,22 +79,25 @@ impl PublicKey {
         if tags.is_ambiguous || tags.get("v").is_some_and(|version| version != b"DKIM1") {
             return Err(SignatureError::InvalidKey);
         }
-        let bytes = tags.get("p").and_then(tags::decoded).ok_or(SignatureError::InvalidKey)?;
+        let bytes =
+            tags.get("p").and_then(tags::decode_base64).ok_or(SignatureError::InvalidKey)?;
         if bytes.is_empty() {
             return Err(SignatureError::RevokedKey);
         }
 
         // `s=` lists the allowed services and `h=` the allowed hashes. A missing tag allows all.
-        let is_for_mail =
-            tags.lists("s", "email") != Some(false) || tags.lists("s", "*") == Some(true);
-        if !is_for_mail || tags.lists("h", "sha256") == Some(false) {
+        let is_for_mail = tags.list_contains("s", "email") != Some(false)
+            || tags.list_contains("s", "*") == Some(true);
+        if !is_for_mail || tags.list_contains("h", "sha256") == Some(false) {
             return Err(SignatureError::KeyForOtherUse);
         }
 
-        let kind = tags.get("k").unwrap_or(b"rsa");
+        let key_type = tags.get("k").unwrap_or(b"rsa");
         let material = match algorithm {
-            Algorithm::RsaSha256 if tags::is(kind, "rsa") => Material::Rsa(rsa(&bytes)?),
-            Algorithm::Ed25519Sha256 if tags::is(kind, "ed25519") => {
+            Algorithm::RsaSha256 if tags::eq_ignore_case(key_type, "rsa") => {
+                Material::Rsa(parse_rsa_key(&bytes)?)
+            }
+            Algorithm::Ed25519Sha256 if tags::eq_ignore_case(key_type, "ed25519") => {
                 if bytes.len() != ED25519_PUBLIC_KEY_LEN {
                     return Err(SignatureError::InvalidKey);
                 }
@@ -102,7 +105,7 @@ impl PublicKey {
             }
             _ => return Err(SignatureError::KeyForOtherUse),
         };
-        Ok(Self { material, forbids_subdomains: tags.lists("t", "s") == Some(true) })
+        Ok(Self { material, forbids_subdomains: tags.list_contains("t", "s") == Some(true) })
     }
 
     pub(crate) fn verify(&self, text: &[u8], signer: &Signer) -> Result<(), SignatureError> {
@@ -119,10 +122,10 @@ impl PublicKey {
     }
 }
 
-fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, SignatureError> {
-    let (modulus, exponent) = rsa_numbers(der).ok_or(SignatureError::InvalidKey)?;
-    let unused = modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
-    if modulus.len() * 8 - unused < RSA_BITS_MIN {
+fn parse_rsa_key(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, SignatureError> {
+    let (modulus, exponent) = parse_rsa_components(der).ok_or(SignatureError::InvalidKey)?;
+    let leading_zero_bits = modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
+    if modulus.len() * 8 - leading_zero_bits < RSA_BITS_MIN {
         return Err(SignatureError::ShortKey);
     }
     Ok(RsaPublicKeyComponents { n: modulus.to_vec(), e: exponent.to_vec() })
@@ -130,22 +133,24 @@ fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, SignatureError> {
 
 /// Returns the modulus and the exponent. RFC 6376 prescribes an `RSAPublicKey`, but its example and
 /// nearly all domains wrap that in a `SubjectPublicKeyInfo`.
-fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (mut key, _) = element(der, DER_SEQUENCE)?;
+fn parse_rsa_components(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (mut key, _) = split_der_element(der, DER_SEQUENCE)?;
     // A `SubjectPublicKeyInfo` begins with a nested sequence, which names the algorithm. The key
     // follows in a bit string, whose first byte counts the unused bits.
-    if let Some((algorithm, rest)) = element(key, DER_SEQUENCE) {
-        algorithm.strip_prefix(RSA_ENCRYPTION)?;
-        let (bits, _) = element(rest, DER_BIT_STRING)?;
-        (key, _) = element(bits.strip_prefix(&[0])?, DER_SEQUENCE)?;
+    if let Some((algorithm, rest)) = split_der_element(key, DER_SEQUENCE) {
+        if !algorithm.starts_with(RSA_ENCRYPTION) {
+            return None;
+        }
+        let (bits, _) = split_der_element(rest, DER_BIT_STRING)?;
+        (key, _) = split_der_element(bits.strip_prefix(&[0])?, DER_SEQUENCE)?;
     }
-    let (modulus, rest) = element(key, DER_INTEGER)?;
-    let (exponent, _) = element(rest, DER_INTEGER)?;
+    let (modulus, rest) = split_der_element(key, DER_INTEGER)?;
+    let (exponent, _) = split_der_element(rest, DER_INTEGER)?;
     Some((without_leading_zeros(modulus), without_leading_zeros(exponent)))
 }
 
 /// Returns the content of the first DER element if it has this tag, and the bytes after it.
-fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+fn split_der_element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     // A length below 0x80 is one byte. Otherwise the first byte counts the bytes of the length.
     let (length, rest) = match der.strip_prefix(&[tag])? {
         [short @ 0..=0x7f, rest @ ..] | [0x81, short, rest @ ..] => (u16::from(*short), rest),

@@ -28,7 +28,7 @@ use crate::{
     tags::{self, Tags},
 };
 
-/// More signatures are not verified: each costs a DNS query and some CPU time.
+/// The most signatures that are verified per message. Each costs a DNS query and some CPU time.
 const SIGNATURES_MAX: usize = 10;
 
 /// Longest text from a signature that a result repeats. Domains are shorter.
@@ -87,7 +87,7 @@ pub struct Signature {
 /// Tells whether a header has a DKIM signature or an ARC field.
 #[must_use]
 pub fn is_signed(header: &[u8]) -> bool {
-    header::split(header).any(|field| field.is(DKIM_SIGNATURE) || field.is_arc())
+    header::split(header).any(|field| field.has_name(DKIM_SIGNATURE) || field.is_arc())
 }
 
 /// Verifies the signatures of a message, and returns their results from top to bottom.
@@ -128,7 +128,7 @@ struct Closeness {
 
 impl Closeness {
     fn between(signer: &str, author: &str) -> Self {
-        let is_related = name::shared_labels(author, signer) > 1;
+        let is_related = name::shared_label_count(author, signer) > 1;
         let is_parent = is_related && name::is_within(author, signer);
         Self { is_same: author == signer, is_parent, is_related }
     }
@@ -136,9 +136,10 @@ impl Closeness {
 
 /// Returns the signature fields to verify, in the order of the header.
 fn choose_signatures<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
-    let signatures = fields.iter().copied().filter(|field| field.is(DKIM_SIGNATURE));
+    let signatures = fields.iter().copied().filter(|field| field.has_name(DKIM_SIGNATURE));
     let mut numbered: Vec<(usize, Field<'_>)> = signatures.enumerate().collect();
     if numbered.len() > SIGNATURES_MAX {
+        // Keep the signatures that are closest to an author, and then restore the header's order.
         numbered.sort_by_cached_key(|(_, field)| {
             let domain = name::normalized(&field.tags().text("d"));
             Reverse(authors.iter().map(|author| Closeness::between(&domain, author)).max())
@@ -163,9 +164,10 @@ async fn verify_signature(
         return Err(SignatureError::InvalidTag("v"));
     }
     let is_for_subdomain = is_for_subdomain(tags, &signature.signer.domain)?;
-    signature.check_authors(index)?;
+    signature.check_from_is_signed(index)?;
 
-    // These come first so that a signature that cannot pass costs no query, and is no `temperror`.
+    // These checks precede the key lookup, so that a signature that cannot pass costs no query, and
+    // a DNS failure cannot turn its result into `temperror`.
     signature.check_expiry(now_seconds)?;
     signature.check_body(hashes)?;
 
@@ -179,7 +181,7 @@ async fn verify_signature(
 /// Tells whether the identity in `i=` is below the signing domain. It must not be outside of it.
 fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, SignatureError> {
     let Some(identity) = tags.get("i") else { return Ok(false) };
-    let identity = tags::unquoted(identity);
+    let identity = tags::decode_quoted_printable(identity);
     let (_, identity_domain) =
         AddrSpec::new(&identity).parts().ok_or(SignatureError::InvalidTag("i"))?;
     let identity_domain = name::normalized(identity_domain);
@@ -191,7 +193,7 @@ fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, SignatureErro
 
 /// Combines the outcome of a check with the tags that identify its signature.
 fn describe_outcome(tags: &Tags<'_>, outcome: Result<(), SignatureError>) -> Signature {
-    let signature = tags.get("b").and_then(tags::decoded).unwrap_or_default();
+    let signature = tags.get("b").and_then(tags::decode_base64).unwrap_or_default();
     let start = signature.get(..SIGNATURE_START_BYTES).unwrap_or_default();
     let (result, why) = match outcome {
         Ok(()) => (DkimResult::Pass, String::new()),

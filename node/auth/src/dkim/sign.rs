@@ -51,7 +51,7 @@ enum Oversign {
 
 /// The fields that are signed: those of RFC 6376 §5.4.1, and those that receivers ignore unless
 /// they are signed.
-const SIGNED: [(&str, Oversign); 34] = [
+const DEFAULT_SIGNED_FIELDS: [(&str, Oversign); 34] = [
     ("From", Oversign::Always),
     ("Reply-To", Oversign::Always),
     ("Subject", Oversign::Always),
@@ -122,15 +122,15 @@ pub(crate) fn sign_message(
 
     let mut names = Vec::new();
     let mut text = Vec::new();
-    for (signed, oversign) in signed_fields(extra_fields) {
-        let fields = index.named(signed.as_bytes());
+    for (field_name, oversign) in signed_fields(extra_fields) {
+        let fields = index.named(field_name.as_bytes());
         // The last one comes first (RFC 6376 §5.4.2).
         for field in fields.iter().rev() {
-            names.push(signed);
+            names.push(field_name);
             field.write(Form::Relaxed, &mut text);
         }
-        if oversign == Oversign::Always || oversign == Oversign::IfPresent && !fields.is_empty() {
-            names.push(signed);
+        if oversign == Oversign::Always || (oversign == Oversign::IfPresent && !fields.is_empty()) {
+            names.push(field_name);
         }
     }
 
@@ -142,7 +142,7 @@ pub(crate) fn sign_message(
     );
     write_names(&names, &mut value);
     _ = write!(value, "\r\n\tbh={};\r\n\tb=", BASE64_STANDARD.encode(body_hash.digest));
-    complete(name, &value, key, text)
+    finish_signature_field(name, &value, key, text)
 }
 
 /// Appends the folded value of the `h=` tag, with the semicolon that ends it.
@@ -159,9 +159,10 @@ fn write_names(names: &[&str], value: &mut String) {
     }
 }
 
-/// Returns the fields to sign. A repeated name would stand for another instance of its field.
+/// Returns the default and the extra fields to sign. Duplicates are left out, because a repeated
+/// name in `h=` would select another instance of its field.
 fn signed_fields(extra_fields: &[String]) -> Vec<(&str, Oversign)> {
-    let mut all = SIGNED.to_vec();
+    let mut all = DEFAULT_SIGNED_FIELDS.to_vec();
     for name in extra_fields {
         if !all.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
             all.push((name, Oversign::Never));
@@ -170,8 +171,9 @@ fn signed_fields(extra_fields: &[String]) -> Vec<(&str, Oversign)> {
     all
 }
 
-/// Completes a field whose value ends with `b=`. It signs the canonical `text`, and then itself.
-pub(crate) fn complete(
+/// Returns the whole field for a `value` that ends with `b=`. The appended signature covers the
+/// canonical `text`, followed by this field without its signature.
+pub(crate) fn finish_signature_field(
     name: &str,
     value: &str,
     key: &dyn Key,

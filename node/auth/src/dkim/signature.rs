@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::fault::SignatureError;
 use crate::{
     Hashes,
-    header::{Field, Form, Index, forms},
+    header::{Field, Form, Index, canonical_forms},
     name,
     tags::{self, Tags},
 };
@@ -29,8 +29,8 @@ pub(crate) struct Signer {
     /// The name of the key record.
     pub(crate) key_name: String,
     pub(crate) signature: Vec<u8>,
-    /// The place of the signature in the value of the field.
-    pub(crate) place: Range<usize>,
+    /// The range of the `b=` value within the value of the field.
+    pub(crate) signature_range: Range<usize>,
 }
 
 impl Signer {
@@ -39,9 +39,9 @@ impl Signer {
             return Err(SignatureError::Syntax);
         }
         let algorithm = match required(tags, "a")? {
-            word if tags::is(word, "rsa-sha256") => Algorithm::RsaSha256,
-            word if tags::is(word, "ed25519-sha256") => Algorithm::Ed25519Sha256,
-            word if tags::is(word, "rsa-sha1") => return Err(SignatureError::Sha1),
+            word if tags::eq_ignore_case(word, "rsa-sha256") => Algorithm::RsaSha256,
+            word if tags::eq_ignore_case(word, "ed25519-sha256") => Algorithm::Ed25519Sha256,
+            word if tags::eq_ignore_case(word, "rsa-sha1") => return Err(SignatureError::Sha1),
             _ => return Err(SignatureError::InvalidTag("a")),
         };
 
@@ -57,8 +57,14 @@ impl Signer {
 
         // Only the syntax of the timestamp matters here.
         optional_number(tags, "t")?;
-        let place = tags.place("b").ok_or(SignatureError::MissingTag("b"))?;
-        Ok(Self { algorithm, domain, key_name, signature: binary(tags, "b")?, place })
+        let signature_range = tags.value_range("b").ok_or(SignatureError::MissingTag("b"))?;
+        Ok(Self {
+            algorithm,
+            domain,
+            key_name,
+            signature: required_base64(tags, "b")?,
+            signature_range,
+        })
     }
 }
 
@@ -69,7 +75,7 @@ pub(crate) struct MessageSignature<'a> {
     header_form: Form,
     body_form: Form,
     /// The names of the signed fields, from the `h=` tag.
-    pub(crate) names: Vec<&'a [u8]>,
+    pub(crate) signed_names: Vec<&'a [u8]>,
     body_hash: Vec<u8>,
     /// How many bytes of the canonical body are signed (`l=`). `None` means all.
     body_length: Option<u64>,
@@ -80,15 +86,16 @@ pub(crate) struct MessageSignature<'a> {
 impl<'a> MessageSignature<'a> {
     pub(crate) fn parse(field: Field<'a>, tags: &Tags<'a>) -> Result<Self, SignatureError> {
         let signer = Signer::parse(tags)?;
-        let (header_form, body_form) = forms(tags).ok_or(SignatureError::InvalidTag("c"))?;
-        let names = tags::items(required(tags, "h")?).filter(|name| !name.is_empty());
-        let names: Vec<&[u8]> = names.take(SIGNED_FIELDS_MAX + 1).collect();
-        if names.len() > SIGNED_FIELDS_MAX {
+        let (header_form, body_form) =
+            canonical_forms(tags).ok_or(SignatureError::InvalidTag("c"))?;
+        let signed_names = tags::split_list(required(tags, "h")?).filter(|name| !name.is_empty());
+        let signed_names: Vec<&[u8]> = signed_names.take(SIGNED_FIELDS_MAX + 1).collect();
+        if signed_names.len() > SIGNED_FIELDS_MAX {
             return Err(SignatureError::TooManyFields);
         }
 
         // The key must be available from the DNS (`q=`), and expiry must follow signing (`t=`).
-        if tags.lists("q", "dns/txt") == Some(false) {
+        if tags.list_contains("q", "dns/txt") == Some(false) {
             return Err(SignatureError::InvalidTag("q"));
         }
         let expires = optional_number(tags, "x")?;
@@ -96,14 +103,23 @@ impl<'a> MessageSignature<'a> {
             return Err(SignatureError::InvalidTag("x"));
         }
 
-        let body_hash = binary(tags, "bh")?;
+        let body_hash = required_base64(tags, "bh")?;
         let body_length = optional_number(tags, "l")?;
-        Ok(Self { field, signer, header_form, body_form, names, body_hash, body_length, expires })
+        Ok(Self {
+            field,
+            signer,
+            header_form,
+            body_form,
+            signed_names,
+            body_hash,
+            body_length,
+            expires,
+        })
     }
 
     /// Checks that every `From` field is signed: readers may be shown any of them (RFC 6376 §8.15).
-    pub(crate) fn check_authors(&self, index: &Index<'_>) -> Result<(), SignatureError> {
-        match self.names.iter().filter(|name| tags::is(name, "From")).count() {
+    pub(crate) fn check_from_is_signed(&self, index: &Index<'_>) -> Result<(), SignatureError> {
+        match self.signed_names.iter().filter(|name| tags::eq_ignore_case(name, "From")).count() {
             0 => Err(SignatureError::FromNotSigned),
             signed if signed < index.named(b"From").len() => Err(SignatureError::FromAdded),
             _ => Ok(()),
@@ -117,7 +133,8 @@ impl<'a> MessageSignature<'a> {
         }
     }
 
-    /// Checks the body hash. Anybody could have written the text after `l=`, so there must be none.
+    /// Checks the body hash. A body that is longer than the signed length (`l=`) is refused,
+    /// because anybody could have appended the rest.
     pub(crate) fn check_body(&self, hashes: &Hashes) -> Result<(), SignatureError> {
         let hash = hashes.of(self.body_form).ok_or(SignatureError::BodyChanged)?;
         match self.body_length.unwrap_or(hash.length) {
@@ -129,8 +146,8 @@ impl<'a> MessageSignature<'a> {
 
     /// Returns the bytes that were signed: the fields in `h=`, then this field with an empty `b=`.
     pub(crate) fn signed_text(&self, index: &Index<'_>) -> Vec<u8> {
-        let mut text = index.signed_text(&self.names, self.header_form, self.field);
-        self.field.write_unsigned(self.signer.place.clone(), self.header_form, &mut text);
+        let mut text = index.signed_text(&self.signed_names, self.header_form, self.field);
+        self.field.write_unsigned(self.signer.signature_range.clone(), self.header_form, &mut text);
         text
     }
 }
@@ -140,13 +157,13 @@ fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], Signatu
 }
 
 /// Decodes a required tag from base64.
-fn binary(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, SignatureError> {
-    let bytes = tags::decoded(required(tags, name)?);
+fn required_base64(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, SignatureError> {
+    let bytes = tags::decode_base64(required(tags, name)?);
     bytes.filter(|bytes| !bytes.is_empty()).ok_or(SignatureError::InvalidTag(name))
 }
 
 fn optional_number(tags: &Tags<'_>, name: &'static str) -> Result<Option<u64>, SignatureError> {
     let Some(value) = tags.get(name) else { return Ok(None) };
-    let number = tags::number(value).ok_or(SignatureError::InvalidTag(name))?;
+    let number = tags::parse_number(value).ok_or(SignatureError::InvalidTag(name))?;
     Ok(Some(number))
 }

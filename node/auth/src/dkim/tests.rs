@@ -142,7 +142,7 @@ async fn junk_signatures_neither_displace_nor_delay_that_of_the_author() {
     let start = tokio::time::Instant::now();
     let results: Vec<_> = verified(&zone, &header, BODY).await.iter().map(|s| s.result).collect();
     assert_eq!(results, [[TempError; 9].as_slice(), &[Pass]].concat());
-    assert_eq!((zone.asked().len(), start.elapsed().as_secs()), (SIGNATURES_MAX, 10));
+    assert_eq!((zone.queried_names().len(), start.elapsed().as_secs()), (SIGNATURES_MAX, 10));
 }
 
 #[tokio::test]
@@ -153,7 +153,7 @@ async fn hopeless_signatures_are_reported_without_a_query() {
     let found = verified(&zone, &header, "other\r\n").await;
     let found: Vec<_> = found.iter().map(|one| (one.result, one.domain.as_str())).collect();
     assert_eq!(found, [(PermError, "y.example"), (Neutral, ""), (Fail, "x.example")]);
-    assert!(zone.asked().is_empty());
+    assert!(zone.queried_names().is_empty());
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ use self::{
 use crate::{
     Lookup, LookupError,
     dkim::{DkimResult, Signature},
-    lookup::within,
+    lookup::with_timeout,
     name,
     spf::{Spf, SpfResult},
 };
@@ -139,7 +139,7 @@ pub async fn published_policy(
     domain: &str,
 ) -> Result<Option<Policy>, LookupError> {
     let domain = name::normalized(domain);
-    let found = within(CHECK_TIME_MAX, Tree::new(dns, &domain).policy()).await?;
+    let found = with_timeout(CHECK_TIME_MAX, Tree::new(dns, &domain).policy()).await?;
     Ok(found.map(|(_, policy)| policy))
 }
 
@@ -158,7 +158,7 @@ pub async fn are_aligned(
         let signature = Identifier { domain: signer, alignment: record.dkim, has_passed: true };
         has_aligned_pass(&mut tree, author, &[signature]).await
     };
-    within(CHECK_TIME_MAX, evaluate).await
+    with_timeout(CHECK_TIME_MAX, evaluate).await
 }
 
 /// The record that applies to an author domain, as an aggregate report quotes it (RFC 9990).
@@ -184,7 +184,7 @@ pub struct Published {
 /// # Errors
 /// The DNS failed temporarily.
 pub async fn published(dns: &dyn Lookup, author: &str) -> Result<Option<Published>, LookupError> {
-    within(CHECK_TIME_MAX, fetch_published(dns, author)).await
+    with_timeout(CHECK_TIME_MAX, fetch_published(dns, author)).await
 }
 
 async fn fetch_published(dns: &dyn Lookup, author: &str) -> Result<Option<Published>, LookupError> {
@@ -193,6 +193,7 @@ async fn fetch_published(dns: &dyn Lookup, author: &str) -> Result<Option<Publis
     };
     let labels: Vec<&str> = author.split('.').collect();
     let domain = labels[labels.len().saturating_sub(record.owner_labels)..].join(".");
+    // A parsed `Record` does not keep the report addresses, so its text is queried again.
     let texts = dns.texts(&format!("_dmarc.{domain}")).await?;
 
     let for_missing_subdomains =
@@ -225,7 +226,8 @@ fn report_uris(texts: &[String]) -> Vec<String> {
     uris
 }
 
-/// Tells whether a domain is aligned with an author domain.
+/// Tells whether a domain is aligned with an author domain. The caller chooses the alignment mode,
+/// whereas [`are_aligned`] takes it from the author's record.
 ///
 /// # Errors
 /// The DNS failed temporarily.
@@ -237,8 +239,11 @@ pub async fn is_aligned(
 ) -> Result<bool, LookupError> {
     let alignment = if is_strict { Alignment::Strict } else { Alignment::Relaxed };
     let identifiers = [Identifier { domain, alignment, has_passed: true }];
-    within(CHECK_TIME_MAX, has_aligned_pass(&mut Tree::new(dns, author), author, &identifiers))
-        .await
+    with_timeout(
+        CHECK_TIME_MAX,
+        has_aligned_pass(&mut Tree::new(dns, author), author, &identifiers),
+    )
+    .await
 }
 
 /// Checks one author domain.
@@ -248,18 +253,19 @@ async fn check_author(
     spf: &Spf,
     signatures: &[Signature],
 ) -> Dmarc {
-    let mut known = KnownPolicy { published: None, at_worst: Some(Policy::Reject) };
-    let evaluation = evaluate_author(dns, author, spf, signatures, &mut known);
-    let (result, why) = match within(CHECK_TIME_MAX, evaluation).await {
+    let mut known_policy =
+        KnownPolicy { published: None, strictest_possible: Some(Policy::Reject) };
+    let evaluation = evaluate_author(dns, author, spf, signatures, &mut known_policy);
+    let (result, why) = match with_timeout(CHECK_TIME_MAX, evaluation).await {
         Ok((result, why)) => (result, why.to_owned()),
         Err(error) => {
             if has_exact_pass(author, spf, signatures) {
-                known.at_worst = None;
+                known_policy.strictest_possible = None;
             }
-            (DmarcResult::TempError(known.at_worst), error.to_string())
+            (DmarcResult::TempError(known_policy.strictest_possible), error.to_string())
         }
     };
-    Dmarc { result, domain: author.to_owned(), published: known.published, why }
+    Dmarc { result, domain: author.to_owned(), published: known_policy.published, why }
 }
 
 /// An author's policy as far as it is known. Each answer of the DNS updates it, so that it is
@@ -267,7 +273,7 @@ async fn check_author(
 struct KnownPolicy {
     published: Option<Policy>,
     /// The strictest policy that may still apply, or `None` if the message can no longer fail.
-    at_worst: Option<Policy>,
+    strictest_possible: Option<Policy>,
 }
 
 /// Finds the policy and tests the alignment. Returns the result with its explanation.
@@ -276,30 +282,31 @@ async fn evaluate_author(
     author: &str,
     spf: &Spf,
     signatures: &[Signature],
-    known: &mut KnownPolicy,
+    known_policy: &mut KnownPolicy,
 ) -> Result<(DmarcResult, &'static str), LookupError> {
     let mut tree = Tree::new(dns, author);
     let Some(applicable) = tree.applicable().await? else { return Ok((DmarcResult::None, "")) };
     let record = applicable.record;
-    known.at_worst = applicable.strictest().map(|policy| record.applied(policy));
-    let policy = match tree.choose_policy(applicable).await {
+    known_policy.strictest_possible =
+        applicable.strictest().map(|policy| record.effective_policy(policy));
+    let policy_lookup = match tree.choose_policy(applicable).await {
         Ok(None) => return Ok((DmarcResult::None, "")),
         Ok(Some(policy)) => {
-            known.published = Some(policy);
-            known.at_worst = Some(record.applied(policy));
-            Ok(record.applied(policy))
+            known_policy.published = Some(policy);
+            known_policy.strictest_possible = Some(record.effective_policy(policy));
+            Ok(record.effective_policy(policy))
         }
-        // The error is returned later, because the alignment can still narrow `at_worst`.
+        // The error is returned later, because an aligned pass can still rule out a failure.
         Err(error) => Err(error),
     };
 
-    let identifiers = identifiers(author, &record, spf, signatures);
+    let identifiers = candidate_identifiers(author, &record, spf, signatures);
     if has_aligned_pass(&mut tree, author, &identifiers).await? {
-        known.at_worst = None;
-        return policy.map(|_| (DmarcResult::Pass, ""));
+        known_policy.strictest_possible = None;
+        return policy_lookup.map(|_| (DmarcResult::Pass, ""));
     }
     let why = if record.is_testing { "the domain is testing its policy" } else { "" };
-    Ok((DmarcResult::Fail(policy?), why))
+    Ok((DmarcResult::Fail(policy_lookup?), why))
 }
 
 /// Tells whether the author's own domain has passed, which is aligned whatever a record says.
@@ -314,7 +321,7 @@ fn has_exact_pass(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
 
 /// Returns the identifiers with the most promising first: those that passed, and of them the author's
 /// own domain, which needs no query.
-fn identifiers<'a>(
+fn candidate_identifiers<'a>(
     author: &str,
     record: &Record,
     spf: &'a Spf,
@@ -355,6 +362,7 @@ async fn has_aligned_pass<'a>(
                 return Err(LookupError::Temporary(format!("the DNS lookup for {domain} failed")));
             }
             Ok(false) => {}
+            // The error counts only if no later identifier passes.
             Err(error) => outcome = Err(error),
         }
     }

@@ -22,14 +22,18 @@ pub(super) enum Alignment {
 pub(super) struct Record {
     /// `None` if the record has neither a policy nor an address for reports, so DMARC does not apply.
     pub(super) policy: Option<Policy>,
+    /// The policy for subdomains (`sp=`), which defaults to `policy`.
     pub(super) for_subdomains: Option<Policy>,
+    /// The policy for subdomains that do not exist (`np=`), which defaults to `for_subdomains`.
     pub(super) for_missing_subdomains: Option<Policy>,
     pub(super) dkim: Alignment,
     pub(super) spf: Alignment,
     pub(super) is_testing: bool,
+    /// The `pct=` tag of RFC 7489. Only the value 0 affects the policy: it means testing.
     pub(super) percent: u8,
     pub(super) boundary: Option<Boundary>,
-    /// The number of labels in the domain that has the record, once a walk has found it.
+    /// The number of labels in the domain that has the record. It is 0 until the DNS lookup sets
+    /// it.
     pub(super) owner_labels: usize,
 }
 
@@ -44,13 +48,14 @@ impl Record {
         let rest = rest.to_ascii_lowercase();
         let tags = Tags::parse(rest.as_bytes());
 
+        // A record with a report URI but without a valid policy counts as `p=none`.
         let wants_reports = tags.get("rua").is_some_and(|addresses| addresses.contains(&b':'));
         let mut policy = policy_tag(&tags, "p");
         if policy.is_none() && wants_reports {
             policy = Some(Policy::None);
         }
         let for_subdomains = policy_tag(&tags, "sp").or(policy);
-        let percent = tags.get("pct").and_then(tags::number).unwrap_or(100).min(100) as u8;
+        let percent = tags.get("pct").and_then(tags::parse_number).unwrap_or(100).min(100) as u8;
 
         Some(Self {
             policy,
@@ -71,7 +76,7 @@ impl Record {
     }
 
     /// Returns the policy to apply, which is one step milder while the domain is testing.
-    pub(super) fn applied(&self, published: Policy) -> Policy {
+    pub(super) fn effective_policy(&self, published: Policy) -> Policy {
         if self.is_testing { published.milder() } else { published }
     }
 }

@@ -92,7 +92,7 @@ async fn missing_subdomains_have_their_own_policy() {
 async fn walk_takes_at_most_eight_queries() {
     let zone = zone(&[("x.example", "p=reject")]);
     assert_eq!(forged(&zone, &("a.".repeat(40) + "x.example")).await, Fail(Reject));
-    assert_eq!(zone.asked().len(), 8);
+    assert_eq!(zone.queried_names().len(), 8);
 }
 
 #[tokio::test]

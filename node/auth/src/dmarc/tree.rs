@@ -3,6 +3,8 @@
 //! A walk looks for a `_dmarc` record at a domain and then at each of its parents. A record may
 //! declare a *boundary*: its name is the top of an organization, or a public suffix such as `co.uk`
 //! under which organizations register. Without one, the topmost record marks the organization.
+//!
+//! The *author* is the domain in the message's `From` field.
 
 use std::iter;
 
@@ -19,6 +21,7 @@ const PARENT_LABELS_MAX: usize = 7;
 pub(super) struct Tree<'a> {
     dns: &'a dyn Lookup,
     author: &'a str,
+    /// The outcome of the lookup for each domain so far, including failures.
     cached: Vec<(&'a str, Result<Option<Record>, LookupError>)>,
 }
 
@@ -67,14 +70,14 @@ impl<'a> Tree<'a> {
 
     /// Returns the author's own record, or else the one that the domain inherits.
     pub(super) async fn applicable(&mut self) -> Result<Option<Applicable>, LookupError> {
-        if let Some(record) = self.record(self.author).await? {
+        if let Some(record) = self.lookup_record(self.author).await? {
             return Ok(Some(Applicable {
                 record,
                 if_existing: record.policy,
                 if_missing: record.policy,
             }));
         }
-        Ok(self.inherited().await?.map(|record| Applicable {
+        Ok(self.inherited_record().await?.map(|record| Applicable {
             record,
             if_existing: record.for_subdomains,
             if_missing: record.for_missing_subdomains,
@@ -84,17 +87,18 @@ impl<'a> Tree<'a> {
     /// Returns the policy for the author. It asks whether their domain exists only if that matters.
     pub(super) async fn choose_policy(
         &self,
-        found: Applicable,
+        applicable: Applicable,
     ) -> Result<Option<Policy>, LookupError> {
-        let is_missing = found.if_missing != found.if_existing && !self.author_exists().await?;
-        Ok(if is_missing { found.if_missing } else { found.if_existing })
+        let is_missing =
+            applicable.if_missing != applicable.if_existing && !self.author_exists().await?;
+        Ok(if is_missing { applicable.if_missing } else { applicable.if_existing })
     }
 
     /// Returns the record of the organizational domain, or else that of the public suffix.
-    async fn inherited(&mut self) -> Result<Option<Record>, LookupError> {
+    async fn inherited_record(&mut self) -> Result<Option<Record>, LookupError> {
         let mut below = RecordsBelow::default();
         for parent in walk(self.author).skip(1) {
-            let record = match self.record(parent).await {
+            let record = match self.lookup_record(parent).await {
                 Ok(record) => record,
                 // A top-level domain is no organization, so its child's record would win anyway.
                 Err(_) if below.child.is_some() && is_top_level(parent) => break,
@@ -134,13 +138,13 @@ impl<'a> Tree<'a> {
         &mut self,
         other: &'a str,
     ) -> Result<bool, LookupError> {
-        let shared = name::shared_labels(self.author, other).min(PARENT_LABELS_MAX);
-        if shared < 2 || !self.is_suffix_in_organization(shared).await? {
+        let shared_labels = name::shared_label_count(self.author, other).min(PARENT_LABELS_MAX);
+        if shared_labels < 2 || !self.is_suffix_in_organization(shared_labels).await? {
             return Ok(false);
         }
         for domain in walk(self.author).chain(walk(other)) {
-            if name::labels(domain) > shared
-                && self.record(domain).await?.is_some_and(|record| record.boundary.is_some())
+            if name::label_count(domain) > shared_labels
+                && self.lookup_record(domain).await?.is_some_and(|record| record.boundary.is_some())
             {
                 return Ok(false);
             }
@@ -148,22 +152,28 @@ impl<'a> Tree<'a> {
         Ok(true)
     }
 
-    /// Tells whether the author's last labels, `shared` in number, are within one organization.
-    async fn is_suffix_in_organization(&mut self, shared: usize) -> Result<bool, LookupError> {
+    /// Tells whether the last `shared_labels` labels of the author's domain name a domain that lies
+    /// within one organization.
+    async fn is_suffix_in_organization(
+        &mut self,
+        shared_labels: usize,
+    ) -> Result<bool, LookupError> {
         for domain in walk(self.author) {
-            let labels = name::labels(domain);
-            if labels <= shared
-                && let Some(record) = self.record(domain).await?
+            let labels = name::label_count(domain);
+            if labels <= shared_labels
+                && let Some(record) = self.lookup_record(domain).await?
             {
                 // The names directly below a public suffix are different organizations.
-                return Ok(labels < shared || record.boundary != Some(Boundary::PublicSuffix));
+                return Ok(
+                    labels < shared_labels || record.boundary != Some(Boundary::PublicSuffix)
+                );
             }
         }
         Ok(false)
     }
 
     /// Returns the record of a domain. Several records count as none.
-    async fn record(&mut self, domain: &'a str) -> Result<Option<Record>, LookupError> {
+    async fn lookup_record(&mut self, domain: &'a str) -> Result<Option<Record>, LookupError> {
         if let Some((_, found)) = self.cached.iter().find(|(cached, _)| *cached == domain) {
             return found.clone();
         }
@@ -189,16 +199,16 @@ fn only_record(domain: &str, texts: &[String]) -> Option<Record> {
     if records.next().is_some() {
         return None;
     }
-    Some(Record { owner_labels: name::labels(domain), ..record })
+    Some(Record { owner_labels: name::label_count(domain), ..record })
 }
 
 fn is_top_level(domain: &str) -> bool {
-    name::labels(domain) == 1
+    name::label_count(domain) == 1
 }
 
 /// Returns the names that a walk visits, beginning with the domain itself. From a domain of ten
 /// labels, it skips two parents, and continues with those of seven labels down to one.
 fn walk(domain: &str) -> impl Iterator<Item = &str> {
-    let skipped = name::labels(domain).saturating_sub(PARENT_LABELS_MAX + 1);
+    let skipped = name::label_count(domain).saturating_sub(PARENT_LABELS_MAX + 1);
     iter::once(domain).chain(name::parents(domain).skip(skipped))
 }

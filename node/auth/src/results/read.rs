@@ -24,13 +24,13 @@ pub(crate) fn confirmed_authors(value: &[u8]) -> Vec<String> {
     if value.len() > RESULTS_BYTES_MAX {
         return Vec::new();
     }
-    let tokens = tokens(&String::from_utf8_lossy(value).to_ascii_lowercase()).unwrap_or_default();
+    let tokens = tokenize(&String::from_utf8_lossy(value).to_ascii_lowercase()).unwrap_or_default();
     // The first part names the host.
     let parts = tokens.split(|token| *token == Token::Semicolon).skip(1);
 
     let mut passed = Vec::new();
     let mut not_passed = Vec::new();
-    for pairs in parts.map(pairs) {
+    for pairs in parts.map(parse_pairs) {
         let Some(((method, result), properties)) = pairs.split_first() else { continue };
         if method != "dmarc" && method != "dmarc/1" {
             continue;
@@ -45,7 +45,7 @@ pub(crate) fn confirmed_authors(value: &[u8]) -> Vec<String> {
 }
 
 /// Returns the `name=value` pairs of one result. White space may surround the dot in a name.
-fn pairs(mut tokens: &[Token]) -> Vec<(String, &str)> {
+fn parse_pairs(mut tokens: &[Token]) -> Vec<(String, &str)> {
     let mut pairs = Vec::new();
     let mut name = String::new();
     loop {
@@ -64,7 +64,7 @@ fn pairs(mut tokens: &[Token]) -> Vec<(String, &str)> {
 }
 
 /// Splits a value, and drops its comments. Returns `None` if a comment or a quote is not closed.
-fn tokens(value: &str) -> Option<Vec<Token>> {
+fn tokenize(value: &str) -> Option<Vec<Token>> {
     let mut tokens = Vec::new();
     let mut chars = value.chars();
     let mut word: Option<String> = None;

@@ -24,9 +24,9 @@ pub fn results(
     dmarc: &[Dmarc],
     chain: &Chain,
 ) -> String {
-    let mut field = value(server);
+    let mut field = sanitized_value(server);
     let identity = if spf.is_helo { "smtp.helo" } else { "smtp.mailfrom" };
-    add(&mut field, "spf", spf.result.word(), &[(identity, &spf.domain)]);
+    append_result(&mut field, "spf", spf.result.word(), &[(identity, &spf.domain)]);
 
     for signature in signatures {
         let properties = [
@@ -35,10 +35,10 @@ pub fn results(
             ("header.i", &signature.identity),
             ("header.b", &signature.start),
         ];
-        add(&mut field, "dkim", signature.result.word(), &properties);
+        append_result(&mut field, "dkim", signature.result.word(), &properties);
     }
     if signatures.is_empty() {
-        add(&mut field, "dkim", "none", &[]);
+        append_result(&mut field, "dkim", "none", &[]);
     }
 
     for author in dmarc {
@@ -49,30 +49,30 @@ pub fn results(
             _ => author.published.unwrap_or(Policy::None).word(),
         };
         let properties = [("header.from", author.domain.as_str()), ("policy.dmarc", policy)];
-        add(&mut field, "dmarc", author.result.word(), &properties);
+        append_result(&mut field, "dmarc", author.result.word(), &properties);
     }
     if dmarc.is_empty() {
-        add(&mut field, "dmarc", "none", &[]);
+        append_result(&mut field, "dmarc", "none", &[]);
     }
 
     if chain.result != ChainResult::None {
-        add(&mut field, "arc", chain.result.word(), &[]);
+        append_result(&mut field, "arc", chain.result.word(), &[]);
     }
     field
 }
 
 /// Adds a result with those of its properties that have a value.
-fn add(field: &mut String, method: &str, result: &str, properties: &[(&str, &str)]) {
+fn append_result(field: &mut String, method: &str, result: &str, properties: &[(&str, &str)]) {
     _ = write!(field, ";\r\n\t{method}={result}");
     for (name, text) in properties.iter().filter(|(_, text)| !text.is_empty()) {
-        let text = if is_address(text) { (*text).to_owned() } else { value(text) };
+        let text = if is_address(text) { (*text).to_owned() } else { sanitized_value(text) };
         _ = write!(field, " {name}={text}");
     }
 }
 
 /// Returns a token or a quoted string. Many readers ignore quotes, so even a quoted string has no
 /// character that could end a value or a result.
-fn value(text: &str) -> String {
+fn sanitized_value(text: &str) -> String {
     let text: String = text.chars().take(VALUE_CHARS_MAX).map(safe_char).collect();
     if !text.is_empty() && text.chars().all(is_token_char) { text } else { format!("\"{text}\"") }
 }

@@ -14,7 +14,7 @@ use super::{
     macros::{DomainSpec, Sender},
     record::{self, Mechanism, Prefixes, Record},
 };
-use crate::{Family, Lookup, LookupError, lookup::within, name};
+use crate::{Family, Lookup, LookupError, lookup::with_timeout, name};
 
 /// Terms that may query the DNS in one check (RFC 7208 §4.6.4). This also bounds the recursion.
 const TERMS_MAX: usize = 10;
@@ -22,7 +22,7 @@ const TERMS_MAX: usize = 10;
 /// Terms whose query may find nothing.
 const VOID_TERMS_MAX: usize = 2;
 
-/// Hosts of one `mx` mechanism, and names of the client.
+/// The most hosts that one `mx` mechanism may have, and the most PTR names that are validated.
 const HOSTS_MAX: usize = 10;
 
 /// Time for each of the two steps that validate the client's names. The client controls those
@@ -55,15 +55,15 @@ pub(super) enum SpfError {
 pub(super) struct Evaluation<'a> {
     dns: &'a dyn Lookup,
     sender: Sender<'a>,
-    terms: usize,
-    void_terms: usize,
+    dns_term_count: usize,
+    void_term_count: usize,
     /// The validated names of the client, once a term has needed them.
     client_names: Option<Vec<String>>,
 }
 
 impl<'a> Evaluation<'a> {
     pub(super) const fn new(dns: &'a dyn Lookup, sender: Sender<'a>) -> Self {
-        Self { dns, sender, terms: 0, void_terms: 0, client_names: None }
+        Self { dns, sender, dns_term_count: 0, void_term_count: 0, client_names: None }
     }
 
     /// Evaluates the record of `domain`. The future is boxed because the evaluation is recursive.
@@ -89,15 +89,19 @@ impl<'a> Evaluation<'a> {
                 }
             }
             match &record.redirect {
-                Some(target) => self.follow(target, domain).await,
+                Some(target) => self.check_referenced_record(target, domain).await,
                 None => Ok(SpfResult::Neutral),
             }
         })
     }
 
     /// Evaluates the record that `include` or `redirect` names.
-    async fn follow(&mut self, spec: &DomainSpec<'_>, domain: &str) -> Result<SpfResult, SpfError> {
-        let target = self.begin_term(Some(spec), domain).await?;
+    async fn check_referenced_record(
+        &mut self,
+        spec: &DomainSpec<'_>,
+        domain: &str,
+    ) -> Result<SpfResult, SpfError> {
+        let target = self.count_term_and_expand(Some(spec), domain).await?;
         match self.check_host(&target).await? {
             SpfResult::None => Err(SpfError::MissingRecord(domain.to_owned(), target.clone())),
             result => Ok(result),
@@ -109,23 +113,25 @@ impl<'a> Evaluation<'a> {
         match mechanism {
             Mechanism::All => Ok(true),
             Mechanism::Ip(network, prefixes) => Ok(prefixes.matches(*network, self.sender.client)),
-            Mechanism::Include(spec) => Ok(self.follow(spec, domain).await? == SpfResult::Pass),
+            Mechanism::Include(spec) => {
+                Ok(self.check_referenced_record(spec, domain).await? == SpfResult::Pass)
+            }
             Mechanism::A(spec, prefixes) => {
-                let target = self.begin_term(spec.as_ref(), domain).await?;
+                let target = self.count_term_and_expand(spec.as_ref(), domain).await?;
                 let addresses = self.addresses(&target).await?;
                 self.count_if_void(&addresses)?;
-                Ok(self.has_client(&addresses, *prefixes))
+                Ok(self.any_network_contains_client(&addresses, *prefixes))
             }
             Mechanism::Mx(spec, prefixes) => {
-                let target = self.begin_term(spec.as_ref(), domain).await?;
+                let target = self.count_term_and_expand(spec.as_ref(), domain).await?;
                 self.is_mail_host(target, *prefixes).await
             }
             Mechanism::Ptr(spec) => {
-                let target = self.begin_term(spec.as_ref(), domain).await?;
+                let target = self.count_term_and_expand(spec.as_ref(), domain).await?;
                 Ok(self.client_names().await.iter().any(|host| name::is_within(host, &target)))
             }
             Mechanism::Exists(spec) => {
-                let target = self.begin_term(Some(spec), domain).await?;
+                let target = self.count_term_and_expand(Some(spec), domain).await?;
                 let addresses =
                     query_records(&target, |name| self.dns.addresses(name, Family::V4)).await?;
                 self.count_if_void(&addresses)?;
@@ -145,7 +151,9 @@ impl<'a> Evaluation<'a> {
         let mut outcome = Ok(false);
         for host in hosts {
             match self.addresses(&name::normalized(&host)).await {
-                Ok(addresses) if self.has_client(&addresses, prefixes) => return Ok(true),
+                Ok(addresses) if self.any_network_contains_client(&addresses, prefixes) => {
+                    return Ok(true);
+                }
                 Ok(_) => {}
                 Err(failure) => outcome = Err(failure),
             }
@@ -153,14 +161,15 @@ impl<'a> Evaluation<'a> {
         outcome
     }
 
-    /// Counts a term that queries the DNS, and returns the name that it is about.
-    async fn begin_term(
+    /// Counts a term towards the limit of DNS queries, and returns the name to query: the expansion
+    /// of `spec`, or `domain` if the term has none.
+    async fn count_term_and_expand(
         &mut self,
         spec: Option<&DomainSpec<'_>>,
         domain: &str,
     ) -> Result<String, SpfError> {
-        self.terms += 1;
-        if self.terms > TERMS_MAX {
+        self.dns_term_count += 1;
+        if self.dns_term_count > TERMS_MAX {
             return Err(SpfError::TooManyTerms);
         }
 
@@ -168,17 +177,18 @@ impl<'a> Evaluation<'a> {
         let sender = self.sender;
         let names = if spec.needs_client_name() { self.client_names().await } else { &[] };
         // The macro `p` prefers the domain itself, and then a name below it.
-        let best =
+        let preferred_name =
             names.iter().min_by_key(|host| (*host != domain, !name::is_within(host, domain)));
-        Ok(spec.expand(&sender, domain, best.map_or("unknown", String::as_str)))
+        Ok(spec.expand(&sender, domain, preferred_name.map_or("unknown", String::as_str)))
     }
 
+    /// Counts an empty answer towards [`VOID_TERMS_MAX`], and fails if that limit is exceeded.
     fn count_if_void<T>(&mut self, records: &[T]) -> Result<(), SpfError> {
-        self.void_terms += usize::from(records.is_empty());
-        if self.void_terms > VOID_TERMS_MAX { Err(SpfError::TooManyVoidTerms) } else { Ok(()) }
+        self.void_term_count += usize::from(records.is_empty());
+        if self.void_term_count > VOID_TERMS_MAX { Err(SpfError::TooManyVoidTerms) } else { Ok(()) }
     }
 
-    fn has_client(&self, addresses: &[IpAddr], prefixes: Prefixes) -> bool {
+    fn any_network_contains_client(&self, addresses: &[IpAddr], prefixes: Prefixes) -> bool {
         addresses.iter().any(|address| prefixes.matches(*address, self.sender.client))
     }
 
@@ -202,7 +212,8 @@ impl<'a> Evaluation<'a> {
     /// name is not validated (RFC 7208 §5.5).
     async fn validate_client_names(&self) -> Vec<String> {
         let client = self.sender.client;
-        let names = within(CLIENT_NAME_TIME_MAX, self.dns.names(client)).await.unwrap_or_default();
+        let names =
+            with_timeout(CLIENT_NAME_TIME_MAX, self.dns.names(client)).await.unwrap_or_default();
         let validations = names.into_iter().take(HOSTS_MAX).map(|host| self.validate_name(host));
         join_all(validations).await.into_iter().flatten().collect()
     }
@@ -214,7 +225,7 @@ impl<'a> Evaluation<'a> {
             return None;
         }
         let query = self.dns.addresses(&host, self.family());
-        let addresses = within(CLIENT_NAME_TIME_MAX, query).await.ok()?;
+        let addresses = with_timeout(CLIENT_NAME_TIME_MAX, query).await.ok()?;
         if addresses.contains(&self.sender.client) { Some(host) } else { None }
     }
 }

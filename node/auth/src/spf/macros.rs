@@ -84,7 +84,9 @@ impl<'a> DomainSpec<'a> {
     }
 
     fn uses(&self, variable: Variable) -> bool {
-        self.0.iter().any(|piece| matches!(piece, Piece::Macro(used) if used.variable == variable))
+        self.0
+            .iter()
+            .any(|piece| matches!(piece, Piece::Macro(macro_use) if macro_use.variable == variable))
     }
 
     /// Returns the name in lower case. If it is too long, it loses labels on the left.
@@ -94,8 +96,9 @@ impl<'a> DomainSpec<'a> {
             match piece {
                 Piece::Literal(literal) => text.push_str(literal),
                 Piece::Escape(literal) => text.push_str(literal),
-                Piece::Macro(used) => {
-                    used.write(&used.variable.value(sender, domain, client_name), &mut text);
+                Piece::Macro(macro_use) => {
+                    macro_use
+                        .write(&macro_use.variable.value(sender, domain, client_name), &mut text);
                 }
             }
         }
@@ -163,9 +166,10 @@ impl<'a> Macro<'a> {
         };
 
         let (digits, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
-        let parts = tags::number(digits.as_bytes()).and_then(|parts| usize::try_from(parts).ok());
-        let reversed = rest.strip_prefix(['r', 'R']);
-        let delimiters = reversed.unwrap_or(rest);
+        let parts =
+            tags::parse_number(digits.as_bytes()).and_then(|parts| usize::try_from(parts).ok());
+        let after_reverse_flag = rest.strip_prefix(['r', 'R']);
+        let delimiters = after_reverse_flag.unwrap_or(rest);
         if parts == Some(0) || !delimiters.chars().all(|c| ".-+,/_=".contains(c)) {
             return None;
         }
@@ -173,7 +177,7 @@ impl<'a> Macro<'a> {
             variable,
             is_url_escaped: letter.is_ascii_uppercase(),
             parts_max: parts,
-            is_reversed: reversed.is_some(),
+            is_reversed: after_reverse_flag.is_some(),
             delimiters: if delimiters.is_empty() { "." } else { delimiters },
         })
     }
@@ -214,6 +218,7 @@ impl Variable {
             Self::Address => match sender.client {
                 IpAddr::V4(address) => address.to_string(),
                 IpAddr::V6(address) => {
+                    // An IPv6 address is written as 32 hexadecimal digits with dots between them.
                     let nibbles = format!("{:032x}", address.to_bits());
                     nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
                 }

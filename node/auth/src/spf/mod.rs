@@ -17,7 +17,7 @@ use crate::{Lookup, name};
 /// Time for all queries (RFC 7208 §4.6.4).
 const CHECK_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// RFC 7208 §2.6.
+/// The result of an SPF check (RFC 7208 §2.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpfResult {
     None,
@@ -54,6 +54,7 @@ pub struct Query<'a> {
     pub sender: &'a str,
 }
 
+/// The result of a check, with the identity that was checked.
 #[derive(Clone, Debug)]
 pub struct Spf {
     pub result: SpfResult,
@@ -74,8 +75,9 @@ pub async fn check(dns: &dyn Lookup, query: Query<'_>) -> Spf {
         AddrSpec::new(query.sender).parts().unwrap_or(("", query.sender))
     };
     let domain = name::normalized(domain);
-    // RFC 7208 §4.3. This also excludes address literals.
-    if !name::is_plain(&domain) || name::labels(&domain) < 2 {
+    // A malformed or single-label domain has the result `none` (RFC 7208 §4.3), and so does an
+    // address literal.
+    if !name::is_plain(&domain) || name::label_count(&domain) < 2 {
         return Spf { result: SpfResult::None, domain, is_helo, why: String::new() };
     }
 

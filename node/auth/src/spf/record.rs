@@ -37,7 +37,7 @@ pub(super) struct Prefixes {
 }
 
 impl Prefixes {
-    const WHOLE: Self = Self { v4: Ipv4Addr::BITS, v6: Ipv6Addr::BITS };
+    const SINGLE_ADDRESS: Self = Self { v4: Ipv4Addr::BITS, v6: Ipv6Addr::BITS };
 
     pub(super) fn matches(self, network: IpAddr, client: IpAddr) -> bool {
         match (network, client) {
@@ -67,8 +67,10 @@ impl<'a> Record<'a> {
             if !term.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(term);
             }
-            let Some((name, value)) = term.split_once('=').filter(|(name, _)| is_name(name)) else {
-                record.directives.push(directive(term).ok_or(term)?);
+            let Some((name, value)) =
+                term.split_once('=').filter(|(name, _)| is_modifier_name(name))
+            else {
+                record.directives.push(parse_directive(term).ok_or(term)?);
                 continue;
             };
 
@@ -89,13 +91,13 @@ impl<'a> Record<'a> {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_modifier_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 /// Parses `[ qualifier ] mechanism`.
-fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
+fn parse_directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
     let (result, term) = match term.split_at_checked(1)? {
         ("+", rest) => (SpfResult::Pass, rest),
         ("-", rest) => (SpfResult::Fail, rest),
@@ -108,18 +110,26 @@ fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
     let (name, rest) = term.split_at(term.find([':', '/']).unwrap_or(term.len()));
     let mechanism = match name.to_ascii_lowercase().as_str() {
         "all" if rest.is_empty() => Mechanism::All,
-        "include" => Mechanism::Include(target(rest)??),
-        "exists" => Mechanism::Exists(target(rest)??),
-        "ptr" => Mechanism::Ptr(target(rest)?),
-        "a" => hosts(rest).map(|(target, prefixes)| Mechanism::A(target, prefixes))?,
-        "mx" => hosts(rest).map(|(target, prefixes)| Mechanism::Mx(target, prefixes))?,
+        "include" => Mechanism::Include(parse_target(rest)??),
+        "exists" => Mechanism::Exists(parse_target(rest)??),
+        "ptr" => Mechanism::Ptr(parse_target(rest)?),
+        "a" => parse_target_and_prefixes(rest)
+            .map(|(target, prefixes)| Mechanism::A(target, prefixes))?,
+        "mx" => parse_target_and_prefixes(rest)
+            .map(|(target, prefixes)| Mechanism::Mx(target, prefixes))?,
         "ip4" => {
-            let (address, v4) = prefix(rest.strip_prefix(':')?, "/", Ipv4Addr::BITS)?;
-            Mechanism::Ip(IpAddr::V4(address.parse().ok()?), Prefixes { v4, ..Prefixes::WHOLE })
+            let (address, v4) = split_prefix_length(rest.strip_prefix(':')?, "/", Ipv4Addr::BITS)?;
+            Mechanism::Ip(
+                IpAddr::V4(address.parse().ok()?),
+                Prefixes { v4, ..Prefixes::SINGLE_ADDRESS },
+            )
         }
         "ip6" => {
-            let (address, v6) = prefix(rest.strip_prefix(':')?, "/", Ipv6Addr::BITS)?;
-            Mechanism::Ip(IpAddr::V6(address.parse().ok()?), Prefixes { v6, ..Prefixes::WHOLE })
+            let (address, v6) = split_prefix_length(rest.strip_prefix(':')?, "/", Ipv6Addr::BITS)?;
+            Mechanism::Ip(
+                IpAddr::V6(address.parse().ok()?),
+                Prefixes { v6, ..Prefixes::SINGLE_ADDRESS },
+            )
         }
         _ => return None,
     };
@@ -127,7 +137,7 @@ fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
 }
 
 /// Parses `[ ":" domain-spec ]`. Returns `None` if it is invalid, and `Some(None)` if it is absent.
-fn target(text: &str) -> Option<Option<DomainSpec<'_>>> {
+fn parse_target(text: &str) -> Option<Option<DomainSpec<'_>>> {
     match text {
         "" => Some(None),
         _ => DomainSpec::parse(text.strip_prefix(':')?).map(Some),
@@ -135,14 +145,14 @@ fn target(text: &str) -> Option<Option<DomainSpec<'_>>> {
 }
 
 /// Parses `[ ":" domain-spec ] [ dual-cidr-length ]`.
-fn hosts(text: &str) -> Option<(Option<DomainSpec<'_>>, Prefixes)> {
-    let (text, v6) = prefix(text, "//", Ipv6Addr::BITS)?;
-    let (text, v4) = prefix(text, "/", Ipv4Addr::BITS)?;
-    Some((target(text)?, Prefixes { v4, v6 }))
+fn parse_target_and_prefixes(text: &str) -> Option<(Option<DomainSpec<'_>>, Prefixes)> {
+    let (text, v6) = split_prefix_length(text, "//", Ipv6Addr::BITS)?;
+    let (text, v4) = split_prefix_length(text, "/", Ipv4Addr::BITS)?;
+    Some((parse_target(text)?, Prefixes { v4, v6 }))
 }
 
 /// Splits off the prefix length at the end of a text. Without one, the length is `bits`.
-fn prefix<'a>(text: &'a str, separator: &str, bits: u32) -> Option<(&'a str, u32)> {
+fn split_prefix_length<'a>(text: &'a str, separator: &str, bits: u32) -> Option<(&'a str, u32)> {
     let (rest, digits) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_digit()).len());
     let Some(rest) = rest.strip_suffix(separator) else { return Some((text, bits)) };
     let length: u32 = digits.parse().ok()?;

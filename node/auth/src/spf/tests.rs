@@ -37,7 +37,7 @@ async fn bounce_is_checked_by_helo_and_impossible_domains_are_not_checked() {
     for sender in ["a@[192.0.2.1]", "a@x..example", "a@localhost", "a@"] {
         assert_eq!(ask(&zone, CLIENT, sender).await.result, None, "{sender}");
     }
-    assert!(zone.asked().is_empty());
+    assert!(zone.queried_names().is_empty());
     let found = ask(&zone, CLIENT, "").await;
     assert_eq!((found.result, &*found.domain, found.is_helo), (Pass, "helo.example", true));
 }
@@ -155,7 +155,7 @@ async fn macros_are_expanded() {
             {CLIENT} PTR mail.x.example\nother.example A {CLIENT}\nmail.x.example A {CLIENT}"
         ));
         ask(&zone, client, "a+b-c@x.example").await;
-        assert_eq!(zone.asked().pop().unwrap(), expected);
+        assert_eq!(zone.queried_names().pop().unwrap(), expected);
     }
     assert_results(CLIENT, "", &[("a:a..example -all", Fail)]).await;
 }
