@@ -25,7 +25,7 @@ pub fn apply_edits(text: &str, edits: &[&pb::TableEdit]) -> String {
     }
 
     for edit in edits {
-        // All positions are found first, because an edit may move a line to the position of another.
+        // All positions are found first, because an edit may move a line to where another one was.
         let mut targets = Vec::with_capacity(edit.lines.len());
         for line in &edit.lines {
             let candidates =
