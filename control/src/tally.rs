@@ -8,7 +8,9 @@ use ppsw_proto::control::NamedCount;
 /// the counts are lower bounds.
 #[derive(Clone, Debug)]
 pub struct Tally<K, V = ()> {
+    /// The count of each key, and the facts that the caller keeps about it.
     entries: HashMap<K, (u64, V)>,
+    /// The most keys that are kept.
     capacity: usize,
 }
 

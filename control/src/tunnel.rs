@@ -41,7 +41,7 @@ pub(crate) enum TunnelError {
 /// Connects to a server on the machine of another node.
 ///
 /// # Errors
-/// Those of that connection, or of the one to the node.
+/// If the node cannot be reached, or has not connected to the server within `limit`.
 pub(crate) async fn open(
     context: &Context,
     node: &str,
@@ -80,24 +80,24 @@ async fn open_tunnel(
     let (caller_end, tunnel_end) = tokio::io::duplex(BUFFER_BYTES);
     let (reader, writer) = tokio::io::split(tunnel_end);
     let is_outward = first.egress.is_some();
-    let pieces = stream::iter([first]).chain(read_pieces(reader));
+    let outgoing = stream::iter([first]).chain(read_pieces(reader));
 
-    let answer = async {
-        let mut pieces = client.reach(pieces).await?.into_inner();
-        let first = if is_outward { pieces.message().await? } else { None };
-        Ok((pieces, first.unwrap_or_default().helo_name))
+    let handshake = async {
+        let mut incoming = client.reach(outgoing).await?.into_inner();
+        let helo_piece = if is_outward { incoming.message().await? } else { None };
+        Ok((incoming, helo_piece.unwrap_or_default().helo_name))
     };
-    let answer = timeout(limit, answer).await;
+    let answer = timeout(limit, handshake).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-    let (pieces, helo_name) = answer.map_err(|status| to_io_error(node, &status))?;
-    tokio::spawn(write_pieces(pieces, writer));
+    let (incoming, helo_name) = answer.map_err(|status| to_io_error(node, &status))?;
+    tokio::spawn(write_pieces(incoming, writer));
     Ok((caller_end, helo_name))
 }
 
 /// Runs a program on the machine of another node.
 ///
 /// # Errors
-/// Why it did not run, or that this is not known.
+/// If the node is unknown or the call fails. After a failed call, the program may still have run.
 pub(crate) async fn run_program(
     context: &Context,
     node: &str,
@@ -167,17 +167,18 @@ pub(crate) async fn serve(
     };
 
     // A drain waits for outward connections, which it counts by these clones.
-    let counted = if egress.is_some() { Some(Arc::clone(&context.tunnel_counter)) } else { None };
-    let (server, first) = connect(context, egress.as_ref(), to).await.map_err(to_status)?;
+    let drain_guard =
+        if egress.is_some() { Some(Arc::clone(&context.tunnel_counter)) } else { None };
+    let (server, helo_piece) = connect(context, egress.as_ref(), to).await.map_err(to_status)?;
     // Commands are small and wait for their replies.
     server.set_nodelay(true).map_err(|error| Status::unavailable(error.to_string()))?;
 
     let (reader, writer) = server.into_split();
     tokio::spawn(async move {
         write_pieces(pieces, writer).await;
-        drop(counted);
+        drop(drain_guard);
     });
-    Ok(stream::iter(first).chain(read_pieces(reader)).map(Ok).boxed())
+    Ok(stream::iter(helo_piece).chain(read_pieces(reader)).map(Ok).boxed())
 }
 
 /// Connects to a local server, or with `egress` to a remote one. In that case, it also returns the
@@ -211,9 +212,9 @@ async fn connect(
 fn read_pieces(
     reader: impl AsyncRead + Send + 'static,
 ) -> impl Stream<Item = pb::ReachPiece> + Send {
-    let read = ReaderStream::with_capacity(reader, BUFFER_BYTES);
-    let read = read.take_while(|read| ready(read.is_ok())).filter_map(|read| ready(read.ok()));
-    read.map(|content| pb::ReachPiece { content, ..pb::ReachPiece::default() })
+    let reads = ReaderStream::with_capacity(reader, BUFFER_BYTES);
+    let chunks = reads.take_while(|read| ready(read.is_ok())).filter_map(|read| ready(read.ok()));
+    chunks.map(|content| pb::ReachPiece { content, ..pb::ReachPiece::default() })
 }
 
 /// Writes the content of the incoming pieces, and shuts the writer down when they end.

@@ -29,13 +29,14 @@ pub(crate) struct Journal {
     pub(crate) last: u64,
     /// The files contain the edits up to this number.
     pub(crate) folded: u64,
-    /// The oldest first. Shared between states.
+    /// The edits, the oldest first. Copies of the state share them.
     edits: Vec<Arc<pb::Edit>>,
     /// The encoded size of `edits`.
     bytes: usize,
 }
 
 impl Journal {
+    /// Encodes the journal for a checkpoint. Returns `None` if there has never been an edit.
     pub(super) fn to_proto(&self) -> Option<pb::Journal> {
         if self.last == 0 {
             return None;
@@ -59,13 +60,13 @@ impl Journal {
         bytes <= limits::EDIT_BYTES_MAX && self.bytes + bytes <= limits::JOURNAL_BYTES_MAX
     }
 
-    /// Returns the edits with a higher number, the oldest first.
+    /// Returns the edits after edit `number`, the oldest first.
     pub(crate) fn since(&self, number: u64) -> impl Iterator<Item = &pb::Edit> {
         let first = self.edits.partition_point(|edit| edit.number <= number);
         self.edits[first..].iter().map(|edit| &**edit)
     }
 
-    /// Returns the tables of the edits with a higher number, the oldest first.
+    /// Returns the tables of the edits after edit `number`, the oldest first.
     pub(crate) fn tables_since(&self, number: u64) -> impl Iterator<Item = &pb::TableEdit> {
         self.since(number).flat_map(|edit| &edit.tables)
     }
@@ -89,7 +90,7 @@ impl Journal {
                 Arc::make_mut(edit).tables.retain(|table| !paths.contains(&table.path));
             }
         }
-        self.count_bytes();
+        self.recount_bytes();
     }
 
     /// Drops all edits, because all files were replaced.
@@ -97,7 +98,7 @@ impl Journal {
         *self = Self { last: self.last, folded: self.last, ..Self::default() };
     }
 
-    fn count_bytes(&mut self) {
+    fn recount_bytes(&mut self) {
         self.bytes = self.edits.iter().map(|edit| edit.encoded_len()).sum();
     }
 }
@@ -129,9 +130,9 @@ impl State {
     /// because the tables have changed since it was prepared or because it does not fit.
     pub(super) fn edit_tables(&mut self, command: pb::EditTables) -> Reply {
         let mut edit = command.edit.unwrap_or_default();
-        if let Some(done) = self.journal.since(command.seen).find(|done| done.id == edit.id) {
+        if let Some(stored) = self.journal.since(command.seen).find(|stored| stored.id == edit.id) {
             // The command was repeated after a lost answer.
-            return value_reply(&pb::Edited { number: done.number });
+            return value_reply(&pb::Edited { number: stored.number });
         }
         if let Err(refusal) = self.require_level(JOURNAL_LEVEL) {
             return refusal.into();
@@ -142,11 +143,11 @@ impl State {
 
         // Folded edits can no longer be compared, so any that the author has not seen count as a
         // conflict.
-        let is_overtaken = command.generation != self.versions.generation
+        let has_conflict = command.generation != self.versions.generation
             || command.seen < self.journal.folded
             || edit.tables.iter().any(|table| self.journal.conflicts(command.seen, table));
         edit.number = self.journal.last + 1;
-        if is_overtaken || !self.journal.has_room(&edit) {
+        if has_conflict || !self.journal.has_room(&edit) {
             return value_reply(&pb::Edited { number: 0 });
         }
 
@@ -166,7 +167,7 @@ impl State {
         let journal = Arc::make_mut(&mut self.journal);
         journal.folded = relist.seen;
         journal.edits.retain(|edit| edit.number > relist.seen);
-        journal.count_bytes();
+        journal.recount_bytes();
         Ok(())
     }
 

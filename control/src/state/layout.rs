@@ -4,6 +4,9 @@
 //! cannot lead. The choice has two stages: the present nodes are put in an order of preference, and
 //! then they are picked one by one, each time the first with the lowest [`VoterCost`]. Nodes that
 //! are away only get the votes that remain.
+//!
+//! A node is *present* if it has started and is neither leaving nor *away*, which means silent for
+//! a long time. The *home* node of a partition is the node with the same number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,8 +135,8 @@ impl<'a> Layout<'a> {
 
         let mut candidates = Vec::new();
         for (site, nodes) in self.sites() {
-            let (before, from) = nodes.split_at(home_position % nodes.len());
-            let ring = from.iter().chain(before).filter(|node| self.present.contains(node));
+            let (ring_end, ring_start) = nodes.split_at(home_position % nodes.len());
+            let ring = ring_start.iter().chain(ring_end).filter(|node| self.present.contains(node));
             for (position, &node) in ring.enumerate() {
                 candidates.push(Candidate {
                     is_in_other_site: site != home_site,
@@ -167,12 +170,12 @@ impl<'a> Layout<'a> {
 
         // Among equally good sizes, `max_by_key` returns the last, which is the largest.
         let sizes = CONTROL_VOTERS_MIN..=voters.len();
-        let best = sizes.max_by_key(|size| self.dispensable_sites(&voters[..*size]));
+        let best = sizes.max_by_key(|size| self.count_dispensable_sites(&voters[..*size]));
         best.unwrap_or(voters.len())
     }
 
     /// Counts the sites whose loss a group with these voters would survive.
-    fn dispensable_sites(&self, voters: &[NodeId]) -> usize {
+    fn count_dispensable_sites(&self, voters: &[NodeId]) -> usize {
         let mut count = 0;
         for site in self.sites.keys() {
             let all = self.present.union(&self.away).copied();

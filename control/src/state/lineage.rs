@@ -15,6 +15,8 @@ impl State {
     /// Whether this cluster has, or once had, a partition's log up to `entry`. This is false only
     /// for entries that were lost in a recovery or a rebuild.
     pub(crate) fn had(&self, partition: PartitionId, entry: Position) -> bool {
+        // A partition has the number of its home node, so this tells whether that node had joined
+        // before the recovery.
         let was_recovered = self
             .recovery
             .as_ref()
@@ -31,19 +33,20 @@ impl State {
     /// Returns the recorded lineage of a partition. Empty if there is none.
     pub(crate) fn lineage(&self, partition: PartitionId) -> Lineage {
         let mut recovered = self.recovery.iter().flat_map(|recovery| &recovery.partitions);
-        let known = self.rebuilt.get(&partition);
-        let known = known.or_else(|| recovered.find(|known| known.partition == partition));
-        known.map(from_proto).unwrap_or_default()
+        let rebuilt = self.rebuilt.get(&partition);
+        let newest = rebuilt.or_else(|| recovered.find(|lineage| lineage.partition == partition));
+        newest.map(from_proto).unwrap_or_default()
     }
 
+    /// Extends the recorded lineage of a partition with that of the replica it was rebuilt from.
     pub(super) fn record_rebuild(&mut self, rebuilt: &pb::Lineage) -> Result<(), Refusal> {
         let partition = rebuilt.partition;
         if !self.partitions.contains_key(&partition) {
             return Err(Refusal::PartitionRetired(partition));
         }
         // The replica may have forgotten an earlier rebuild.
-        let all = self.lineage(partition).then(&from_proto(rebuilt));
-        Arc::make_mut(&mut self.rebuilt).insert(partition, to_proto(partition, &all));
+        let combined = self.lineage(partition).then(&from_proto(rebuilt));
+        Arc::make_mut(&mut self.rebuilt).insert(partition, to_proto(partition, &combined));
         Ok(())
     }
 }

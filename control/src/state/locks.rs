@@ -1,4 +1,7 @@
 //! Locked users, and the commands for them.
+//!
+//! A lock ends the user's logins at the web pages, and makes their mail wait. It lasts until the
+//! user is unlocked, or until its `until_ms` unless that is 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,12 +41,13 @@ impl Locks {
         if self.0.is_empty() || user.is_empty() {
             return None;
         }
-        if let Some(lock) = self.get(&canonical_user(user), now) {
+        if let Some(lock) = self.get_exact(&canonical_user(user), now) {
             return Some(lock);
         }
 
+        // The login key is the same for all Unicode spellings of a name.
         let key = login_key(user);
-        if let Some(lock) = self.get(&key, now) {
+        if let Some(lock) = self.get_exact(&key, now) {
             return Some(lock);
         }
 
@@ -52,11 +56,11 @@ impl Locks {
         self.0
             .keys()
             .filter(|name| !name.is_ascii())
-            .find_map(|name| self.get(name, now).filter(|_| login_key(name) == key))
+            .find_map(|name| self.get_exact(name, now).filter(|_| login_key(name) == key))
     }
 
     /// Returns the lock that is stored under exactly this name, unless it has ended.
-    fn get(&self, name: &str, now: UnixMs) -> Option<&pb::UserLock> {
+    fn get_exact(&self, name: &str, now: UnixMs) -> Option<&pb::UserLock> {
         self.0.get(name).filter(|lock| is_in_force(lock, now))
     }
 
@@ -76,6 +80,7 @@ impl Locks {
     /// Returns each lock that applies to one of these names, in the order in which [`Self::of`]
     /// finds them. A name can have several, because each Unicode spelling is stored separately.
     pub(crate) fn matching(&self, names: &[String], now: UnixMs) -> Vec<pb::UserLock> {
+        // Each lock that is found is removed from a copy, so that the next search finds another.
         let mut remaining = self.clone();
         let mut matching = Vec::new();
         for name in names {
@@ -100,8 +105,8 @@ impl Locks {
     /// Returns the canonical names of the locked users.
     #[must_use]
     pub fn users(&self, now: UnixMs) -> BTreeSet<String> {
-        let standing = self.0.iter().filter(|(_, lock)| is_in_force(lock, now));
-        standing.map(|(user, _)| user.clone()).collect()
+        let in_force = self.0.iter().filter(|(_, lock)| is_in_force(lock, now));
+        in_force.map(|(user, _)| user.clone()).collect()
     }
 }
 
@@ -116,6 +121,7 @@ fn is_in_force(lock: &pb::UserLock, now: UnixMs) -> bool {
 }
 
 impl State {
+    /// Adds or replaces the lock of a user, and ends their logins. Expired locks are dropped.
     pub(super) fn lock_user(&mut self, command: pb::LockUser) -> Result<(), Refusal> {
         let lock = command.lock.unwrap_or_default();
         check_text("user name", &lock.user)?;
@@ -125,7 +131,7 @@ impl State {
         }
 
         let locks = Arc::make_mut(&mut self.locks.0);
-        locks.retain(|_, known| is_in_force(known, UnixMs(lock.since_ms)));
+        locks.retain(|_, existing| is_in_force(existing, UnixMs(lock.since_ms)));
         let user = canonical_user(&lock.user);
         if locks.len() >= LOCKS_MAX && !locks.contains_key(&user) {
             return Err(Refusal::TooManyLocks { max: LOCKS_MAX });

@@ -14,10 +14,10 @@ use crate::limits;
 const USERS_MAX: usize = 10_000;
 
 /// When a user signs out more often than this, all of their logins end.
-const LOGINS_MAX: usize = 8;
+const SIGN_OUTS_PER_USER_MAX: usize = 8;
 
 /// The greatest length of the random id of a login.
-const LOGIN_BYTES_MAX: usize = 40;
+const LOGIN_ID_BYTES_MAX: usize = 40;
 
 /// Ended logins by the canonical names of their users. Clones share them.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,7 +41,8 @@ impl EndedLogins {
     }
 
     /// Returns the entry of a user, and keeps it until all logins that exist now have expired.
-    fn entry(&mut self, user: String, now_ms: u64) -> &mut pb::EndedLogins {
+    /// Entries that have expired are dropped first.
+    fn renew_entry(&mut self, user: String, now_ms: u64) -> &mut pb::EndedLogins {
         let users = Arc::make_mut(&mut self.0);
         users.retain(|_, ended| now_ms < ended.until_ms);
         let ended = users.entry(user.clone()).or_default();
@@ -52,11 +53,12 @@ impl EndedLogins {
 }
 
 impl State {
+    /// Records that a user has signed out of one login.
     pub(super) fn end_login(&mut self, end: pb::EndLogin) -> Result<(), Refusal> {
         self.require_level(JOURNAL_LEVEL)?;
         check_text("user name", &end.user)?;
-        if end.login.len() > LOGIN_BYTES_MAX {
-            return Err(Refusal::TooLong { field: "a login", max: LOGIN_BYTES_MAX });
+        if end.login.len() > LOGIN_ID_BYTES_MAX {
+            return Err(Refusal::TooLong { field: "a login", max: LOGIN_ID_BYTES_MAX });
         }
 
         let user = canonical_user(&end.user);
@@ -65,11 +67,11 @@ impl State {
             return Err(Refusal::TooManySignOuts { max: USERS_MAX });
         }
 
-        let ended = self.ended_logins.entry(user.clone(), end.now_ms);
+        let ended = self.ended_logins.renew_entry(user.clone(), end.now_ms);
         if !ended.logins.contains(&end.login) {
             ended.logins.push(end.login);
         }
-        if ended.logins.len() > LOGINS_MAX {
+        if ended.logins.len() > SIGN_OUTS_PER_USER_MAX {
             self.end_all_logins(user, end.now_ms);
         }
         Ok(())
@@ -83,7 +85,7 @@ impl State {
             return;
         }
         let revision = self.revision + 1;
-        let ended = self.ended_logins.entry(user, now_ms);
+        let ended = self.ended_logins.renew_entry(user, now_ms);
         ended.revision = revision;
         ended.logins = Vec::new();
     }
@@ -124,7 +126,7 @@ mod tests {
     fn one_user_cannot_fill_the_state() {
         let mut state = state();
         (0..100).for_each(|login| sign_out(&mut state, "anna", &login.to_string(), 1));
-        assert!(state.ended_logins.0["anna"].logins.len() <= LOGINS_MAX);
+        assert!(state.ended_logins.0["anna"].logins.len() <= SIGN_OUTS_PER_USER_MAX);
         assert!((0..100).all(|login| state.ended_logins.contains("anna", &login.to_string(), 0)));
     }
 

@@ -45,10 +45,11 @@ impl ControlMachine {
 impl Machine for ControlMachine {
     fn apply(&self, _at: Position, payload: &Bytes) -> Reply {
         if let Some(why) = State::outdated_for(payload) {
-            // Keeps the first reason.
+            // This fails if a reason is already stored, and then the first one is kept.
             let _ = self.outdated.set(why.clone());
             return Reply::Refused(why);
         }
+        // The command changes a copy, so that a refusal discards whatever it has changed so far.
         let mut next = State::clone(&self.state.borrow());
         let reply = next.apply(payload);
         if !matches!(reply, Reply::Refused(_)) {

@@ -183,6 +183,7 @@ impl State {
         Ok(())
     }
 
+    /// Forgets a partition, provided that its home node is leaving or gone.
     pub(super) fn retire_partition(&mut self, retire: &pb::RetirePartition) -> Result<(), Refusal> {
         let partition = retire.partition;
         if !self.is_orphan(partition) {
@@ -192,6 +193,7 @@ impl State {
         Ok(())
     }
 
+    /// Marks a member as away or as returned. Marking it as away again keeps the first time.
     pub(super) fn set_away(&mut self, change: &pb::SetAway) -> Result<(), Refusal> {
         if !self.members.contains_key(&change.node) {
             return Err(Refusal::UnknownNode(change.node));
@@ -240,8 +242,9 @@ impl State {
 
     /// Returns the new number. A repeated request is recognised by its key, and gets the same one.
     fn renumber(&mut self, readmit: pb::Readmit) -> Result<NodeId, Refusal> {
-        let known = self.members.values().find(|m| m.key_hash == readmit.key_hash).map(|m| m.id);
-        let new = match known {
+        let already_assigned =
+            self.members.values().find(|m| m.key_hash == readmit.key_hash).map(|m| m.id);
+        let new = match already_assigned {
             Some(new) => new,
             None if self.members.contains_key(&readmit.old) => self.new_member(pb::Member {
                 control: readmit.control,

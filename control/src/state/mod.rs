@@ -8,6 +8,10 @@
 //! topic. Commands bring their own times and random values. Each one that is not refused raises the
 //! *revision*. The *feature level* says what all members understand, so that no new kind of command
 //! is used while an older program is still running.
+//!
+//! A *partition* is a part of the mail queue with its own Raft group. It has the number of its
+//! *home* node. A node is *drained* to hand its work over before it stops. A *standing rule* is an
+//! operator's instruction that also applies to mail that arrives later.
 
 pub(crate) mod alone;
 mod backup;
@@ -239,7 +243,7 @@ impl State {
                 command.version
             ));
         }
-        let reply = self.change(command.change);
+        let reply = self.dispatch(command.change);
         if !matches!(reply, Reply::Refused(_)) {
             self.revision += 1;
         }
@@ -247,7 +251,7 @@ impl State {
     }
 
     /// Dispatches a command. The arms with `return` are those whose reply can carry a value.
-    fn change(&mut self, change: Option<Change>) -> Reply {
+    fn dispatch(&mut self, change: Option<Change>) -> Reply {
         let applied = match change {
             Some(Change::Found(found)) => self.found_cluster(found),
             Some(Change::Admit(admit)) => return self.admit(admit),
@@ -491,6 +495,7 @@ impl State {
 
     fn create_token(&mut self, create: pb::CreateToken) -> Result<(), Refusal> {
         check_text("name", &create.by)?;
+        // Expired tokens are dropped first, so that they do not count towards the limit.
         self.tokens.retain(|_, token| create.created_ms < token.expires_ms);
         if self.tokens.len() >= TOKENS_MAX {
             return Err(Refusal::TooManyTokens { max: TOKENS_MAX });

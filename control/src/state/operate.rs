@@ -38,7 +38,7 @@ pub enum Verb {
     ReleaseQuarantined,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
     ReleaseCopy,
-    /// Sends that copy to another address, because theirs has changed since the message arrived.
+    /// Like [`Self::ReleaseCopy`], but for a recipient whose address has since changed to `to`.
     ReleaseCopyTo { to: String },
     /// Gives up recipients and notifies the sender.
     Bounce,
@@ -46,9 +46,9 @@ pub enum Verb {
     Drop,
     /// Replaces recipients by another address, which is due at the same time.
     Redirect { to: String },
-    /// Returns a post that waits for a moderator, who may explain why.
+    /// Bounces a post that waits for a moderator, who may explain why.
     Reject { explanation: String },
-    /// Returns a message that has been held for too long.
+    /// Bounces a message that has been held for too long.
     Expire,
     /// Drops spam that has been held for too long. Its sender is probably forged.
     ExpireSilently,
@@ -67,7 +67,7 @@ impl QueueAction {
             pb::QueueVerb::Release if request.only_quarantined => Verb::ReleaseQuarantined,
             pb::QueueVerb::Release => Verb::Release,
             pb::QueueVerb::ReleaseCopy if to.is_empty() => Verb::ReleaseCopy,
-            pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: address(to)? },
+            pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: checked_address(to)? },
             pb::QueueVerb::Bounce => match &request.rejection {
                 Some(text) => {
                     Verb::Reject { explanation: text.chars().take(EXPLANATION_CHARS_MAX).collect() }
@@ -75,7 +75,7 @@ impl QueueAction {
                 None => Verb::Bounce,
             },
             pb::QueueVerb::Drop => Verb::Drop,
-            pb::QueueVerb::Redirect => Verb::Redirect { to: address(to)? },
+            pb::QueueVerb::Redirect => Verb::Redirect { to: checked_address(to)? },
             pb::QueueVerb::Unspecified => {
                 return Err(Status::invalid_argument("expected a verb that this node knows"));
             }
@@ -90,13 +90,13 @@ impl QueueAction {
                 limits::REASON_BYTES_MAX
             )));
         }
-        check_choice(filter.as_ref(), *all)?;
+        check_selection(filter.as_ref(), *all)?;
         Ok(Self { verb, by: by.clone(), reason: reason.trim().to_owned() })
     }
 }
 
 impl Verb {
-    /// Returns the word for the mail log.
+    /// Returns the verb in the past tense, for the mail log.
     #[must_use]
     pub const fn past(&self) -> &'static str {
         match self {
@@ -144,8 +144,8 @@ impl Verb {
     }
 }
 
-/// An empty filter needs an explicit `--all`.
-fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Status> {
+/// Refuses a filter that selects every message, unless the operator has given `--all`.
+fn check_selection(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Status> {
     if filter.is_none_or(has_no_conditions) && !all {
         return Err(Status::invalid_argument(
             "expected ids or conditions; for every message in the queue, --all",
@@ -163,7 +163,7 @@ fn has_no_conditions(filter: &pb::QueueFilter) -> bool {
 }
 
 /// Checks that a text can be the address of a recipient.
-fn address(text: &str) -> Result<String, Status> {
+fn checked_address(text: &str) -> Result<String, Status> {
     if let Some((local, domain)) = AddrSpec::new(text).parts()
         && !local.is_empty()
         && !domain.is_empty()

@@ -4,6 +4,9 @@
 //! reports, in which each node describes its own replicas. These can contradict each other, because
 //! a replica may be behind or cut off. So [`group_status`] picks the most reliable one, and most
 //! other conclusions build on that. In its result, a `leader` of 0 means that there is none.
+//!
+//! A *probe* tests whether a node can write to its disk, reach its peers and keep up with its
+//! groups. An *orphan* is a partition whose home node is leaving or gone.
 
 use std::{
     cmp::Reverse,
@@ -35,7 +38,8 @@ fn leads_with_majority(node: NodeId, group: &pb::GroupReport) -> bool {
 }
 
 /// Returns the partitions that no node leads, each with the node that has the most advanced
-/// replica. Older nodes are ignored, because they can neither report that nor list the messages.
+/// replica. Nodes of older releases are ignored, because they can neither report how far their log
+/// goes nor list its messages.
 pub(crate) fn leaderless(state: &State, reports: &Reports) -> Vec<(PartitionId, NodeId)> {
     let mut partitions = Vec::new();
     for &id in state.partitions.keys() {
@@ -49,8 +53,8 @@ pub(crate) fn leaderless(state: &State, reports: &Reports) -> Vec<(PartitionId, 
 
 /// Returns the replica of a group that Raft would elect.
 pub(super) fn most_advanced(id: u32, reports: &Reports) -> Option<(NodeId, &pb::GroupReport)> {
-    let known = replicas(id, reports).filter(|(_, group)| group.last_term.is_some());
-    known.max_by_key(|(node, group)| (group.last_term, group.last_index, Reverse(*node)))
+    let comparable = replicas(id, reports).filter(|(_, group)| group.last_term.is_some());
+    comparable.max_by_key(|(node, group)| (group.last_term, group.last_index, Reverse(*node)))
 }
 
 /// Returns the nodes and groups of a cluster.
@@ -70,18 +74,21 @@ pub(crate) fn probe_requests(
     state: &State,
     reports: &Reports,
 ) -> BTreeMap<NodeId, pb::ProbeRequest> {
-    let able = reports.iter().filter(|(_, report)| report.feature_level >= REBUILD_LEVEL);
+    let probeable = reports.iter().filter(|(_, report)| report.feature_level >= REBUILD_LEVEL);
     let mut requests: BTreeMap<NodeId, pb::ProbeRequest> =
-        able.map(|(node, _)| (*node, pb::ProbeRequest::default())).collect();
+        probeable.map(|(node, _)| (*node, pb::ProbeRequest::default())).collect();
     for id in groups(state) {
         let group = group_status(id, state, reports);
         let applied = replica_on(group.leader, id, reports).and_then(|leader| leader.applied_index);
         for voter in &group.voters {
             let Some(request) = requests.get_mut(voter) else { continue };
-            let others = group.voters.iter().filter(|it| *it != voter && reports.contains_key(it));
+            let others =
+                group.voters.iter().filter(|peer| *peer != voter && reports.contains_key(peer));
             let peers: BTreeSet<NodeId> = request.peers.iter().chain(others).copied().collect();
             request.peers = peers.into_iter().collect();
-            request.applied.extend(applied.map(|index| (id, index)));
+            if let Some(index) = applied {
+                request.applied.insert(id, index);
+            }
         }
     }
     requests
@@ -91,10 +98,10 @@ pub(crate) fn probe_requests(
 pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::GroupStatus {
     let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
     let orphaned = id != CONTROL_GROUP && state.is_orphan(id);
-    let best = replicas(id, reports).max_by_key(|(node, group)| {
+    let most_reliable = replicas(id, reports).max_by_key(|(node, group)| {
         (leads_with_majority(*node, group), group.leads, group.term, group.applied_index)
     });
-    let Some((node, group)) = best else {
+    let Some((node, group)) = most_reliable else {
         return pb::GroupStatus { id, wanted, orphaned, ..pb::GroupStatus::default() };
     };
     pb::GroupStatus {

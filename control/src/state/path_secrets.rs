@@ -7,7 +7,7 @@ use ppsw_proto::control as pb;
 use super::{Refusal, State, check_text};
 
 /// How long a secret is still accepted after its replacement. Its signatures expire before that.
-const REPLACED_MS: u64 = 30 * 24 * 3_600 * 1_000;
+const RETENTION_MS: u64 = 30 * 24 * 3_600 * 1_000;
 
 /// The most secrets that are accepted at once. A signature names its secret with a single digit.
 const SECRETS_MAX: usize = 10;
@@ -25,10 +25,10 @@ impl State {
         let secrets = Arc::make_mut(&mut self.path_secrets);
         // Each secret was replaced at the time when its successor was created.
         let replacement_times = secrets.iter().skip(1).map(|successor| successor.created_ms);
-        let expired = replacement_times
-            .take_while(|at_ms| at_ms.saturating_add(REPLACED_MS) <= secret.created_ms)
+        let expired_count = replacement_times
+            .take_while(|at_ms| at_ms.saturating_add(RETENTION_MS) <= secret.created_ms)
             .count();
-        secrets.drain(..expired);
+        secrets.drain(..expired_count);
 
         if secrets.len() >= SECRETS_MAX {
             return Err(Refusal::TooManyPathSecrets { max: SECRETS_MAX });
@@ -59,15 +59,15 @@ mod tests {
             state.path_secrets.iter().map(|secret| secret.number).collect()
         };
         assert!(add(&mut state, 1, 5) && !add(&mut state, 1, 6) && !add(&mut state, 3, 6));
-        assert!(add(&mut state, 2, 10) && add(&mut state, 3, 9 + REPLACED_MS));
+        assert!(add(&mut state, 2, 10) && add(&mut state, 3, 9 + RETENTION_MS));
         assert_eq!(numbers(&state), [1, 2, 3]);
-        assert!(add(&mut state, 4, 10 + REPLACED_MS));
+        assert!(add(&mut state, 4, 10 + RETENTION_MS));
         assert_eq!(numbers(&state), [2, 3, 4]);
         assert_eq!(State::from_proto(state.to_proto()).unwrap(), state);
         for number in 5..12 {
-            assert!(add(&mut state, number, 11 + REPLACED_MS));
+            assert!(add(&mut state, number, 11 + RETENTION_MS));
         }
-        assert!(!add(&mut state, 12, 11 + REPLACED_MS));
+        assert!(!add(&mut state, 12, 11 + RETENTION_MS));
         assert_eq!(numbers(&state).len(), SECRETS_MAX);
     }
 }

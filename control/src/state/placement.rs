@@ -31,9 +31,11 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
     // A partition starts with its home node, and exists until it is retired. So a node that becomes
     // a witness keeps its partition, which others lead, and can become an ordinary node again.
     let homes = present.iter().filter(|node| !state.is_witness(**node));
-    let new = homes.filter_map(|home| PartitionId::try_from(*home).ok());
-    let all: BTreeSet<PartitionId> = new.chain(state.partitions.keys().copied()).collect();
-    all.into_iter()
+    let home_partitions = homes.filter_map(|home| PartitionId::try_from(*home).ok());
+    let partitions: BTreeSet<PartitionId> =
+        home_partitions.chain(state.partitions.keys().copied()).collect();
+    partitions
+        .into_iter()
         .map(|id| (id, layout.partition_voters(id.into(), state.voters())))
         .filter(|(id, wanted)| state.partitions.get(id) != Some(wanted))
         .collect()
@@ -79,9 +81,9 @@ pub fn next_step(
 
     // Step 3: remove an unwanted voter. While a wanted voter is down, the old replica is kept in
     // its place. But a node that is being removed does not wait for one that is marked as away.
-    let are_away = absent.iter().all(|node| state.away.contains_key(node));
+    let all_absent_are_away = absent.iter().all(|node| state.away.contains_key(node));
     for node in surplus {
-        let may_go = absent.is_empty() || (are_away && state.is_leaving(node));
+        let may_go = absent.is_empty() || (all_absent_are_away && state.is_leaving(node));
         let remaining: Vec<NodeId> =
             current.iter().copied().filter(|other| *other != node).collect();
         if may_go && has_majority(&remaining, up) {

@@ -40,7 +40,7 @@ enum RuleKind {
     Order { filter: Box<Filter>, wanted: QueueAction },
     /// Pauses deliveries to a domain or host.
     Suspend { destination: Pattern, text: String },
-    /// Refuses a share of the sessions of a personality.
+    /// Refuses a share of the sessions of a personality, which is an SMTP service such as `mx`.
     Shed { personality: String, percent: u8 },
     /// Turns permanent failures into temporary ones.
     SoftBounce,
@@ -52,7 +52,7 @@ pub struct Order {
     /// Number of the rule.
     pub rule: u64,
     pub wanted: QueueAction,
-    /// Numbers of the recipients.
+    /// The affected recipients, as indexes into the message's list of recipients.
     pub recipients: Vec<u32>,
 }
 
@@ -67,7 +67,8 @@ pub struct Suspension {
 }
 
 impl Suspension {
-    /// Describes the wait of mail that would fail because of a push.
+    /// Describes the wait of mail that would fail because a new `version` of the policy and tables
+    /// was pushed. Such mail is deferred for a while, so that an operator can roll back.
     #[must_use]
     pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
         Self {
@@ -103,7 +104,7 @@ impl ActiveRules {
             .collect()
     }
 
-    /// Returns the first rule that applies to a message.
+    /// Returns the action that the oldest matching rule demands for a message.
     #[must_use]
     pub fn about(&self, message: &QueuedMessage, now: UnixMs) -> Option<Order> {
         self.in_force(now).find_map(|rule| rule.order_for(message))
@@ -148,6 +149,7 @@ impl ActiveRules {
 }
 
 impl Rule {
+    /// Compiles a stored rule. Returns `None` if it is invalid, or is of no [`RuleKind`].
     fn new(rule: pb::StandingRule) -> Option<Self> {
         let shed = rule.shed.and_then(|shed| {
             let percent = u8::try_from(shed.percent).ok().filter(|percent| *percent <= 100)?;
@@ -213,6 +215,7 @@ struct CachedRules {
 }
 
 impl RuleCache {
+    /// Returns the rules and locks of `state`. They are compiled again only if they have changed.
     pub(crate) fn compile(&self, state: &State) -> Arc<ActiveRules> {
         let rules = &state.standing;
         let locks = &state.locks;

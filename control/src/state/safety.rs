@@ -3,7 +3,7 @@
 //! The rules differ by what happens to the node. After a drain, its groups must work with their
 //! other voters. After an ordinary removal, they must work with the voters that they will get. A
 //! forced removal is for a node that is gone already, so it needs only a majority of the control
-//! group. All functions judge a survey that the caller has made, and do no I/O.
+//! group. All functions judge the reports that the caller has collected, and do no I/O.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::{
     CONTROL_GROUP, Refusal, State, Survival, UnsafeStop,
     overview::{Reports, group_status, most_advanced},
     placement::has_majority,
-    survival::{names, voter_sets},
+    survival::{group_names, voter_sets},
     unknown::are_down,
 };
 
@@ -26,7 +26,7 @@ pub(crate) fn drain_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<()
              themselves. Wait until it is back"
         )));
     }
-    Survival::of(status).groups_go_on(node)
+    Survival::of(status).check_groups_survive_stop(node)
 }
 
 /// Whether some nodes are drained, and all of them are in the same site as `node`. A whole site can
@@ -56,14 +56,14 @@ pub(crate) fn removal_is_safe(
     let survival = Survival::of(status);
     let layout = state.layout().without(node);
     let affected: Vec<_> = groups(status).filter(|group| group.voters.contains(&node)).collect();
-    let next = affected.iter().map(|group| {
+    let future_groups = affected.iter().map(|group| {
         let voters = match group.id {
             CONTROL_GROUP => layout.control_voters(),
             partition => layout.partition_voters(partition.into(), state.voters()),
         };
         pb::GroupStatus { id: group.id, voters, ..pb::GroupStatus::default() }
     });
-    survival.may_leave(node, &next.collect::<Vec<_>>())?;
+    survival.check_groups_survive_removal(node, &future_groups.collect::<Vec<_>>())?;
     // The change itself must be committed too.
     check_can_commit(affected.into_iter(), &answering(status))
 }
@@ -75,7 +75,7 @@ pub(crate) fn entries_that_depend_on(node: NodeId, status: &pb::StatusReply) -> 
     for report in reports {
         for entry in report.damaged.iter().filter(|entry| entry.depends_on.contains(&node)) {
             let pb::DamagedEntry { index, stake, .. } = entry;
-            let group = names(&[entry.group]);
+            let group = group_names(&[entry.group]);
             lines.push(format!(
                 "entry {index} of {group} is damaged on node {}: {stake}",
                 report.node
@@ -161,7 +161,7 @@ fn check_can_commit<'a>(
     };
     Err(UnsafeStop::Needed(format!(
         "{} has no majority: {}. Start enough of them with their own data. If that is not possible, {way_out}",
-        names(&[group.id]),
+        group_names(&[group.id]),
         are_down(&silent_voters(group, up)),
     )))
 }
@@ -179,6 +179,8 @@ pub(crate) fn rebuilds(
         let mut group = group_status(partition, state, reports);
         // A partition begins on its home node, which may be lost before any other has a replica.
         let home = NodeId::from(partition);
+        // No voters are reported then, so `can_commit` would judge the wanted ones. If they have a
+        // majority, the home node is made the only voter, so that the partition is still rebuilt.
         if group.voters.is_empty() && is_lost(home) && can_commit(&group, &up) {
             group.voters = vec![home];
         }
@@ -188,15 +190,20 @@ pub(crate) fn rebuilds(
         }
 
         // If no replica has survived, any node that can lead continues with an empty partition.
-        let best =
+        let best_replica =
             most_advanced(partition, reports).filter(|(_, replica)| !replica.voters.is_empty());
         let mut candidates = group.wanted.iter().chain(&up).copied();
-        let node = match best {
+        let node = match best_replica {
             Some((node, _)) => Some(node),
             None => candidates.find(|node| up.contains(node) && !state.is_witness(*node)),
         };
         if let Some(node) = node {
-            rebuilds.push(pb::RebuiltPartition { partition, node, empty: best.is_none(), silent });
+            rebuilds.push(pb::RebuiltPartition {
+                partition,
+                node,
+                empty: best_replica.is_none(),
+                silent,
+            });
         }
     }
     rebuilds

@@ -1,4 +1,8 @@
-//! Commands that add and cancel standing rules. [`super::rules`] explains and applies the rules.
+//! Commands that add and cancel standing rules, which [`super::rules`] applies.
+//!
+//! A *standing rule* is an operator's instruction that stays in force for some time. *Soft bounce*
+//! is a rule that turns permanent failures into temporary ones. The *grace period* is a rule that
+//! defers mail which would fail only under a newly activated policy, to leave time for a rollback.
 
 use std::sync::Arc;
 
@@ -22,17 +26,20 @@ impl State {
             return Reply::Refused("a command to add a rule without a rule".to_owned());
         };
         // The command was repeated after a lost answer.
-        if let Some(known) = self.standing.values().find(|known| known.nonce == rule.nonce) {
-            return value_reply(known);
+        if let Some(existing) = self.standing.values().find(|existing| existing.nonce == rule.nonce)
+        {
+            return value_reply(existing);
         }
-        if let Err(refusal) = check(&rule) {
+        if let Err(refusal) = check_rule(&rule) {
             return refusal.into();
         }
 
         let standing = Arc::make_mut(&mut self.standing);
         // A new period of soft bounce replaces the old one, so that it can also be shorter.
-        standing.retain(|_, known| {
-            rule.since_ms < known.until_ms && !(rule.soft_bounce && known.soft_bounce)
+        standing.retain(|_, existing| {
+            let is_in_force = rule.since_ms < existing.until_ms;
+            let is_replaced = rule.soft_bounce && existing.soft_bounce;
+            is_in_force && !is_replaced
         });
         if standing.len() >= RULES_MAX {
             return Reply::Refused(format!(
@@ -70,7 +77,7 @@ impl State {
     }
 }
 
-fn check(rule: &pb::StandingRule) -> Result<(), Refusal> {
+fn check_rule(rule: &pb::StandingRule) -> Result<(), Refusal> {
     check_text("name", &rule.by)?;
     check_text("destination", &rule.destination)?;
     let kinds =

@@ -7,6 +7,9 @@
 //! Each command names the generation for which it was prepared, and is refused if that has passed.
 //! It also has a random id. If the history has this id, the command is a repetition, and gets its
 //! first result again.
+//!
+//! *User tables* are the files that can be changed without a push. The *listing* is a stored file
+//! that names the changed ones. Until a cluster has a listing, the state names them itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,7 +32,7 @@ const CHANGED_PATHS_MAX: usize = 10_000;
 const CHANGED_PATHS_OF_PAGES_MAX: usize = 20_000;
 
 /// How many paths of a change the history names.
-const ACTIVATION_PATHS: usize = 3;
+const PATHS_IN_HISTORY_MAX: usize = 3;
 
 /// How many versions can be rolled back to. This covers some weeks of daily pushes.
 const VERSIONS_MAX: usize = 20;
@@ -45,7 +48,7 @@ pub struct Versions {
     pub generation: u64,
     /// Number of the active version.
     pub active: u64,
-    /// Highest number so far.
+    /// The highest number that a version has had.
     last: u64,
     /// Versions that can be rolled back to, by number.
     pub kept: BTreeMap<u64, pb::Version>,
@@ -147,7 +150,7 @@ impl Versions {
 
         self.active = version;
         self.forget_old_versions();
-        Ok(self.record(pb::Activation {
+        Ok(self.begin_generation(pb::Activation {
             kind: kind.into(),
             credit: Some(credit),
             id: activate.id,
@@ -156,7 +159,7 @@ impl Versions {
     }
 
     /// Changes user tables. At most `changed_max` of them may differ from the version.
-    fn change(
+    fn change_tables(
         &mut self,
         change: pb::ChangePaths,
         changed_max: usize,
@@ -172,15 +175,16 @@ impl Versions {
         let credit = checked_credit(&change.id, change.credit)?;
         let paths = change.paths;
         check_paths(&paths)?;
-        let new = paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
-        if change.relist.is_none() && self.changes.len() + new > changed_max {
+        let newly_changed_count =
+            paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
+        if change.relist.is_none() && self.changes.len() + newly_changed_count > changed_max {
             return Err(Refusal::TooManyChangedTables(self.changes.len()));
         }
 
         let activation = pb::Activation {
             kind: Kind::Change.into(),
-            paths: paths.iter().take(ACTIVATION_PATHS).map(|c| c.path.clone()).collect(),
-            // At most CHANGE_PATHS_MAX.
+            paths: paths.iter().take(PATHS_IN_HISTORY_MAX).map(|c| c.path.clone()).collect(),
+            // The count fits, because `check_paths` has limited it.
             changed: u32::try_from(paths.len()).unwrap_or(u32::MAX),
             source: source.into(),
             credit: Some(credit.clone()),
@@ -191,7 +195,7 @@ impl Versions {
             Some(relist) => self.relist(relist),
             None => self.store_changes(paths, source, &credit),
         }
-        Ok(self.record(activation))
+        Ok(self.begin_generation(activation))
     }
 
     /// Names each changed table in the state, for lack of a listing. An empty hash undoes a change.
@@ -249,7 +253,7 @@ impl Versions {
     }
 
     /// Begins the next generation, and adds its activation to the history.
-    fn record(&mut self, activation: pb::Activation) -> pb::Activated {
+    fn begin_generation(&mut self, activation: pb::Activation) -> pb::Activated {
         self.generation += 1;
         let done = pb::Activated { generation: self.generation, version: self.active };
         self.history.push_back(pb::Activation {
@@ -275,7 +279,8 @@ impl Versions {
 }
 
 impl State {
-    /// Applies a push or a rollback together with its grace period.
+    /// Applies a push or a rollback together with its grace period, during which mail that would
+    /// fail only under the new version is deferred.
     pub(super) fn activate(&mut self, mut activate: pb::Activate) -> Reply {
         let grace = activate.grace.take();
         let generation = self.versions.generation;
@@ -289,21 +294,22 @@ impl State {
 
     /// Replaces whole tables, and drops their edits from the journal.
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {
-        let paths: Vec<String> = change.paths.iter().map(|one| one.path.clone()).collect();
-        let is_new = self.versions.find_done(&change.id).is_none();
+        let paths: Vec<String> = change.paths.iter().map(|table| table.path.clone()).collect();
+        let is_first_attempt = self.versions.find_done(&change.id).is_none();
         for path in &paths {
             if let Err(refusal) = self.check_fetched(path, change.source()) {
                 return refusal.into();
             }
         }
-        if is_new && let Err(refusal) = self.check_relist(change.relist.as_ref(), &paths) {
+        if is_first_attempt && let Err(refusal) = self.check_relist(change.relist.as_ref(), &paths)
+        {
             return refusal.into();
         }
 
         let has_pages = self.require_level(PAGES_LEVEL).is_ok();
-        let most = if has_pages { CHANGED_PATHS_OF_PAGES_MAX } else { CHANGED_PATHS_MAX };
-        let reply = self.change_versions(|versions| versions.change(change, most));
-        if is_new && !matches!(reply, Reply::Refused(_)) {
+        let changed_max = if has_pages { CHANGED_PATHS_OF_PAGES_MAX } else { CHANGED_PATHS_MAX };
+        let reply = self.change_versions(|versions| versions.change_tables(change, changed_max));
+        if is_first_attempt && !matches!(reply, Reply::Refused(_)) {
             Arc::make_mut(&mut self.journal).forget(&paths);
         }
         reply

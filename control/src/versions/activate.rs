@@ -1,5 +1,8 @@
 //! The steps that pushes, rollbacks and changes have in common. The node that receives the request
 //! checks it, prepares the members, and submits the command that activates the result.
+//!
+//! To *prepare* a member is to have it fetch and compile the files, so that it is ready to run
+//! them.
 
 use std::{sync::Arc, time::Instant};
 
@@ -16,7 +19,7 @@ use crate::{
     state::{BlobHash, FileSet, State},
 };
 
-/// How often something is tried if other changes become active in the meantime.
+/// How often an activation or an edit is tried if other changes become active in the meantime.
 pub(super) const TRIES: usize = 10;
 
 /// Returns the error after the last try.
@@ -87,14 +90,14 @@ pub(super) async fn submit(
         }
     };
 
-    let done = pb::Activated::decode(value).map_err(unreadable)?;
+    let activated = pb::Activated::decode(value).map_err(unreadable)?;
     let (running, mut behind) =
-        members::wait_until_running(context, prepared.ready, done.generation).await;
+        members::wait_until_running(context, prepared.ready, activated.generation).await;
     behind.extend(prepared.behind);
-    behind.sort_by_key(|left| left.node);
+    behind.sort_by_key(|member| member.node);
     Ok(Some(pb::ActivatedEverywhere {
-        generation: done.generation,
-        version: done.version,
+        generation: activated.generation,
+        version: activated.version,
         running,
         behind,
         prepared_ms,
@@ -107,15 +110,16 @@ fn elapsed_ms(context: &Context, begun: Instant) -> u64 {
     u64::try_from(context.elapsed(begun).as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Returns the error for a reply of the control group that cannot be decoded.
 pub(super) fn unreadable(error: prost::DecodeError) -> VersionError {
     VersionError::Unable(format!("the control group's answer cannot be read: {error}"))
 }
 
 /// Whether there is a newer state. This node may need a moment to learn of it.
 async fn has_changed_since(context: &Context, before: &State) -> bool {
-    let mut view = context.state.subscribe();
-    let moved = view.wait_for(|state| state.revision > before.revision);
-    timeout(limits::STATE_TIMEOUT, moved).await.is_ok()
+    let mut states = context.state.subscribe();
+    let newer_state = states.wait_for(|state| state.revision > before.revision);
+    timeout(limits::STATE_TIMEOUT, newer_state).await.is_ok()
 }
 
 /// Compiles files on this node, and checks that all members support the features that they use.
@@ -143,9 +147,9 @@ async fn check_level(context: &Context, compiled: &Arc<dyn Compiled>) -> Result<
     let compiled = Arc::clone(compiled);
     let level = files::blocking(move || compiled.feature_level()).await?;
     // A new cluster needs a moment to learn what its members support.
-    let mut view = context.state.subscribe();
-    let raised = view.wait_for(|state| state.require_level(level).is_ok());
-    if timeout(limits::STATE_TIMEOUT, raised).await.is_ok_and(|state| state.is_ok()) {
+    let mut states = context.state.subscribe();
+    let level_reached = states.wait_for(|state| state.require_level(level).is_ok());
+    if timeout(limits::STATE_TIMEOUT, level_reached).await.is_ok_and(|state| state.is_ok()) {
         return Ok(());
     }
     context.state().require_level(level).map_err(|why| {
@@ -165,6 +169,7 @@ pub(super) fn shrunk(
     checks::shrunk(&before, &new.tables())
 }
 
+/// Returns the outcome of a request that leaves the active files as they are.
 pub(super) fn unchanged(state: &State) -> ActivationOutcome {
     let versions = &state.versions;
     ActivationOutcome::Unchanged(pb::Activated {

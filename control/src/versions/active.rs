@@ -18,12 +18,13 @@ use crate::{
 /// Format of the file.
 const VERSION: u32 = 1;
 
-/// The journal is in a directory that the runner hides from programs. A mount over the file itself
-/// would end as soon as the file is replaced.
-const EDITS: &str = "blobs/edits";
+/// The path of the journal. The runner, which starts external programs for the node, hides this
+/// directory from them. It could not hide just the file, because a mount over a file would
+/// end as soon as the file is replaced.
+const JOURNAL_PATH: &str = "blobs/edits";
 
 /// Releases up to 0.5.0 kept the journal here.
-const FORMER_EDITS: &str = "edits";
+const FORMER_JOURNAL_PATH: &str = "edits";
 
 /// The content of the file `active`, which is JSON.
 #[derive(Serialize, Deserialize)]
@@ -33,13 +34,13 @@ struct Record {
     version: u64,
     since_ms: u64,
     manifest: String,
-    /// Hashes by path.
+    /// The hashes of the tables that were changed without a push, by path.
     changes: BTreeMap<String, String>,
 }
 
 /// Reads the last version that ran. Damage only costs time, as the control group knows it too.
-pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
-    load(data).unwrap_or_else(|error| {
+pub(crate) fn load_or_none(data_dir: &Path) -> Option<RunningVersion> {
+    load(data_dir).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot read which version ran last");
         None
     })
@@ -49,33 +50,36 @@ pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
 ///
 /// # Errors
 /// If the data directory cannot be read, or is damaged.
-pub fn active_files(data: &Path) -> io::Result<Option<BTreeMap<String, Vec<u8>>>> {
-    let Some(file_set) = load(data)?.and_then(|running| running.file_set) else { return Ok(None) };
-    let manifest = Manifest::decode(&blob(data, file_set.manifest)?).map_err(io::Error::other)?;
+pub fn active_files(data_dir: &Path) -> io::Result<Option<BTreeMap<String, Vec<u8>>>> {
+    let Some(file_set) = load(data_dir)?.and_then(|running| running.file_set) else {
+        return Ok(None);
+    };
+    let manifest =
+        Manifest::decode(&read_blob(data_dir, file_set.manifest)?).map_err(io::Error::other)?;
 
     let mut contents = BTreeMap::new();
     for (path, hash) in manifest.with(&file_set.changes) {
-        contents.insert(path, blob(data, hash)?);
+        contents.insert(path, read_blob(data_dir, hash)?);
     }
     Ok(Some(contents))
 }
 
-fn blob(data: &Path, hash: BlobHash) -> io::Result<Vec<u8>> {
-    files::read_bytes(&data.join("blobs").join(format!("{hash}")), limits::BLOB_BYTES_MAX)
+fn read_blob(data_dir: &Path, hash: BlobHash) -> io::Result<Vec<u8>> {
+    files::read_bytes(&data_dir.join("blobs").join(format!("{hash}")), limits::BLOB_BYTES_MAX)
 }
 
 /// Reads the file `active`, if there is one.
 ///
 /// # Errors
 /// If the file is damaged, or was written by a newer version.
-fn load(data: &Path) -> io::Result<Option<RunningVersion>> {
-    let path = data.join("active");
+fn load(data_dir: &Path) -> io::Result<Option<RunningVersion>> {
+    let path = data_dir.join("active");
     let Some(text) = files::read_optional(&path)? else { return Ok(None) };
-    let record: Record =
-        serde_json::from_str(&text).map_err(|error| invalid(&path, &error.to_string()))?;
+    let record: Record = serde_json::from_str(&text)
+        .map_err(|error| invalid_file_error(&path, &error.to_string()))?;
     if record.format != VERSION {
         let what = format!("format {}, this program reads {VERSION}", record.format);
-        return Err(invalid(&path, &what));
+        return Err(invalid_file_error(&path, &what));
     }
 
     let mut changes = BTreeMap::new();
@@ -93,10 +97,10 @@ fn load(data: &Path) -> io::Result<Option<RunningVersion>> {
 }
 
 fn parse_hash(file: &Path, text: &str) -> io::Result<BlobHash> {
-    text.parse().map_err(|()| invalid(file, "expected a SHA-256"))
+    text.parse().map_err(|()| invalid_file_error(file, "expected a SHA-256"))
 }
 
-fn invalid(file: &Path, what: &str) -> io::Error {
+fn invalid_file_error(file: &Path, what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", file.display()))
 }
 
@@ -104,7 +108,7 @@ fn invalid(file: &Path, what: &str) -> io::Error {
 ///
 /// # Errors
 /// If the file cannot be written.
-pub(crate) fn store(data: &Path, running: &RunningVersion) -> io::Result<()> {
+pub(crate) fn store(data_dir: &Path, running: &RunningVersion) -> io::Result<()> {
     let Some(file_set) = &running.file_set else { return Ok(()) };
     let record = Record {
         format: VERSION,
@@ -115,25 +119,33 @@ pub(crate) fn store(data: &Path, running: &RunningVersion) -> io::Result<()> {
         changes: file_set.changes.iter().map(|(p, hash)| (p.clone(), hash.to_string())).collect(),
     };
     let text = serde_json::to_string_pretty(&record).map_err(io::Error::other)?;
-    files::write(&data.join("active"), &text, Access::Public)
+    files::write(&data_dir.join("active"), &text, Access::Public)
 }
 
 /// Stores the versions and the journal of a state durably.
 ///
 /// # Errors
 /// If the file cannot be written.
-pub(crate) fn store_edits(data: &Path, state: &State) -> io::Result<()> {
-    files::write(&data.join(EDITS), state.tables_to_proto().encode_to_vec(), Access::Secret)?;
-    files::remove(&data.join(FORMER_EDITS))
+pub(crate) fn store_edits(data_dir: &Path, state: &State) -> io::Result<()> {
+    files::write(
+        &data_dir.join(JOURNAL_PATH),
+        state.tables_to_proto().encode_to_vec(),
+        Access::Secret,
+    )?;
+    files::remove(&data_dir.join(FORMER_JOURNAL_PATH))
 }
 
 /// Reads what [`store_edits`] has stored. `None` if no table was ever edited.
 ///
 /// # Errors
 /// If the file is damaged, or was written by a newer version.
-pub(crate) fn load_edits(data: &Path) -> io::Result<Option<State>> {
-    let name = if files::exists(&data.join(EDITS)) { EDITS } else { FORMER_EDITS };
-    let encoded = match files::read_bytes(&data.join(name), limits::BLOB_BYTES_MAX) {
+pub(crate) fn load_edits(data_dir: &Path) -> io::Result<Option<State>> {
+    let name = if files::exists(&data_dir.join(JOURNAL_PATH)) {
+        JOURNAL_PATH
+    } else {
+        FORMER_JOURNAL_PATH
+    };
+    let encoded = match files::read_bytes(&data_dir.join(name), limits::BLOB_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
@@ -150,14 +162,14 @@ mod tests {
     #[test]
     fn journal_of_a_release_is_read_and_then_moves_into_a_hidden_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let data = dir.path();
-        files::make_private_dir(&data.join("blobs")).unwrap();
+        let data_dir = dir.path();
+        files::make_private_dir(&data_dir.join("blobs")).unwrap();
         let released = State::default().tables_to_proto().encode_to_vec();
-        files::write(&data.join("edits"), released, Access::Secret).unwrap();
-        let state = load_edits(data).unwrap().unwrap();
-        store_edits(data, &state).unwrap();
-        assert_eq!(files::names(data, "").unwrap(), ["blobs"]);
-        assert!(load_edits(data).unwrap().is_some());
+        files::write(&data_dir.join("edits"), released, Access::Secret).unwrap();
+        let state = load_edits(data_dir).unwrap().unwrap();
+        store_edits(data_dir, &state).unwrap();
+        assert_eq!(files::names(data_dir, "").unwrap(), ["blobs"]);
+        assert!(load_edits(data_dir).unwrap().is_some());
     }
 
     #[test]

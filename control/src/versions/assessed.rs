@@ -1,5 +1,8 @@
 //! Makes sure that a version's impact on mail is assessed before the version becomes active,
 //! whether it comes from a push, a rollback or a restore.
+//!
+//! A version that affects many recipients gets a *grace period*. During it, mail that would fail
+//! only under the new version is deferred, so that an operator has time to roll back.
 
 use std::{sync::Arc, time::Instant};
 
@@ -15,6 +18,7 @@ use crate::{
 pub(super) struct Assessed {
     prepared: members::Prepared,
     impact: pb::PushImpact,
+    /// When the preparation of the members began.
     begun: Instant,
 }
 
@@ -35,22 +39,22 @@ impl Assessed {
         Ok(Self { prepared, impact, begun })
     }
 
-    /// Activates the version with the grace period that it needs. `command` turns the activation
-    /// into the command to submit. Returns `None` if another change was faster.
+    /// Activates the version with the grace period that it needs. `to_command` turns the
+    /// activation into the command to submit. Returns `None` if another change was faster.
     pub(super) async fn activate(
         self,
         context: &Arc<Context>,
         state: &State,
         version: VersionChoice,
         credit: &pb::Credit,
-        command: impl FnOnce(pb::Activate) -> Change,
+        to_command: impl FnOnce(pb::Activate) -> Change,
     ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
         let Self { prepared, impact, begun } = self;
         let number = match version {
             VersionChoice::Push(_) => state.versions.next(),
             VersionChoice::Rollback(number) => number,
         };
-        let command = command(pb::Activate {
+        let command = to_command(pb::Activate {
             id: command_id(),
             expected: state.versions.generation,
             credit: Some(credit.clone()),

@@ -56,11 +56,17 @@ pub(crate) async fn backup(
             Ok(vault.decrypt(purpose, sealed)?.to_vec())
         })?),
         locks: state.locks.to_proto(),
-        credentials: state.credentials.values().filter(|it| it.revoked_ms == 0).cloned().collect(),
+        credentials: state
+            .credentials
+            .values()
+            .filter(|credential| credential.revoked_ms == 0)
+            .cloned()
+            .collect(),
         files: Vec::new(),
     };
 
-    let mut wanted = Vec::new();
+    // A table that was both pushed and changed is sent twice, once with each content.
+    let mut files_to_send = Vec::new();
     if state.versions.any() {
         let active = Arc::new(ActiveFiles::of(&context, state).await?);
         let mut changed = active.listing.0.clone();
@@ -70,9 +76,9 @@ pub(crate) async fn backup(
         }
         let pushed = active.manifest.paths().map(|path| (path.to_owned(), None));
         let changed = changed.into_iter().map(|(path, table)| (path, Some(table)));
-        wanted.extend(pushed.chain(changed).map(|file| (Arc::clone(&active), file)));
+        files_to_send.extend(pushed.chain(changed).map(|file| (Arc::clone(&active), file)));
     }
-    let files = stream::iter(wanted).then(move |(active, (path, changed))| {
+    let files = stream::iter(files_to_send).then(move |(active, (path, changed))| {
         file_part(Arc::clone(&context), active, path, changed)
     });
     Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
@@ -208,27 +214,28 @@ fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
 
 /// Refuses a cluster that has something which a restore would destroy.
 async fn check_unused(context: &Arc<Context>, state: &Arc<State>) -> Result<(), VersionError> {
-    let mut tables = 0;
+    let mut changed_table_count = 0;
     if state.versions.any() {
-        tables = ActiveFiles::of(context, Arc::clone(state)).await?.separate_tables().len();
+        changed_table_count =
+            ActiveFiles::of(context, Arc::clone(state)).await?.separate_tables().len();
     }
-    let own = [
+    let counts = [
         ("DKIM keys", state.dkim_keys.len()),
         // Each cluster makes its first secret by itself.
         ("rotated SRS secrets", state.path_secrets.len().saturating_sub(1)),
         ("TLS certificates", state.certificates.len()),
         ("fetched domains", state.https_domains.len()),
         ("locked users", state.locks.all(context.now()).count()),
-        ("tables that were changed without a push", tables),
+        ("tables that were changed without a push", changed_table_count),
     ];
-    let own = own.iter().filter(|(_, count)| *count > 0);
-    let own: Vec<String> = own.map(|(kind, count)| format!("{kind} ({count})")).collect();
-    if own.is_empty() {
+    let nonzero = counts.iter().filter(|(_, count)| *count > 0);
+    let at_risk: Vec<String> = nonzero.map(|(kind, count)| format!("{kind} ({count})")).collect();
+    if at_risk.is_empty() {
         return Ok(());
     }
     Err(VersionError::refused(format!(
         "expected a new cluster, but this one has {}. To replace them with those of the backup, add --replace",
-        own.join(", ")
+        at_risk.join(", ")
     )))
 }
 
@@ -282,9 +289,10 @@ async fn try_restore(
     let entries = compiled.entries();
     let version = VersionChoice::Push(manifest.version(file_set.manifest, entries));
     let relist = Some(state.relist(listing_hash));
-    // Pushed files that a changed table hides are not compiled, but a reset needs them.
+    // Pushed files that a changed table hides are not compiled, but undoing the change needs them.
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
     let blobs: Vec<BlobHash> = hidden.chain([listing_hash]).collect();
+    // Unlike a push, a restore does not record which users come and go, so that step is empty.
     let assessed = Assessed::new(context, state, &file_set, &blobs, async { Ok(()) }).await?;
     let done = assessed
         .activate(context, state, version, credit, |activate| {

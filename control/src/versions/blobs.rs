@@ -75,7 +75,15 @@ impl Blobs {
         hashes: impl IntoIterator<Item = BlobHash>,
         now: UnixMs,
     ) -> BTreeSet<BlobHash> {
-        hashes.into_iter().filter(|hash| files::touch(&self.path(hash), now).is_err()).collect()
+        let mut missing = BTreeSet::new();
+        for hash in hashes {
+            // Touching a blob renews its protection, and fails if the blob does not exist.
+            let touched = files::touch(&self.path(&hash), now);
+            if touched.is_err() {
+                missing.insert(hash);
+            }
+        }
+        missing
     }
 
     /// Reads a blob and checks its hash. A damaged one is removed, so that it is fetched again.
@@ -118,7 +126,13 @@ impl Blobs {
         }
         let number = self.inner.next.fetch_add(1, Ordering::Relaxed);
         let file = Incoming::create(self.inner.dir.join(format!("{number}{PARTIAL}")))?;
-        Ok(IncomingBlob { file, hasher: Sha256::new(), left: bytes, hash, to: self.path(&hash) })
+        Ok(IncomingBlob {
+            file,
+            hasher: Sha256::new(),
+            missing_bytes: bytes,
+            hash,
+            final_path: self.path(&hash),
+        })
     }
 
     /// Makes the names of new blobs durable.
@@ -172,10 +186,10 @@ pub(crate) struct IncomingBlob {
     file: Incoming,
     hasher: Sha256,
     /// The number of bytes that are still expected.
-    left: u64,
+    missing_bytes: u64,
     hash: BlobHash,
     /// The path that the complete blob will get.
-    to: PathBuf,
+    final_path: PathBuf,
 }
 
 impl IncomingBlob {
@@ -184,16 +198,17 @@ impl IncomingBlob {
     /// # Errors
     /// If the blob becomes longer than announced, or cannot be written.
     pub(crate) fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.left = self.left.checked_sub(piece.len() as u64).ok_or_else(|| {
-            io::Error::other(format!("blob {} is longer than announced", self.hash))
-        })?;
+        self.missing_bytes =
+            self.missing_bytes.checked_sub(piece.len() as u64).ok_or_else(|| {
+                io::Error::other(format!("blob {} is longer than announced", self.hash))
+            })?;
         self.hasher.update(piece);
         self.file.write(piece)
     }
 
     /// Whether the announced length has been received.
     pub(crate) const fn is_complete(&self) -> bool {
-        self.left == 0
+        self.missing_bytes == 0
     }
 
     /// Stores the blob if its hash is correct.
@@ -201,17 +216,17 @@ impl IncomingBlob {
     /// # Errors
     /// If it is incomplete or has another hash, or cannot be written.
     pub(crate) fn finish(self) -> io::Result<()> {
-        let Self { file, hasher, left, hash, to } = self;
+        let Self { file, hasher, missing_bytes, hash, final_path } = self;
         let found = BlobHash::finish(hasher);
-        if left > 0 || found != hash {
+        if missing_bytes > 0 || found != hash {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "blob {hash} was not received correctly: {left} bytes are missing, its hash is {found}"
+                    "blob {hash} was not received correctly: {missing_bytes} bytes are missing, its hash is {found}"
                 ),
             ));
         }
-        file.finish(&to)
+        file.finish(&final_path)
     }
 }
 

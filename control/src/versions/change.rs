@@ -34,11 +34,11 @@ pub(crate) async fn change(
     new: NewContents,
 ) -> Result<ActivationOutcome, VersionError> {
     let _one_at_a_time = context.store.coordinating.lock().await;
-    change_at_once(context, new).await
+    change_without_lock(context, new).await
 }
 
 /// Like [`change`], but does not take the `coordinating` lock, which the caller may hold already.
-pub(super) async fn change_at_once(
+pub(super) async fn change_without_lock(
     context: &Arc<Context>,
     new: NewContents,
 ) -> Result<ActivationOutcome, VersionError> {
@@ -69,15 +69,15 @@ pub(super) async fn change_at_once(
     // All tries have the same id, so that the change is applied only once.
     let id = command_id();
     // The hashes at the first try, by which later tries notice changes of the same files.
-    let mut seen = None;
+    let mut first_hashes = None;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
-        let mut current = BTreeMap::new();
+        let mut current_hashes = BTreeMap::new();
         for file in &new.files {
-            current.insert(file.path.clone(), files.hash(context, &file.path).await?);
+            current_hashes.insert(file.path.clone(), files.hash(context, &file.path).await?);
         }
-        checks::check_expected(&new.files, &current, seen.as_ref(), &files.listing)?;
-        seen.get_or_insert(current);
+        checks::check_expected(&new.files, &current_hashes, first_hashes.as_ref(), &files.listing)?;
+        first_hashes.get_or_insert(current_hashes);
         if let Some(outcome) = try_change(context, &files, &new, &credit, &id).await? {
             return Ok(outcome);
         }
@@ -127,13 +127,15 @@ async fn try_change(
     }
 
     let replaced: Vec<&str> = contents.keys().copied().collect();
+    // Record the users who come or go, so that a new user inherits nothing from a former namesake.
     people::before_files(context, files, &compiled, &replaced, credit, Cause::Change).await?;
 
     let paths = path_changes(&replaced, &mut listing, compiled.as_ref());
-    let mut blob = None;
+    // Older programs know no listing, so it is stored only if all members support it.
+    let mut listing_hash = None;
     if state.require_level(JOURNAL_LEVEL).is_ok() {
         let encoded = files::blocking(move || listing.encode()).await?;
-        blob = Some(BlobHash::of(&encoded));
+        listing_hash = Some(BlobHash::of(&encoded));
         files::store(context, vec![encoded]).await?;
     }
 
@@ -143,10 +145,11 @@ async fn try_change(
         credit: Some(credit.clone()),
         source: new.source.into(),
         paths,
-        relist: blob.map(|hash| state.relist(hash)),
+        relist: listing_hash.map(|hash| state.relist(hash)),
     });
     let entries = compiled.entries();
-    let done = activate::everywhere(context, state, &file_set, blob.as_slice(), command).await?;
+    let done =
+        activate::everywhere(context, state, &file_set, listing_hash.as_slice(), command).await?;
     Ok(done.map(|done| ActivationOutcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
 }
 
@@ -170,14 +173,15 @@ fn path_changes(
     changes
 }
 
-/// Returns the files that really change. If a reset deletes a domain or list, all of its other
-/// tables are reset too.
+/// Returns the new content of each file that really changes, by path, with `None` for a reset. If
+/// a reset deletes a domain or list, all of its other tables are reset too.
 fn effective_changes<'a>(
     files: &'a ActiveFiles,
     new: &'a NewContents,
 ) -> BTreeMap<&'a str, Option<&'a Bytes>> {
     let mut contents = BTreeMap::new();
-    let mut separate = files.separate_tables();
+    // The loop updates this to the tables that will override the pushed version after the change.
+    let mut overriding_tables = files.separate_tables();
     for file in &new.files {
         let path = file.path.as_str();
         let content = file.content.as_ref();
@@ -186,15 +190,18 @@ fn effective_changes<'a>(
             contents.insert(path, content);
         }
         match content {
-            Some(_) => separate.insert(path),
-            None => separate.remove(path),
+            Some(_) => overriding_tables.insert(path),
+            None => overriding_tables.remove(path),
         };
     }
 
+    // The owner of a table is its domain or list. It is deleted if no remaining table defines it.
     let reset = new.files.iter().filter(|file| file.content.is_none());
-    let mut deleted: BTreeSet<&str> = reset.filter_map(|file| owner_of(&file.path)).collect();
-    deleted.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, &separate));
-    separate.retain(|path| owner_of(path).is_some_and(|owner| deleted.contains(owner)));
-    contents.extend(separate.into_iter().map(|path| (path, None)));
+    let mut deleted_owners: BTreeSet<&str> =
+        reset.filter_map(|file| owner_of(&file.path)).collect();
+    deleted_owners.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, &overriding_tables));
+    overriding_tables
+        .retain(|path| owner_of(path).is_some_and(|owner| deleted_owners.contains(owner)));
+    contents.extend(overriding_tables.into_iter().map(|path| (path, None)));
     contents
 }

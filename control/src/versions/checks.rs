@@ -9,16 +9,17 @@ use crate::state::BlobHash;
 const SHRINK_PERCENT_MAX: u64 = 25;
 
 /// Any table may lose this many entries, or a small one could never lose any.
-const REMOVED_MAX: u64 = 4;
+const SMALL_REMOVAL_MAX: u64 = 4;
 
 /// Whether a change that removes so many of a table's entries must be confirmed.
 #[must_use]
 pub fn removes_much(entries: u64, removed: u64) -> bool {
-    removed > REMOVED_MAX
+    removed > SMALL_REMOVAL_MAX
         && u128::from(removed) * 100 > u128::from(entries) * u128::from(SHRINK_PERCENT_MAX)
 }
 
-/// Lists tables that would lose too many entries.
+/// Returns a message for each table that would lose too many entries. `before` and `after` hold
+/// the name and the number of entries of each table.
 pub(crate) fn shrunk(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<String> {
     let after: BTreeMap<&str, u64> = after.iter().map(|(name, n)| (name.as_str(), *n)).collect();
     let mut lines = Vec::new();
@@ -42,11 +43,11 @@ pub(crate) fn shrunk(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<S
 }
 
 /// Checks that the files of a change still have the expected contents. `current` has their present
-/// hashes, and `seen` those from the first try.
+/// hashes, and `first_hashes` those from the first try.
 pub(crate) fn check_expected(
     files: &[NewContent],
     current: &BTreeMap<String, Option<BlobHash>>,
-    seen: Option<&BTreeMap<String, Option<BlobHash>>>,
+    first_hashes: Option<&BTreeMap<String, Option<BlobHash>>>,
     listing: &Listing,
 ) -> Result<(), VersionError> {
     for file in files {
@@ -54,8 +55,8 @@ pub(crate) fn check_expected(
         let expected = match file.expected {
             Expected::Content(hash) => Some(hash),
             Expected::Nothing => None,
-            Expected::Anything => match seen.and_then(|seen| seen.get(&file.path)) {
-                Some(seen) => *seen,
+            Expected::Anything => match first_hashes.and_then(|hashes| hashes.get(&file.path)) {
+                Some(hash) => *hash,
                 None => continue,
             },
         };

@@ -5,6 +5,9 @@
 //! tables were read. It is refused if the same entries have changed since. Otherwise, this node
 //! checks the edited tables, appends the edit to the journal, and briefly waits until the members
 //! use it. If another command gets in between, all of this is tried again.
+//!
+//! The *journal* is the replicated list of edits that are not in the tables' files yet. A *history*
+//! is a table that logs the changes of a domain or list, and has no effect on mail.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -47,6 +50,7 @@ pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), Ve
         files.state.check_edit(&edit).map_err(VersionError::refused)?;
         check_conflicts(context, &seen, &files, &edit).await?;
         seen = Arc::clone(&files.state);
+        // Pin the file that each edit applies to, so that a later push does not replace it.
         for table in &mut edit.tables {
             table.base = files.base(&table.path).map(BlobHash::to_bytes).unwrap_or_default();
         }
@@ -79,16 +83,16 @@ async fn check_conflicts(
     current: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<(), VersionError> {
-    let last = seen.journal.last;
+    let last_seen_edit = seen.journal.last;
     let journal = &current.state.journal;
     // If the journal still has all changes since `seen`, single entries can be compared. Otherwise,
     // any change of the table counts as a conflict.
-    let journal_knows =
-        seen.versions.generation == current.state.versions.generation && journal.folded <= last;
+    let journal_has_all_changes = seen.versions.generation == current.state.versions.generation
+        && journal.folded <= last_seen_edit;
     for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {
         let path = &table.path;
-        let conflicts = if journal_knows {
-            journal.conflicts(last, table)
+        let conflicts = if journal_has_all_changes {
+            journal.conflicts(last_seen_edit, table)
         } else {
             let before = ActiveFiles::of(context, Arc::clone(seen)).await?;
             before.hash(context, path).await? != current.hash(context, path).await?
@@ -107,8 +111,8 @@ async fn append(
     files: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<bool, VersionError> {
-    let mut after = running(context)?;
-    let mut about_people = Vec::new();
+    let mut edited_config = running(context)?;
+    let mut paths_naming_people = Vec::new();
     for table in edit.tables.iter().filter(|table| !is_history(&table.path)) {
         let names_people = people::names_people(&table.path);
         // Only new lines need a review. An error elsewhere must not keep a member from leaving.
@@ -119,15 +123,16 @@ async fn append(
         let review =
             if adds_lines { Review::New([table.path.clone()].into()) } else { Review::Done };
         let content = files.read_with(context, &table.path, Some(table)).await?;
-        after = with_table(after, &table.path, content.unwrap_or_default(), review).await?;
+        edited_config =
+            with_table(edited_config, &table.path, content.unwrap_or_default(), review).await?;
         if names_people {
-            about_people.push(table.path.clone());
+            paths_naming_people.push(table.path.clone());
         }
     }
-    if !about_people.is_empty()
+    if !paths_naming_people.is_empty()
         && let Some(credit) = &edit.credit
     {
-        people::record(context, after, about_people, credit, Cause::Change).await?;
+        people::record(context, edited_config, paths_naming_people, credit, Cause::Change).await?;
     }
     commit_to_journal(context, files, edit).await
 }
@@ -172,9 +177,10 @@ async fn replace_files(
         new.push(NewContent { path, content: Some(content), expected });
     }
     let pb::Credit { by, author, reason, .. } = edit.credit.clone().unwrap_or_default();
-    // The pages ask the manager before they remove much.
+    // `force` skips the check for shrinking tables, because the web pages already ask for
+    // confirmation before they remove many entries.
     let new = NewContents { files: new, by, author, reason, source: pb::Source::Edit, force: true };
-    match change::change_at_once(context, new).await {
+    match change::change_without_lock(context, new).await {
         Ok(_) => Ok(true),
         Err(VersionError::Changed(_)) => Ok(false),
         Err(error) => Err(error),
@@ -187,6 +193,7 @@ pub(super) async fn trimmed(
     path: &str,
     content: Bytes,
 ) -> Result<Bytes, VersionError> {
+    // Nothing may expire unless a majority of the members has confirmed this node's clock.
     if !is_history(path) || context.confirmed_clock().is_none() {
         return Ok(content);
     }
@@ -210,8 +217,8 @@ pub(super) async fn with_table(
     review: Review,
 ) -> Result<Arc<dyn Compiled>, VersionError> {
     let path = path.to_owned();
-    let made = files::blocking(move || compiled.with_table(&path, &content, &review)).await?;
-    made.map_err(|error| PrepareError::from(error).into())
+    let recompiled = files::blocking(move || compiled.with_table(&path, &content, &review)).await?;
+    recompiled.map_err(|error| PrepareError::from(error).into())
 }
 
 /// Waits a short time until the members use an edit. Those that are down or slow catch up later.

@@ -31,7 +31,7 @@ enum Event {
     /// A node joins, in the site of this one.
     Join(NodeId),
     Drain(NodeId),
-    /// With `--force` if the node is down.
+    /// An operator removes a node, with `--force` if it is down.
     Remove(NodeId),
 }
 
@@ -110,8 +110,11 @@ impl World {
 
     /// Submits a command. `None` if the control group cannot commit it, or refuses it.
     fn command(&mut self, change: Change) -> Option<()> {
-        self.has_majority(CONTROL_GROUP, &self.up).then_some(())?;
-        (!matches!(self.state.apply(&encode_command(change)), Reply::Refused(_))).then_some(())
+        if !self.has_majority(CONTROL_GROUP, &self.up) {
+            return None;
+        }
+        let reply = self.state.apply(&encode_command(change));
+        if matches!(reply, Reply::Refused(_)) { None } else { Some(()) }
     }
 
     fn set_away(&mut self, node: NodeId, away: bool) -> Option<()> {
@@ -143,7 +146,9 @@ impl World {
     }
 
     fn join(&mut self, beside: NodeId) -> Option<()> {
-        self.has_majority(CONTROL_GROUP, &self.up).then_some(())?;
+        if !self.has_majority(CONTROL_GROUP, &self.up) {
+            return None;
+        }
         let site = self.state.members[&beside].site.clone();
         let member = pb::Member { site, started: true, signs: true, ..pb::Member::default() };
         self.up.insert(self.state.new_member(member).ok()?);
@@ -247,21 +252,22 @@ impl World {
 
         // Any `survival.nodes` nodes may be lost. `lost` is a bit set, with node 1 in bit 0.
         for lost in (1_u32..1 << 8).filter(|lost| lost.count_ones() as usize <= survival.nodes) {
-            let is_true = survives(&|node| lost >> (node - 1) & 1 == 1, &|_| true);
-            assert!(is_true, "{history}: it is false that the cluster {survival}");
+            let claim_holds = survives(&|node| lost >> (node - 1) & 1 == 1, &|_| true);
+            assert!(claim_holds, "{history}: it is false that the cluster {survival}");
         }
 
         // A site may be lost if no group is said to stop without it.
         for loss in survival.sites.iter().filter(|loss| loss.stops.is_empty()) {
-            let is_true = survives(&|node| self.state.members[&node].site == loss.site, &|_| true);
-            assert!(is_true, "{history}: it is false that the cluster {survival}");
+            let claim_holds =
+                survives(&|node| self.state.members[&node].site == loss.site, &|_| true);
+            assert!(claim_holds, "{history}: it is false that the cluster {survival}");
         }
 
         // A node that is safe to drain may stop, together with those that are already drained.
         for node in self.up.iter().filter(|node| drain_is_safe(**node, status).is_ok()) {
             let is_lost = |other| other == *node || self.state.drained(other);
-            let is_true = survives(&is_lost, &|voters| voters.contains(node));
-            assert!(is_true, "{history}: node {node} is called safe to stop, and is not");
+            let claim_holds = survives(&is_lost, &|voters| voters.contains(node));
+            assert!(claim_holds, "{history}: node {node} is called safe to stop, and is not");
         }
 
         // A cluster of its three original nodes works with any two of them.
@@ -311,21 +317,22 @@ impl World {
 /// Checks every state that `depth` events can lead to. The next event may come after any round of
 /// the reconciliation.
 fn explore(start: World, depth: usize) {
-    let more = std::env::var("PPSW_MORE_EVENTS").map_or(0, |more| more.parse().unwrap());
+    let extra_events =
+        std::env::var("PPSW_MORE_EVENTS").map_or(0, |extra_events| extra_events.parse().unwrap());
     let name = start.history.clone();
     let mut seen = HashSet::from([start.key()]);
     let mut worlds = vec![start];
-    for left in (0..=depth + more).rev() {
-        let mut next = Vec::new();
+    for events_left in (0..=depth + extra_events).rev() {
+        let mut next_worlds = Vec::new();
         for world in worlds {
             let status = world.status();
             world.check(&status);
-            let events = if left == 0 { Vec::new() } else { world.events() };
+            let events = if events_left == 0 { Vec::new() } else { world.events() };
             for mut world in events.into_iter().filter_map(|event| world.after(event, &status)) {
                 // Reconcile until a known world comes up, and queue each new one on the way.
                 let mut rounds = 0;
                 while seen.insert(world.key()) {
-                    next.push(world.clone());
+                    next_worlds.push(world.clone());
                     world.reconcile();
                     world.history.push('.');
                     rounds += 1;
@@ -333,9 +340,9 @@ fn explore(start: World, depth: usize) {
                 }
             }
         }
-        worlds = next;
+        worlds = next_worlds;
     }
-    println!("{name}: {} states after up to {} events", seen.len(), depth + more);
+    println!("{name}: {} states after up to {} events", seen.len(), depth + extra_events);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use ppsw_spool::limits::ROUND_TRIP_MAX;
 
-use super::names;
+use super::group_names;
 use crate::state::unknown::node_names;
 
 #[derive(Clone, Debug)]
@@ -39,25 +39,25 @@ impl Members {
     pub(super) fn of(status: &pb::StatusReply) -> Self {
         let mut members = BTreeMap::new();
         for node in &status.nodes {
-            let Some(known) = &node.member else { continue };
+            let Some(record) = &node.member else { continue };
             let disk = node.report.as_ref().and_then(|report| report.disk);
             let damaged = node.report.iter().flat_map(|report| &report.damaged);
             let member = Member {
                 answers: node.report.is_some(),
-                is_witness: known.witness,
+                is_witness: record.witness,
                 is_drained: node.drain.is_some(),
                 is_leaving: node.removal.is_some(),
                 is_disk_low: disk.is_some_and(|disk| disk.low),
                 probe: node.probe.clone(),
                 damaged: damaged.filter(|entry| !entry.is_lost).cloned().collect(),
             };
-            members.insert(known.id, member);
+            members.insert(record.id, member);
         }
         Self(members)
     }
 
     /// Whether a node is a member that fulfils a condition.
-    pub(super) fn is(&self, node: NodeId, condition: impl FnOnce(&Member) -> bool) -> bool {
+    pub(super) fn satisfies(&self, node: NodeId, condition: impl FnOnce(&Member) -> bool) -> bool {
         self.0.get(&node).is_some_and(condition)
     }
 
@@ -67,7 +67,7 @@ impl Members {
         nodes: &BTreeSet<NodeId>,
         condition: fn(&Member) -> bool,
     ) -> Vec<NodeId> {
-        nodes.iter().copied().filter(|node| self.is(*node, condition)).collect()
+        nodes.iter().copied().filter(|node| self.satisfies(*node, condition)).collect()
     }
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
@@ -75,7 +75,7 @@ impl Members {
     }
 
     pub(super) fn answers(&self, node: NodeId) -> bool {
-        self.is(node, |member| member.answers)
+        self.satisfies(node, |member| member.answers)
     }
 
     /// Whether a node has all committed entries of a group, and stores new ones.
@@ -90,16 +90,19 @@ impl Members {
 
     /// Whether a node is about to stop, or may be stopped.
     pub(super) fn may_vanish(&self, node: NodeId) -> bool {
-        self.is(node, |it| it.is_drained || it.is_leaving)
+        self.satisfies(node, |it| it.is_drained || it.is_leaving)
     }
 
     /// Whether a node accepts and delivers mail when it is elected.
     pub(super) fn can_lead(&self, node: NodeId) -> bool {
-        self.is(node, |it| !it.is_witness) && !self.may_vanish(node)
+        self.satisfies(node, |it| !it.is_witness) && !self.may_vanish(node)
     }
 
+    /// Whether member `from` reaches node `to`. This is assumed unless its probe says otherwise.
     pub(super) fn reaches(&self, from: NodeId, to: NodeId) -> bool {
-        self.is(from, |it| it.probe.as_ref().is_none_or(|probe| !probe.unreached.contains(&to)))
+        self.satisfies(from, |it| {
+            it.probe.as_ref().is_none_or(|probe| !probe.unreached.contains(&to))
+        })
     }
 
     /// Says what keeps a node that answers from being a full voter. Each text continues "node 3 …".
@@ -116,7 +119,7 @@ impl Members {
         } else if probe.is_some_and(|probe| !probe.stores) {
             defects.push("does not get entries onto its disk".to_owned());
         } else if !behind.is_empty() {
-            defects.push(format!("lacks entries of {}", names(&behind)));
+            defects.push(format!("lacks entries of {}", group_names(&behind)));
         }
 
         let Some(probe) = probe else { return defects };

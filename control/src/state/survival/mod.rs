@@ -7,6 +7,8 @@
 //! [`Survival`] is computed from one status of the cluster, in three parts: `members` says what
 //! each node can do, `quorums` which voters each Raft group can do without, and `ways` which
 //! destinations accept mail from only one node. This module turns them into verdicts and texts.
+//!
+//! A *site* is a set of nodes that may fail together. A *witness* votes, but cannot lead.
 
 mod members;
 mod quorums;
@@ -43,6 +45,7 @@ pub struct Survival {
     members: Members,
     groups: Vec<Quorums>,
     only_ways: OnlyWays,
+    /// The feature level of the cluster, which every node must support.
     feature_level: u32,
 }
 
@@ -53,6 +56,7 @@ pub struct SiteLoss {
     pub site: String,
     /// The groups that would stop, the control group as 0.
     pub stops: Vec<u32>,
+    /// The reasons why those groups would stop, in words for operators.
     why: String,
 }
 
@@ -81,13 +85,13 @@ impl Survival {
         let members = Members::of(status);
         let groups = status.control.iter().chain(&status.partitions);
         let groups: Vec<Quorums> = groups.map(|group| Quorums::of(group, &members)).collect();
-        let leaderless = ids(groups.iter().filter(|group| !group.is_led));
+        let leaderless = ids(groups.iter().filter(|group| !group.has_leader));
         let mut survival = Self {
-            nodes: groups.iter().map(Quorums::spare).min().unwrap_or(0),
+            nodes: groups.iter().map(Quorums::tolerated_losses).min().unwrap_or(0),
             sites: Vec::new(),
             stopped: ids(groups.iter().filter(|group| !group.works())),
             leaderless,
-            without_spare: ids(groups.iter().filter(|group| group.spare() == 0)),
+            without_spare: ids(groups.iter().filter(|group| group.tolerated_losses() == 0)),
             only_ways: OnlyWays::of(status, &members),
             feature_level: status.settings.unwrap_or_default().feature_level,
             members,
@@ -113,7 +117,8 @@ impl Survival {
         Self::of(&status)
     }
 
-    /// Judges whether a cluster stores new entries. A replica with a damaged old one still does.
+    /// Judges a cluster as if no log entry were damaged. This shows whether it stores new entries,
+    /// which a replica with a damaged old entry still does.
     pub(crate) fn despite_damage(status: &pb::StatusReply) -> Self {
         let mut status = status.clone();
         for node in &mut status.nodes {
@@ -159,7 +164,7 @@ impl Survival {
         if node.report.is_none() && node.away.is_some() {
             notes.push(match ids(self.groups_of(id)).as_slice() {
                 [] => "unreachable; other nodes have taken over its votes".to_owned(),
-                groups => format!("unreachable; it keeps its votes in {}", names(groups)),
+                groups => format!("unreachable; it keeps its votes in {}", group_names(groups)),
             });
         }
         if let Some(report) =
@@ -185,7 +190,7 @@ impl Survival {
     /// # Errors
     /// The groups or the mail that would stop, and why.
     pub fn may_stop(&self, node: NodeId) -> Result<(), UnsafeStop> {
-        self.groups_go_on(node)?;
+        self.check_groups_survive_stop(node)?;
         self.only_ways.describe(node).map_or(Ok(()), |why| Err(UnsafeStop::OnlyWay(why)))
     }
 
@@ -197,11 +202,11 @@ impl Survival {
     /// Whether a group has a voter besides `node` that is not a witness.
     fn has_successor(&self, group: &Quorums, node: NodeId) -> bool {
         let mut others = group.voters().filter(|other| *other != node);
-        others.any(|other| self.members.is(other, |member| !member.is_witness))
+        others.any(|other| self.members.satisfies(other, |member| !member.is_witness))
     }
 
     /// The part of [`Self::may_stop`] that concerns the groups.
-    pub(super) fn groups_go_on(&self, node: NodeId) -> Result<(), UnsafeStop> {
+    pub(super) fn check_groups_survive_stop(&self, node: NodeId) -> Result<(), UnsafeStop> {
         let mut partitions = self.groups_of(node).filter(|group| group.id != CONTROL_GROUP);
         if let Some(group) = partitions.find(|group| !self.has_successor(group, node)) {
             return Err(UnsafeStop::Needed(format!(
@@ -210,28 +215,29 @@ impl Survival {
             )));
         }
 
-        self.check_work_without(node, self.groups_of(node))?;
-        match ids(self.groups_of(node).filter(|group| !group.is_led)).as_slice() {
+        self.check_groups_work_without(node, self.groups_of(node))?;
+        match ids(self.groups_of(node).filter(|group| !group.has_leader)).as_slice() {
             [] => Ok(()),
             groups => Err(UnsafeStop::Unsettled(format!(
                 "no leader has been elected in {}. Try again when `ppswctl status` shows one",
-                names(groups)
+                group_names(groups)
             ))),
         }
     }
 
     /// Checks that groups would work with the voters that they get when a node has left.
-    pub(super) fn may_leave(
+    pub(super) fn check_groups_survive_removal(
         &self,
         node: NodeId,
-        next: &[pb::GroupStatus],
+        future_groups: &[pb::GroupStatus],
     ) -> Result<(), UnsafeStop> {
-        let next: Vec<Quorums> = next.iter().map(|it| Quorums::of(it, &self.members)).collect();
-        self.check_work_without(node, next.iter())
+        let future_groups: Vec<Quorums> =
+            future_groups.iter().map(|group| Quorums::of(group, &self.members)).collect();
+        self.check_groups_work_without(node, future_groups.iter())
     }
 
     /// Checks that groups work without `node`, and without the nodes that are drained or leaving.
-    fn check_work_without<'a>(
+    fn check_groups_work_without<'a>(
         &self,
         node: NodeId,
         groups: impl Iterator<Item = &'a Quorums>,
@@ -247,7 +253,7 @@ impl Survival {
 
         let voters = stopped.iter().flat_map(|group| group.voters());
         let others: BTreeSet<NodeId> = voters.filter(|other| *other != node).collect();
-        let groups = names(&ids(stopped.into_iter()));
+        let groups = group_names(&ids(stopped.into_iter()));
         Err(self.explain(&format!("{groups} would have no majority without node {node}"), &others))
     }
 
@@ -288,7 +294,9 @@ impl Survival {
         let voters: Vec<NodeId> = self.groups.iter().flat_map(Quorums::voters).collect();
         if voters.iter().any(|node| !self.defects(*node).is_empty()) {
             "in working order"
-        } else if voters.iter().any(|node| self.members.is(*node, |it| it.answers && it.is_drained))
+        } else if voters
+            .iter()
+            .any(|node| self.members.satisfies(*node, |it| it.answers && it.is_drained))
         {
             "up and not drained"
         } else {
@@ -308,7 +316,7 @@ impl Survival {
     /// Writes which losses the groups survive, in words that continue "the cluster …".
     fn describe_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.stopped.is_empty() {
-            let groups = names(&self.stopped);
+            let groups = group_names(&self.stopped);
             return write!(
                 f,
                 "survives no further loss: too few voters of {groups} are {}",
@@ -316,7 +324,7 @@ impl Survival {
             );
         }
         if !self.leaderless.is_empty() {
-            let groups = names(&self.leaderless);
+            let groups = group_names(&self.leaderless);
             return write!(f, "survives no further loss: no leader has been elected in {groups}");
         }
 
@@ -342,7 +350,7 @@ impl Survival {
             fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
         let losses = losses.join(" or ");
         if losses.is_empty() && fatal.is_empty() {
-            let groups = names(&self.without_spare);
+            let groups = group_names(&self.without_spare);
             write!(f, "does not survive the loss of a node: there is no spare voter in {groups}")
         } else if losses.is_empty() {
             write!(f, "does not survive the loss of {}", fatal.join("; nor of "))
@@ -361,7 +369,7 @@ impl SiteLoss {
         // The groups that would stop, by the site's share of their voters.
         let mut causes: BTreeMap<Option<VoterShare>, Vec<&Quorums>> = BTreeMap::new();
         for group in &survival.groups {
-            if group.is_led && group.works_without(|node| nodes.contains(&node)) {
+            if group.has_leader && group.works_without(|node| nodes.contains(&node)) {
                 continue;
             }
             stops.push(group.id);
@@ -370,7 +378,7 @@ impl SiteLoss {
 
         let has = if site.is_empty() { "they have" } else { "it has" };
         let why = causes.into_iter().rev().map(|(share, groups)| {
-            let groups = names(&ids(groups.into_iter()));
+            let groups = group_names(&ids(groups.into_iter()));
             match share {
                 None => {
                     format!("too few other voters of {groups} are {}", survival.voter_requirement())
@@ -423,7 +431,7 @@ fn ids<'a>(groups: impl Iterator<Item = &'a Quorums>) -> Vec<u32> {
 }
 
 /// Names groups, such as `partition 1` or `the control group and partitions 1, 2 and 3`.
-pub(super) fn names(groups: &[u32]) -> String {
+pub(super) fn group_names(groups: &[u32]) -> String {
     let mut partitions: Vec<String> =
         groups.iter().filter(|id| **id != CONTROL_GROUP).map(u32::to_string).collect();
     if partitions.len() > PARTITIONS_NAMED_MAX {

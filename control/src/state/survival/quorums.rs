@@ -12,12 +12,12 @@ const VOTERS_MAX: usize = 10;
 #[derive(Clone, Debug)]
 pub(super) struct Quorums {
     pub(super) id: u32,
-    pub(super) is_led: bool,
+    pub(super) has_leader: bool,
     /// The sets of voters that each need a majority. A change of voters has an old and a new set.
     pub(super) sets: Vec<Vec<NodeId>>,
     /// The voters that store the entries of this group.
-    counted: Vec<NodeId>,
-    /// The subsets of `counted` that can work together, with one bit for each voter.
+    storing_voters: Vec<NodeId>,
+    /// The subsets of `storing_voters` that can work together, with one bit for each voter.
     quorums: Vec<u32>,
 }
 
@@ -25,20 +25,20 @@ impl Quorums {
     /// Finds the majorities that store entries, reach each other, and include a possible leader.
     pub(super) fn of(group: &pb::GroupStatus, members: &Members) -> Self {
         let sets = voter_sets(group);
-        let mut counted = sets.concat();
-        counted.sort_unstable();
-        counted.dedup();
-        counted.retain(|node| members.stores(*node, group.id));
-        counted.truncate(VOTERS_MAX);
+        let mut storing_voters = sets.concat();
+        storing_voters.sort_unstable();
+        storing_voters.dedup();
+        storing_voters.retain(|node| members.stores(*node, group.id));
+        storing_voters.truncate(VOTERS_MAX);
 
         let mut quorums = Vec::new();
-        for subset in 1..1 << counted.len() {
-            let nodes: Vec<NodeId> = select(&counted, subset).collect();
+        for subset in 1..1 << storing_voters.len() {
+            let nodes: Vec<NodeId> = select(&storing_voters, subset).collect();
             if is_quorum(&nodes, &sets, members) {
                 quorums.push(subset);
             }
         }
-        Self { id: group.id, is_led: group.leader != 0, sets, counted, quorums }
+        Self { id: group.id, has_leader: group.leader != 0, sets, storing_voters, quorums }
     }
 
     /// Returns the voters of all sets. A node that is in two sets appears twice.
@@ -56,20 +56,20 @@ impl Quorums {
 
     /// Whether the group works after the loss of some nodes.
     pub(super) fn works_without(&self, is_lost: impl Fn(NodeId) -> bool) -> bool {
-        self.quorums.iter().any(|quorum| !select(&self.counted, *quorum).any(&is_lost))
+        self.quorums.iter().any(|quorum| !select(&self.storing_voters, *quorum).any(&is_lost))
     }
 
     /// Returns how many nodes may be lost, whichever they are. Without a leader, this is 0.
-    pub(super) fn spare(&self) -> usize {
-        if !self.is_led {
+    pub(super) fn tolerated_losses(&self) -> usize {
+        if !self.has_leader {
             return 0;
         }
 
-        // A loss is fatal if it takes a voter from every quorum.
-        let losses = 0_u32..1 << self.counted.len();
+        // Each loss is a bit set like a quorum. It is fatal if it takes a voter from every quorum.
+        let losses = 0_u32..1 << self.storing_voters.len();
         let fatal = losses.filter(|lost| self.quorums.iter().all(|quorum| quorum & lost != 0));
-        let fewest = fatal.map(u32::count_ones).min();
-        fewest.unwrap_or(0).saturating_sub(1) as usize
+        let smallest_fatal_loss = fatal.map(u32::count_ones).min();
+        smallest_fatal_loss.unwrap_or(0).saturating_sub(1) as usize
     }
 }
 

@@ -88,7 +88,7 @@ fn drained_nodes_and_changing_voters_count() {
 #[test]
 fn long_lists_of_partitions_are_cut() {
     let all: Vec<u32> = (1..=20).collect();
-    assert_eq!(names(&all), "partitions 1, 2, 3, 4, 5, 6, 7 and 13 more");
+    assert_eq!(group_names(&all), "partitions 1, 2, 3, 4, 5, 6, 7 and 13 more");
 }
 
 /// Three nodes that have passed their probes, except for what `change` does to that of node 3.
@@ -176,7 +176,11 @@ fn only_way_to_a_destination_is_not_safe_to_stop() {
     assert_eq!(survival.may_stop(1), Err(UnsafeStop::OnlyWay(why.to_owned())));
     assert_eq!(survival.to_string(), format!("survives the loss of any one node; {why}"));
     assert_eq!(survival.may_stop(2), Ok(()));
-    assert_eq!(survival.groups_go_on(1), Ok(()), "a stranger's server must not prevent a drain");
+    assert_eq!(
+        survival.check_groups_survive_stop(1),
+        Ok(()),
+        "a stranger's server must not prevent a drain"
+    );
 }
 
 #[test]

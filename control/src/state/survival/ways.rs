@@ -10,15 +10,17 @@ use ppsw_proto::control as pb;
 
 use super::members::Members;
 
-/// The host names for which each such node is the only way.
+/// Maps a node to the names of the hosts that mail can reach only through it.
 #[derive(Clone, Debug)]
 pub(super) struct OnlyWays(BTreeMap<NodeId, BTreeSet<String>>);
 
 impl OnlyWays {
     pub(super) fn of(status: &pb::StatusReply, members: &Members) -> Self {
         let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
-        let detours = reports.flat_map(|it| it.detours.iter().map(|detour| (it.node, detour)));
-        let hindered: BTreeSet<(NodeId, &str)> =
+        let detours =
+            reports.flat_map(|report| report.detours.iter().map(|detour| (report.node, detour)));
+        // Each pair is a node and an address for which that node needs a detour itself.
+        let failing_routes: BTreeSet<(NodeId, &str)> =
             detours.clone().map(|(node, detour)| (node, detour.address.as_str())).collect();
         let mut ways: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
         for (_, detour) in detours {
@@ -26,7 +28,7 @@ impl OnlyWays {
                 .untried
                 .iter()
                 .copied()
-                .filter(|node| !hindered.contains(&(*node, detour.address.as_str())));
+                .filter(|node| !failing_routes.contains(&(*node, detour.address.as_str())));
             let has_alternative =
                 alternatives.any(|node| members.answers(node) && members.can_lead(node));
             if members.contains(detour.through) && !has_alternative {
