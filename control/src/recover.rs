@@ -57,13 +57,13 @@ pub struct Recovered {
 }
 
 /// The state of each group, as the log describes it.
-type Dormants = BTreeMap<GroupId, Dormant>;
+type StoredGroups = BTreeMap<GroupId, Dormant>;
 
 /// An open log, and what it says about the cluster.
 struct OpenedLog {
     log: Log,
     state: State,
-    groups: Dormants,
+    groups: StoredGroups,
 }
 
 /// Makes the stopped node in `data` a cluster of its own. The operator confirms this by giving the
@@ -78,11 +78,11 @@ pub async fn recover(
     cluster: Option<&str>,
 ) -> Result<Recovered, PlaneError> {
     let identity = Identity::load(data)?;
-    check_name(&identity, cluster)?;
+    check_cluster_name(&identity, cluster)?;
     let book = AddressBook::load(data)?;
     let options = Options { dir: data.join("log"), segment_bytes, cache_bytes: 0 };
     // Reads the whole log, which blocks.
-    let opened = tokio::task::spawn_blocking(move || read(options)).await;
+    let opened = tokio::task::spawn_blocking(move || open_log(options)).await;
     let OpenedLog { log, state, groups } =
         opened.map_err(|error| PlaneError::Refused(format!("the log was not read: {error}")))??;
     let node = identity.node;
@@ -111,7 +111,7 @@ pub async fn recover(
     // Check that the other nodes are really lost. Recovering while a group still has a majority
     // would split the cluster in two.
     let dialer = dialer_for_others(&identity, &book, &state);
-    let answering = answering(&dialer).await?;
+    let answering = answering_members(&dialer).await?;
     refuse_majority(node, &state, &groups, &answering)?;
     recovered.lost = others.into_iter().collect();
     recovered.answering = answering.into_iter().collect();
@@ -121,7 +121,7 @@ pub async fn recover(
 }
 
 /// Returns the partitions that can go on, because this node has a replica of them.
-fn surviving_partitions(state: &State, groups: &Dormants) -> BTreeSet<PartitionId> {
+fn surviving_partitions(state: &State, groups: &StoredGroups) -> BTreeSet<PartitionId> {
     groups
         .iter()
         .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
@@ -153,6 +153,7 @@ async fn go_on_alone(
     let home = PartitionId::try_from(node).unwrap_or(PartitionId::MAX);
     let mut partitions = BTreeMap::new();
     for id in surviving.into_iter().chain([home]) {
+        // The new term must exceed the last one that the control group has recorded.
         let known_term = state.lineage(id).terms().last().map_or(0, |last| last.term);
         partitions.insert(id, dormant::continued(log, id, known_term)?);
     }
@@ -177,7 +178,7 @@ async fn go_on_alone(
     Ok(())
 }
 
-fn check_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError> {
+fn check_cluster_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError> {
     let Identity { node, cluster, .. } = identity;
     let why = match given {
         Some(given) if given == cluster => return Ok(()),
@@ -190,7 +191,7 @@ fn check_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError
 }
 
 /// Opens the log, and reads what it says about the cluster.
-fn read(options: Options) -> Result<OpenedLog, LogError> {
+fn open_log(options: Options) -> Result<OpenedLog, LogError> {
     let log = Log::open(Arc::new(SystemDisk), options)?;
     let machine = ControlMachine::default();
     dormant::replay(&log, CONTROL_GROUP, &machine)?;
@@ -201,14 +202,14 @@ fn read(options: Options) -> Result<OpenedLog, LogError> {
 }
 
 /// Whether `node` is a voter of `group`, according to the log.
-fn is_voter(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
+fn is_voter(groups: &StoredGroups, group: GroupId, node: NodeId) -> bool {
     groups.get(&group).is_some_and(|group| group.voters.iter().any(|set| set.contains(&node)))
 }
 
 /// Returns the other members that answer.
-async fn answering(dialer: &PeerDialer) -> Result<BTreeSet<NodeId>, PlaneError> {
+async fn answering_members(dialer: &PeerDialer) -> Result<BTreeSet<NodeId>, PlaneError> {
     let nodes = dialer.known();
-    let results = join_all(nodes.iter().map(|node| answers(dialer, *node))).await;
+    let results = join_all(nodes.iter().map(|node| member_answers(dialer, *node))).await;
 
     let mut answering = BTreeSet::new();
     for (node, has_answered) in nodes.into_iter().zip(results) {
@@ -220,7 +221,7 @@ async fn answering(dialer: &PeerDialer) -> Result<BTreeSet<NodeId>, PlaneError> 
 }
 
 /// Whether a member answers. Fails if it says that this node has been removed.
-async fn answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, PlaneError> {
+async fn member_answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, PlaneError> {
     let Some(mut client) = dialer.node(node) else { return Ok(false) };
     let status = match timeout(ANSWER_TIMEOUT, client.report(pb::ReportRequest {})).await {
         Ok(Ok(_)) => return Ok(true),
@@ -242,7 +243,7 @@ async fn answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, PlaneError> 
 fn refuse_majority(
     node: NodeId,
     state: &State,
-    groups: &Dormants,
+    groups: &StoredGroups,
     answering: &BTreeSet<NodeId>,
 ) -> Result<(), PlaneError> {
     let mut up = answering.clone();
@@ -251,14 +252,14 @@ fn refuse_majority(
     // Where this node has no replica, only the wanted voters are known.
     let wanted = state.partitions.iter().filter(|(id, _)| !groups.contains_key(id));
     let wanted = wanted.map(|(id, set)| (*id, vec![set.clone()]));
-    let mut all = groups.iter().map(|(id, group)| (*id, group.voters.clone())).chain(wanted);
+    let mut voter_sets = groups.iter().map(|(id, group)| (*id, group.voters.clone())).chain(wanted);
 
     // During a membership change, a group has two sets of voters and needs a majority of each.
     // A set that consists of this node alone says nothing about the others.
-    let working = all.find(|(_, sets)| {
+    let group_with_majority = voter_sets.find(|(_, sets)| {
         !sets.is_empty() && sets.iter().all(|set| has_majority(set, &up) && *set != [node])
     });
-    let Some((id, sets)) = working else { return Ok(()) };
+    let Some((id, sets)) = group_with_majority else { return Ok(()) };
 
     let name = match id {
         CONTROL_GROUP => "the control group".to_owned(),
@@ -268,13 +269,13 @@ fn refuse_majority(
         "{name} has a majority: of its voters {} these answer or are this node: {}. Start this node with `ppswd run`, and \
          remove dead nodes with `ppswctl node remove --force`. If that does not help because too many are lost for good, stop \
          ppswd on {} too, run this again, and then add the mail of those nodes with `ppswd salvage`",
-        list(&sets.into_iter().flatten().collect()),
-        list(&up),
-        list(answering),
+        format_nodes(&sets.into_iter().flatten().collect()),
+        format_nodes(&up),
+        format_nodes(answering),
     )))
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
+fn format_nodes(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -288,8 +289,8 @@ mod tests {
         let state = cluster(5);
         let check = |voters: &[(GroupId, &[&[NodeId]])], up: &[NodeId]| {
             let sets = |sets: &[&[NodeId]]| sets.iter().map(|set| set.to_vec()).collect();
-            let group = |all| Dormant { voters: sets(all) };
-            let groups = voters.iter().map(|(id, all)| (*id, group(*all))).collect();
+            let group = |voter_sets| Dormant { voters: sets(voter_sets) };
+            let groups = voters.iter().map(|(id, voter_sets)| (*id, group(*voter_sets))).collect();
             refuse_majority(1, &state, &groups, &up.iter().copied().collect())
                 .map_err(|error| error.to_string())
         };

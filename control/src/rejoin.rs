@@ -39,10 +39,11 @@ use crate::{
 };
 
 /// Time between two rounds of asking all members.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Continues "node 3 …" in the status of a node that waits.
-const WAITS: &str = "cannot use its log, and waits to rejoin the cluster under a new number";
+const WAITING_STATUS: &str =
+    "cannot use its log, and waits to rejoin the cluster under a new number";
 
 /// Advice for the operator if no member can decide on the request.
 const WITHOUT_MAJORITY: &str = "Start the other nodes. If most nodes are lost, damaged or old copies, run `ppswd recover` on the \
@@ -101,18 +102,20 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     if let Some(node) = finish_rejoin(data)? {
         return Ok(node);
     }
-    let application = Application::new(data, listen)?;
+    let attempt = RejoinAttempt::new(data, listen)?;
     // If the time runs out, the error is the last reason that any member has given.
     let mut last_reason = None;
-    let asked = application.ask(|why| last_reason = why.or_else(|| last_reason.take()));
-    let reply = timeout(limits::JOIN_TIMEOUT, asked).await.map_err(|_| match last_reason {
-        Some(why) => PlaneError::Refused(why),
-        None => PlaneError::Peer(format!(
-            "no node with a majority has answered within {:?}. {WITHOUT_MAJORITY}",
-            limits::JOIN_TIMEOUT
-        )),
-    })??;
-    replace_identity(data, application, reply)
+    let pending_reply =
+        attempt.ask_until_admitted(|why| last_reason = why.or_else(|| last_reason.take()));
+    let reply =
+        timeout(limits::JOIN_TIMEOUT, pending_reply).await.map_err(|_| match last_reason {
+            Some(why) => PlaneError::Refused(why),
+            None => PlaneError::Peer(format!(
+                "no node with a majority has answered within {:?}. {WITHOUT_MAJORITY}",
+                limits::JOIN_TIMEOUT
+            )),
+        })??;
+    replace_identity(data, attempt, reply)
 }
 
 /// Like [`rejoin`], but waits until the other nodes can do without this one, however long that
@@ -121,8 +124,8 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
 /// # Errors
 /// `Refused` or `Copy` if the cluster will not allow it later either.
 pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
-    let application = Application::new(data, listen)?;
-    let Application { old, book, dialer, .. } = &application;
+    let attempt = RejoinAttempt::new(data, listen)?;
+    let RejoinAttempt { old, book, dialer, .. } = &attempt;
 
     // Without its log, the node has no cluster state. So the guard gets channels that never
     // change, and knows only the revocations in the address book.
@@ -136,18 +139,18 @@ pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<Nod
     let waiting =
         Waiting::new(old.node, Arc::new(guard), dial::server_tls(old)?, Arc::clone(dialer));
 
-    let asked = application.ask(|why| match why {
-        Some(why) => waiting.tell(format!("{WAITS}: {why}")),
-        None => waiting.tell(format!("{WAITS}. {WITHOUT_MAJORITY}")),
+    let pending_reply = attempt.ask_until_admitted(|why| match why {
+        Some(why) => waiting.tell(format!("{WAITING_STATUS}: {why}")),
+        None => waiting.tell(format!("{WAITING_STATUS}. {WITHOUT_MAJORITY}")),
     });
-    let reply = waiting.during(&mut serve::listen(listen)?, None, asked).await?;
-    replace_identity(data, application, reply)
+    let reply = waiting.during(&mut serve::listen(listen)?, None, pending_reply).await?;
+    replace_identity(data, attempt, reply)
 }
 
 /// Stores the identity that the cluster has issued, and switches to it (steps 2 to 4).
 fn replace_identity(
     data: &Path,
-    Application { old, key, .. }: Application,
+    RejoinAttempt { old, key, .. }: RejoinAttempt,
     reply: EnrolReply,
 ) -> Result<NodeId, PlaneError> {
     // The reply has two CAs while one is being replaced, so it only has to include ours.
@@ -211,6 +214,7 @@ fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
     let aside = dir.join(aside);
     files::make_private_dir(&aside)?;
     for name in files::names(dir, "")? {
+        // Quarantine directories and the file system's own directory stay in place.
         if name.starts_with(prefix) || name == "lost+found" {
             continue;
         }
@@ -220,7 +224,8 @@ fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
 }
 
 /// A node's request for a new number.
-struct Application {
+struct RejoinAttempt {
+    /// The identity that is being replaced. Its certificate authenticates the request.
     old: Identity,
     book: AddressBook,
     dialer: Arc<PeerDialer>,
@@ -229,7 +234,7 @@ struct Application {
     request: RejoinRequest,
 }
 
-impl Application {
+impl RejoinAttempt {
     fn new(data: &Path, listen: SocketAddr) -> Result<Self, PlaneError> {
         require_peers(data)?;
         let old = Identity::load(data)?;
@@ -245,9 +250,12 @@ impl Application {
     /// well, and this node's log may be needed until they run.
     ///
     /// `on_wait` is called after each unsuccessful round, with the reason if a member gave one.
-    async fn ask(&self, mut on_wait: impl FnMut(Option<String>)) -> Result<EnrolReply, PlaneError> {
+    async fn ask_until_admitted(
+        &self,
+        mut on_wait: impl FnMut(Option<String>),
+    ) -> Result<EnrolReply, PlaneError> {
         // The last answer of each member is kept, so that only changes are logged.
-        let mut answers = BTreeMap::new();
+        let mut last_answers = BTreeMap::new();
         loop {
             let mut reason = None;
             for node in self.dialer.known().into_iter().filter(|node| *node != self.old.node) {
@@ -262,12 +270,13 @@ impl Application {
                 };
                 reason = reason.or(reason_to_wait(&status)?);
                 let answer = status.message().to_owned();
-                if answers.insert(node, answer.clone()).as_ref() != Some(&answer) {
+                let previous_answer = last_answers.insert(node, answer.clone());
+                if previous_answer.as_ref() != Some(&answer) {
                     tracing::info!(node, reason = answer, "rejoin: trying again");
                 }
             }
             on_wait(reason);
-            sleep(RETRY).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

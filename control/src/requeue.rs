@@ -70,9 +70,10 @@ impl Destination for AdminClient<Channel> {
     }
 }
 
-/// Logs that share one history.
+/// The source of an import: logs of one cluster that are read together.
 #[derive(Clone)]
 pub struct History {
+    /// The waiting messages that were found in the logs.
     pub salvage: Arc<Salvage>,
     /// The cluster that wrote the logs.
     pub cluster: String,
@@ -128,7 +129,7 @@ impl Tally {
     pub async fn add(
         &mut self,
         history: &History,
-        to: &dyn Destination,
+        destination: &dyn Destination,
         report: fn(&dyn Display),
     ) -> Result<(), Status> {
         let mut messages = history.salvage.messages();
@@ -138,27 +139,31 @@ impl Tally {
                 return Ok(());
             }
 
-            let own_history = history.clone();
-            let own_batch = batch.clone();
-            let request =
-                spawn_blocking(move || own_history.request(&own_batch)).await.map_err(cancelled)?;
-            let found = retry_while_unavailable(|| to.find(request.clone())).await?;
+            // Ask which messages the cluster has. The blocking task needs copies that it owns.
+            let task_history = history.clone();
+            let task_batch = batch.clone();
+            let request = spawn_blocking(move || task_history.find_request(&task_batch))
+                .await
+                .map_err(cancelled)?;
+            let found = retry_while_unavailable(|| destination.find(request.clone())).await?;
             self.silent.extend(found.silent);
-            let ids: HashSet<String> = found.ids.into_iter().collect();
+            let known_ids: HashSet<String> = found.ids.into_iter().collect();
             let (known, new): (Vec<Salvaged>, Vec<Salvaged>) =
-                batch.into_iter().partition(|it| ids.contains(&it.message.id.to_string()));
+                batch.into_iter().partition(|it| known_ids.contains(&it.message.id.to_string()));
             for salvaged in &known {
                 self.count_known(salvaged.message.id);
             }
 
-            let sent = stream::iter(new).map(|salvaged| async move {
-                let result =
-                    retry_while_unavailable(|| history.send(to, found.into, salvaged.clone()))
-                        .await;
+            // Import the other messages into the partition that the cluster has named.
+            let imports = stream::iter(new).map(|salvaged| async move {
+                let result = retry_while_unavailable(|| {
+                    history.send(destination, found.into, salvaged.clone())
+                })
+                .await;
                 (salvaged.message.id, result)
             });
-            let mut sent = sent.buffer_unordered(CONCURRENT_MAX);
-            while let Some((id, result)) = sent.next().await {
+            let mut imports = imports.buffer_unordered(CONCURRENT_MAX);
+            while let Some((id, result)) = imports.next().await {
                 match result {
                     Ok(ImportResult::Added) => self.count_added(id),
                     Ok(ImportResult::Known) => self.count_known(id),
@@ -175,7 +180,7 @@ impl Tally {
 
 impl History {
     /// Describes messages so that the cluster can recognise them. Blocks on the disk.
-    fn request(&self, batch: &[Salvaged]) -> pb::FindImportedRequest {
+    fn find_request(&self, batch: &[Salvaged]) -> pb::FindImportedRequest {
         pb::FindImportedRequest {
             cluster: self.cluster.clone(),
             messages: batch.iter().map(|salvaged| self.describe(salvaged)).collect(),
@@ -208,16 +213,18 @@ impl History {
     /// Imports one message. A blocking task reads it from the log while it is being sent.
     async fn send(
         &self,
-        to: &dyn Destination,
+        destination: &dyn Destination,
         partition: PartitionId,
         salvaged: Salvaged,
     ) -> Result<ImportResult, Status> {
-        let (pieces, received) = mpsc::channel(1);
+        let (sender, receiver) = mpsc::channel(1);
         let history = self.clone();
-        let read = spawn_blocking(move || history.read(partition, &salvaged, &pieces));
-        let answer = to.import(partition, ReceiverStream::new(received)).await;
-        // After damage the stream ends too early, and the cluster refuses the message.
-        if let Ok(Ok(Err(damage))) = tokio::time::timeout(READER_TIMEOUT, read).await {
+        let reader = spawn_blocking(move || history.read(partition, &salvaged, &sender));
+        let answer = destination.import(partition, ReceiverStream::new(receiver)).await;
+        // If the reader finds damage, the stream ends too early and the cluster refuses the
+        // message. The damage is then reported instead. The two `Ok`s are from the timeout and the
+        // task.
+        if let Ok(Ok(Err(damage))) = tokio::time::timeout(READER_TIMEOUT, reader).await {
             return Ok(ImportResult::Damaged(damage));
         }
         // The reply has the message's new id, or none if it was imported before.

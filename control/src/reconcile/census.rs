@@ -8,33 +8,35 @@ use ppsw_spool::ticks;
 
 use crate::{context::Context, flow::census::Census};
 
-const INTERVAL: Duration = Duration::from_secs(1);
-const INTERVAL_MAX: Duration = Duration::from_secs(20);
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// A census of very varied mail takes a while. The pause after it is this many times as long.
 const PAUSE_FACTOR: u32 = 20;
 
 /// Runs until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
-    context.stop.run_until_cancelled(repeat(&context)).await;
+    context.stop.run_until_cancelled(count_repeatedly(&context)).await;
 }
 
-async fn repeat(context: &Context) {
+async fn count_repeatedly(context: &Context) {
     loop {
-        let mut led = Vec::new();
+        let mut led_partitions = Vec::new();
         for partition in context.spool.partitions() {
             if partition.group().leads() {
-                led.push(Arc::clone(&partition));
+                led_partitions.push(Arc::clone(&partition));
             } else {
+                // Only a leader needs the totals of similar messages, so their memory is freed.
                 partition.forget_classes();
             }
         }
+        // This loop also expires the search results that are kept for later queue actions.
         context.remembered.locked().expire(context.clock.instant());
 
         let begun = context.clock.instant();
-        let census = Census::take(&led, context.now()).await;
+        let census = Census::take(&led_partitions, context.now()).await;
         *context.census.locked() = Arc::new(census);
         let took = context.elapsed(begun);
-        ticks::pause((took * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
+        ticks::pause((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }

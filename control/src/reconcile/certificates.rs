@@ -22,9 +22,9 @@ use crate::{
 /// How often the certificates are checked, if nothing changes in the cluster.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the control plane stops. `strangers` yields the operators whose credentials the
-/// control group does not know.
-pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Peer>) {
+/// Runs until the control plane stops. `unknown_operators` yields the callers whose credentials the
+/// control group has not recorded.
+pub(crate) async fn run(context: Arc<Context>, mut unknown_operators: mpsc::Receiver<Peer>) {
     let stop = context.stop.clone();
     let mut changes = context.state.subscribe();
     let mut last_error = None;
@@ -41,7 +41,7 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
         tokio::select! {
             () = stop.cancelled() => return,
             _ = changes.changed() => {}
-            Some(stranger) = strangers.recv() => record(&context, &stranger).await,
+            Some(operator) = unknown_operators.recv() => record_credential(&context, &operator).await,
             () = ticks::pause(INTERVAL) => {}
         }
     }
@@ -50,44 +50,44 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
 /// Brings the trusted CAs, the CA's key and this node's certificate up to date.
 async fn update(context: &Context) -> Result<(), PlaneError> {
     let state = context.state();
-    let before = context.identity();
-    let mut identity = Identity::clone(&before);
+    let old_identity = context.identity();
+    let mut identity = Identity::clone(&old_identity);
 
     // `authorities` is empty until the first CA is replaced. After that, trust the CAs in it. A
     // node that can sign also switches to the key of the newest one.
-    let newest = state.authorities.last();
-    if let Some(newest) = newest {
-        identity.ca = trusted(&state);
-        if identity.ca_key.is_some() && signs_for(&identity)? != newest.name {
-            let purpose = Purpose::CaKey(&newest.name);
-            identity.ca_key = Some(context.vault()?.decrypt_text(purpose, &newest.sealed_key)?);
+    let newest_ca = state.authorities.last();
+    if let Some(newest_ca) = newest_ca {
+        identity.ca = trusted_cas_pem(&state);
+        if identity.ca_key.is_some() && signing_ca_name(&identity)? != newest_ca.name {
+            let purpose = Purpose::CaKey(&newest_ca.name);
+            identity.ca_key = Some(context.vault()?.decrypt_text(purpose, &newest_ca.sealed_key)?);
         }
     }
 
     // A new cluster needs its first SRS secret. If several nodes add one, only one is accepted.
     if state.known()
         && state.path_secrets.is_empty()
-        && before.ca_key.is_some()
+        && old_identity.ca_key.is_some()
         && let Err(why) = secrets::add_path_secret(context, MADE_ON_A_NODE.to_owned()).await
     {
         tracing::debug!(why = why.message(), "no SRS secret yet");
     }
 
-    renew_if_due(context, &mut identity, newest.map(|ca| ca.name.as_str())).await?;
-    if identity.ca != before.ca
-        || identity.ca_key != before.ca_key
-        || identity.certificate != before.certificate
+    renew_if_due(context, &mut identity, newest_ca.map(|ca| ca.name.as_str())).await?;
+    if identity.ca != old_identity.ca
+        || identity.ca_key != old_identity.ca_key
+        || identity.certificate != old_identity.certificate
     {
-        install(context, identity, before).await?;
+        install(context, identity, old_identity).await?;
         tracing::info!("certificates of this node updated");
     }
 
     // Tell the control group that this node now has a certificate from the newest CA.
-    if let Some(newest) = newest
+    if let Some(newest_ca) = newest_ca
         && !state.adopted.contains(&context.node)
         && state.members.contains_key(&context.node)
     {
-        let adopt = pb::AdoptAuthority { node: context.node, authority: newest.name.clone() };
+        let adopt = pb::AdoptAuthority { node: context.node, authority: newest_ca.name.clone() };
         let adopted = context.command(Change::AdoptAuthority(adopt)).await;
         adopted.map_err(|error| PlaneError::Peer(error.to_string()))?;
     }
@@ -116,8 +116,9 @@ async fn renew_if_due(
     Ok(())
 }
 
-/// Returns the content of `ca.pem`: the CA that signs, its predecessor, and the link between them.
-fn trusted(state: &State) -> String {
+/// Returns the content of `ca.pem`. During a replacement, that is the new CA, the old CA, and the
+/// *link*: a certificate for the key of the new CA that the old CA has signed.
+fn trusted_cas_pem(state: &State) -> String {
     match state.authorities.as_slice() {
         [old, new] => [&*new.certificate, &old.certificate, &new.link].concat(),
         all => all.iter().map(|ca| ca.certificate.as_str()).collect(),
@@ -125,7 +126,7 @@ fn trusted(state: &State) -> String {
 }
 
 /// Returns the name of the CA whose key this node has, or an empty string if it has no such key.
-fn signs_for(identity: &Identity) -> Result<String, pki::PkiError> {
+fn signing_ca_name(identity: &Identity) -> Result<String, pki::PkiError> {
     identity.authority()?.map_or(Ok(String::new()), |ca| pki::ca_name(ca.certificate()))
 }
 
@@ -133,25 +134,28 @@ fn signs_for(identity: &Identity) -> Result<String, pki::PkiError> {
 async fn install(
     context: &Context,
     new: Identity,
-    before: Arc<Identity>,
+    old_identity: Arc<Identity>,
 ) -> Result<(), PlaneError> {
     let data = context.options.data.clone();
     let copy = new.clone();
-    spawn_blocking(move || copy.replace(&before, &data)).await.map_err(io::Error::other)??;
+    spawn_blocking(move || copy.replace(&old_identity, &data))
+        .await
+        .map_err(io::Error::other)??;
     Ok(context.adopt(new)?)
 }
 
 /// Records a credential that was made without the control group, so that operators can see it and
 /// revoke it.
-async fn record(context: &Context, stranger: &Peer) {
+async fn record_credential(context: &Context, operator: &Peer) {
     let state = context.state();
-    let credential = pb::Credential { by: MADE_ON_A_NODE.to_owned(), ..pki::credential(stranger) };
-    let known = state.credentials.contains_key(&(credential.name.clone(), credential.created_ms));
-    if known || state.require_level(CREDENTIAL_LEVEL).is_err() {
+    let credential = pb::Credential { by: MADE_ON_A_NODE.to_owned(), ..pki::credential(operator) };
+    let is_recorded =
+        state.credentials.contains_key(&(credential.name.clone(), credential.created_ms));
+    if is_recorded || state.require_level(CREDENTIAL_LEVEL).is_err() {
         return;
     }
     let add = pb::AddCredential { credential: Some(credential), at_ms: context.now().0 };
     if let Err(error) = context.command(Change::AddCredential(add)).await {
-        tracing::debug!(%error, name = stranger.name, "cannot record a credential");
+        tracing::debug!(%error, name = operator.name, "cannot record a credential");
     }
 }

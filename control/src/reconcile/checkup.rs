@@ -18,17 +18,17 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// A link counts as working for this long after it has carried entries. On a slow link, seconds
 /// pass between two batches.
-const ENTRIES_COUNT_FOR: Duration = Duration::from_secs(4);
+const LINK_ACTIVITY_WINDOW: Duration = Duration::from_secs(4);
 
 /// Runs until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
     metrics::counter!("ppsw_automatic_handovers_total").increment(0);
     let work = async {
-        let mut progress = Progress::default();
+        let mut progress = ApplyProgress::default();
         loop {
             update_gauges(&context);
             ticks::pause(INTERVAL).await;
-            round(&context, &mut progress).await;
+            run_round(&context, &mut progress).await;
         }
     };
     context.stop.run_until_cancelled(work).await;
@@ -36,11 +36,12 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 /// The applied index of each led partition that had unapplied entries in the last round.
 #[derive(Debug, Default)]
-struct Progress(BTreeMap<PartitionId, Option<u64>>);
+struct ApplyProgress(BTreeMap<PartitionId, Option<u64>>);
 
-impl Progress {
-    /// Whether some partition has waiting entries, and has applied none since the last call.
-    fn is_stuck(&mut self, context: &Context) -> bool {
+impl ApplyProgress {
+    /// Records the applied indexes. Returns whether some partition has waiting entries, and has
+    /// applied none since the last call.
+    fn update_and_detect_stall(&mut self, context: &Context) -> bool {
         let groups = context.led().into_iter().map(|partition| partition.group().status());
         let waiting = groups.filter(|group| group.last_index > group.applied_index);
         let waiting = waiting.map(|group| (group.id, group.applied_index)).collect();
@@ -51,44 +52,49 @@ impl Progress {
 
 /// Tests this node's services, disk and links, and then asks the peers for their results. The peers
 /// are told which scanners have failed here, so that they test those too.
-async fn round(context: &Context, progress: &mut Progress) {
+async fn run_round(context: &Context, progress: &mut ApplyProgress) {
     let peers = context.peers();
-    let watched: Vec<String> = context.condition.locked().scanners.keys().cloned().collect();
+    let watched_scanners: Vec<String> =
+        context.condition.locked().scanners.keys().cloned().collect();
     context.note_readiness(context.not_ready().is_empty());
-    let services = context.hooks.check_services(&watched, !peers.is_empty());
+    let services = context.hooks.check_services(&watched_scanners, !peers.is_empty());
     let disk = timeout(limits::SELF_CHECK_TIMEOUT, context.groups.probe_disk());
     let now = context.clock.instant();
-    let since = now.checked_sub(ENTRIES_COUNT_FOR).unwrap_or(now);
+    let since = now.checked_sub(LINK_ACTIVITY_WINDOW).unwrap_or(now);
     let links = join_all(peers.iter().map(|peer| context.link_works(*peer, since)));
-    let (mut own, disk, links) = tokio::join!(services, disk, links);
+    let (mut own_checks, disk, links) = tokio::join!(services, disk, links);
 
-    let failed = own.iter().filter(|check| check.kind() == FaultKind::Scanner && !check.passed);
-    let request = pb::CheckupRequest { scanners: failed.map(|it| it.subject.clone()).collect() };
-    let answers = join_all(peers.iter().map(|peer| ask(context, *peer, request.clone()))).await;
-    let answers: Checkups = answers.into_iter().flatten().collect();
+    let failed_scanners =
+        own_checks.iter().filter(|check| check.kind() == FaultKind::Scanner && !check.passed);
+    let request =
+        pb::CheckupRequest { scanners: failed_scanners.map(|it| it.subject.clone()).collect() };
+    let peer_checkups =
+        join_all(peers.iter().map(|peer| request_checkup(context, *peer, request.clone()))).await;
+    let peer_checkups: Checkups = peer_checkups.into_iter().flatten().collect();
 
-    // A disk that is full answers at once, and has its own remedies.
-    own.push(self_check(FaultKind::Disk, disk.is_ok()));
+    // Only a timeout fails this check. A full disk answers at once, and is handled elsewhere.
+    own_checks.push(self_check(FaultKind::Disk, disk.is_ok()));
     // A node and half of its peers are a majority. A peer that is down says nothing about links.
-    let reached = links.into_iter().filter(|is_reached| *is_reached).count();
-    own.push(self_check(FaultKind::Links, reached * 2 >= answers.len()));
+    let working_links = links.into_iter().filter(|is_reached| *is_reached).count();
+    own_checks.push(self_check(FaultKind::Links, working_links * 2 >= peer_checkups.len()));
 
     {
         let mut condition = context.condition.locked();
-        condition.count_misses(&peers, &answers);
+        condition.count_misses(&peers, &peer_checkups);
         condition.watch_scanners(request.scanners, context.clock.instant());
     }
 
     // A leader whose disk hangs still commits on its followers, until its write queue is full.
-    let is_mail_stuck = progress.is_stuck(context) || !context.groups.log().has_room();
-    conclude(context, own, answers, is_mail_stuck);
+    let is_mail_stuck =
+        progress.update_and_detect_stall(context) || !context.groups.log().has_room();
+    apply_results(context, own_checks, peer_checkups, is_mail_stuck);
 }
 
 fn self_check(kind: FaultKind, passed: bool) -> pb::SelfCheck {
     pb::SelfCheck { kind: kind.into(), subject: String::new(), passed }
 }
 
-async fn ask(
+async fn request_checkup(
     context: &Context,
     peer: NodeId,
     request: pb::CheckupRequest,
@@ -100,10 +106,10 @@ async fn ask(
 }
 
 /// Stores the results of a round, and lets the node stand aside or return.
-fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail_stuck: bool) {
+fn apply_results(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail_stuck: bool) {
     let mut condition = context.condition.locked();
     let stood_aside = condition.fitness.aside.is_some();
-    let known = condition.fitness.faults.clone();
+    let previous_faults = condition.fitness.faults.clone();
     let may_act = context.options.self_healing;
     let round = Round { own: &own, peers: &peers, is_mail_stuck, may_act };
     condition.fitness.update(round, context.clock.instant());
@@ -114,9 +120,11 @@ fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail
         [FaultKind::Disk, FaultKind::Links].into_iter().any(|kind| condition.falls_short_in(kind));
     drop(condition);
 
-    // An orderly handover needs a commit. It has had one round in which to succeed.
+    // An orderly handover needs a commit, and has had one round in which to succeed. If this node
+    // still cannot commit, it abstains: its replicas send no requests, so the others elect new
+    // leaders.
     context.groups.abstain(stood_aside && stands_aside && cannot_commit);
-    for fault in faults.iter().filter(|fault| !known.contains(fault)) {
+    for fault in faults.iter().filter(|fault| !previous_faults.contains(fault)) {
         tracing::error!("this node {}", fault.text);
     }
     if stands_aside && !stood_aside {

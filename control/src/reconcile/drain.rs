@@ -64,7 +64,7 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
     sleep(notice).await;
     context.hooks.set_draining(true);
     tracing::info!("drain: waiting for SMTP transactions");
-    end_transactions(&context).await;
+    wait_for_transactions(&context).await;
     lead_nothing(context).await;
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
         let partitions = context.led();
         let leads_control = context.control.leads();
         let is_handed_over = partitions.is_empty() && !leads_control;
-        if is_handed_over && has_attempts(&context) {
+        if is_handed_over && has_running_attempts(&context) {
             // Everything is handed over, but a stop would still cut off deliveries.
             is_reported_safe = false;
             context.drain_progress.send_replace(pending_handovers(&context));
@@ -107,7 +107,7 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
 }
 
 /// Whether an attempt is still waiting for an answer, or forwarding one to the new leader.
-fn has_attempts(context: &Context) -> bool {
+fn has_running_attempts(context: &Context) -> bool {
     context.spool.partitions().iter().any(|it| context.hooks.attempts_in_flight(it.id()) > 0)
 }
 
@@ -119,26 +119,27 @@ pub(crate) async fn give_away(context: &Context) {
     }
 
     let partitions = context.led();
-    let deadline = GIVE_AWAY_TIMEOUT;
-    let partitions = partitions.iter().map(|partition| async move {
+    let max_wait = GIVE_AWAY_TIMEOUT;
+    let handovers = partitions.iter().map(|partition| async move {
         let group = partition.group();
         // A single voter hands over to itself, so that its next process knows that there was no
-        // crash. It does not if an attempt is unfinished, whose program may still be running.
+        // crash. It does not if a delivery attempt is marked as begun and has no outcome, because
+        // the program of that attempt may still be running.
         let is_alone = group.status().voters == [context.node];
         let itself = if is_alone && !partition.has_marks() { Some(context.node) } else { None };
         if let Some(to) = ready_successor(context, &group).or(itself) {
             // If this fails, the next leader is elected as after a crash.
-            let _ = partition.hand_over(to, deadline).await;
+            let _ = partition.hand_over(to, max_wait).await;
         }
     });
     let control = async {
         if context.control.leads()
             && let Some(to) = ready_successor(context, &context.control)
         {
-            let _ = context.control.transfer(to, deadline).await;
+            let _ = context.control.transfer(to, max_wait).await;
         }
     };
-    let _ = timeout(deadline, futures::future::join(join_all(partitions), control)).await;
+    let _ = timeout(max_wait, futures::future::join(join_all(handovers), control)).await;
 }
 
 /// Returns the best voter that can take over a group at once.
@@ -186,10 +187,11 @@ impl Drop for ResumeOnDrop<'_> {
 }
 
 /// Waits a limited time for SMTP transactions to end, and publishes how many are left.
-async fn end_transactions(context: &Context) {
+async fn wait_for_transactions(context: &Context) {
     let ended = poll_until(TRANSACTIONS_TIMEOUT, || {
-        // Cutting off a peer's delivery after its final dot would cause a duplicate.
-        // Each such connection holds a clone of the counter, besides the one in the context.
+        // A tunnel carries another node's delivery through this one, and cutting it off after the
+        // final dot would cause a duplicate. Each tunnel holds a clone of the counter, besides the
+        // one in the context.
         let tunnels = Arc::strong_count(&context.tunnel_counter) - 1;
         let open_transactions = (context.hooks.open_transactions() + tunnels) as u64;
         context.drain_progress.send_if_modified(|published| {
@@ -225,7 +227,8 @@ async fn hand_over_all(
         }
     };
     let work = async {
-        let partitions = join_all(partitions.iter().map(|p| hand_over_one(context, p)));
+        let partitions =
+            join_all(partitions.iter().map(|p| hand_over_to_any_successor(context, p)));
         let control =
             async { if leads_control { hand_over_control(context).await } else { Ok(()) } };
         let (partitions, control) = futures::future::join(partitions, control).await;
@@ -239,8 +242,11 @@ async fn hand_over_all(
     }
 }
 
-/// Tries the best successor first, then the others.
-async fn hand_over_one(context: &Context, partition: &Partition) -> Result<(), HandoverError> {
+/// Hands a partition over to the first successor that takes it, trying the best one first.
+async fn hand_over_to_any_successor(
+    context: &Context,
+    partition: &Partition,
+) -> Result<(), HandoverError> {
     let candidates = successors(context, &partition.group());
     let mut last_error = HandoverError::NoSuccessor(partition.id());
     for to in candidates {
@@ -267,8 +273,8 @@ async fn hand_over_control(context: &Context) -> Result<(), HandoverError> {
     Err(last_error)
 }
 
-/// Returns the other voters that can lead, the best first. Nodes that are drained or stand aside
-/// come last. Otherwise, those that lack the fewest entries come first.
+/// Returns the other voters that can lead, the best first. Nodes that are drained, or that stand
+/// aside because of a fault, come last. Otherwise, those that lack the fewest entries come first.
 pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let state = context.last_state();
     let status = group.status();

@@ -5,6 +5,10 @@
 //! first corrects the voters, one at a time, and only then considers a handover. Raft changes
 //! voters in two phases, between which both the old and the new set count. That is the *joint*
 //! configuration. A *learner* gets entries, but has no vote yet.
+//!
+//! The *home node* of a partition has the same number as the partition, and normally leads it. A
+//! *witness* is a node that votes, but handles no mail. The argument `round` varies the choice of a
+//! new voter between calls, so that one that cannot catch up does not block the others.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -44,26 +48,28 @@ pub(crate) fn is_settled(status: &GroupStatus, wanted: &[NodeId]) -> bool {
 /// first. Returns whether there was something to do.
 async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], round: usize) -> bool {
     let GroupStatus { voters, joint, .. } = group.status();
-    let up = context.answering(voters.iter().chain(wanted).copied().collect::<BTreeSet<_>>()).await;
+    let answering =
+        context.answering(voters.iter().chain(wanted).copied().collect::<BTreeSet<_>>()).await;
     if !joint.is_empty() {
-        let end = placement::end_of_change(&joint, wanted, context.node, &up);
-        if let Some(voters) = end {
+        let final_voters = placement::end_of_change(&joint, wanted, context.node, &answering);
+        if let Some(voters) = final_voters {
             finish_change(group, &joint, voters).await;
         }
-        return end.is_some();
+        return final_voters.is_some();
     }
 
     let state = context.state();
-    let Some(step) = placement::next_step(&state, &voters, wanted, context.node, &up, round) else {
+    let Some(step) = placement::next_step(&state, &voters, wanted, context.node, &answering, round)
+    else {
         return false;
     };
-    let mut view = context.state.subscribe();
+    let mut state_changes = context.state.subscribe();
     tokio::select! {
         () = apply_voter_step(group, step) => {}
         // A node may cease to be wanted while it is being added. It may then drop its replica, and
         // would hold up the group until the timeout. If the change was already proposed, the next
         // round sees its result.
-        () = until_unwanted(&mut view, group.id(), step) => {
+        () = until_unwanted(&mut state_changes, group.id(), step) => {
             tracing::info!(group = group.id(), ?step, "voter no longer wanted");
         }
     }
@@ -87,9 +93,13 @@ pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId
 }
 
 /// Waits until the voter that is being added is no longer wanted.
-async fn until_unwanted(view: &mut watch::Receiver<Arc<State>>, group: PartitionId, step: Step) {
+async fn until_unwanted(
+    state_changes: &mut watch::Receiver<Arc<State>>,
+    group: PartitionId,
+    step: Step,
+) {
     // The sender lives in `Context`, which the caller holds.
-    let _ = view.wait_for(|state| !is_still_wanted(state, group, step)).await;
+    let _ = state_changes.wait_for(|state| !is_still_wanted(state, group, step)).await;
 }
 
 fn is_still_wanted(state: &State, group: PartitionId, step: Step) -> bool {
@@ -147,8 +157,8 @@ pub(crate) async fn reconcile(
     if !is_settled(&status, &wanted) && change_voters(&context, &group, &wanted, round).await {
         return;
     }
-    if let Some(stray) = status.learners.iter().find(|node| !wanted.contains(node)) {
-        return apply_voter_step(&group, Step::Remove(*stray)).await;
+    if let Some(unwanted_learner) = status.learners.iter().find(|node| !wanted.contains(node)) {
+        return apply_voter_step(&group, Step::Remove(*unwanted_learner)).await;
     }
     if context.is_witness() {
         // A witness has its own task for handovers.
@@ -194,20 +204,21 @@ async fn home_that_can_lead(
     }
 
     let status = partition.group().status();
-    let matched = status.matched.get(&home).copied().flatten()?;
-    let last = status.last_index.unwrap_or(0);
-    if !status.voters.contains(&home) || matched + HOME_LAG_ENTRIES < last {
+    let matched_index = status.matched.get(&home).copied().flatten()?;
+    let last_index = status.last_index.unwrap_or(0);
+    if !status.voters.contains(&home) || matched_index + HOME_LAG_ENTRIES < last_index {
         return None;
     }
 
     // The home node may have stopped again, or may be about to drain.
     let report = context.report_of(home).await?;
     let replica = report.groups.iter().find(|group| group.id == partition.id())?;
-    let willing = report.drain.is_none_or(|drain| drain.phase() == pb::drain_progress::Phase::None);
-    let has_caught_up = replica.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last;
+    let is_not_draining =
+        report.drain.is_none_or(|drain| drain.phase() == pb::drain_progress::Phase::None);
+    let has_caught_up = replica.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last_index;
     let is_damaged = report.damaged.iter().any(|it| it.group == partition.id() && !it.is_lost);
     let is_sound = !report.clock_in_doubt && !report.stands_aside && !is_damaged;
-    if willing && has_caught_up && is_sound { Some(home) } else { None }
+    if is_not_draining && has_caught_up && is_sound { Some(home) } else { None }
 }
 
 /// Removes a replica that is no longer wanted on this node, once the leader of the group confirms

@@ -31,7 +31,8 @@ use crate::{
 /// need a fresh copy anyway. This is twice the size at which a log is rewritten.
 const LAG_BYTES_MAX: u64 = 2 << 30;
 
-/// The earliest time for such a replacement. A restart must not count as a loss.
+/// How long a node that lacks more than [`LAG_BYTES_MAX`] may be silent. This leaves time for a
+/// restart, which must not count as a loss.
 const LAGGING_REPLACE_AFTER: Duration = Duration::from_secs(30);
 
 /// Answers in a row after which a node that was away gets its votes back.
@@ -40,7 +41,8 @@ const ANSWERS_TO_RETURN: u32 = 3;
 /// How often the leader of the control group asks all members for a report.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the voters are probed for the metric. Each probe costs a sync on every node.
+/// How often the voters are probed for the metrics on mail flow and survivable node losses. Each
+/// probe costs a disk sync on every node.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Missed answers in a row after which a node is reported as unreachable: a single one may be lost.
@@ -51,7 +53,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let mut monitor = HealthMonitor::default();
     let stop = context.stop.clone();
     let mut leaderless_rounds = 0_u64;
-    // NaN means that this node gives no verdict.
+    // NaN means that this node gives no verdict on whether mail is flowing.
     metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
     metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
     loop {
@@ -67,7 +69,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             if leaderless_rounds == 0 || !is_voter(&context) {
                 metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
             } else if leaderless_rounds.is_multiple_of(PROBE_INTERVAL.as_secs()) {
-                stop.run_until_cancelled(judge_flow(&context)).await;
+                stop.run_until_cancelled(publish_flow_verdict(&context)).await;
             }
             continue;
         }
@@ -85,11 +87,11 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
     let reports = context.reports(state).await;
     let now = context.now();
     let mut changes = monitor.update(context.clock.instant(), now, state, &reports);
-    for event in monitor.events(state) {
+    for event in monitor.take_events(state) {
         context.emit(event);
     }
 
-    changes.extend(housekeeping(state, &reports, now));
+    changes.extend(housekeeping_changes(state, &reports, now));
     for change in changes {
         if let Err(error) = context.command(change).await {
             tracing::warn!(%error, "cannot update the members");
@@ -98,15 +100,15 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
 
     update_gauges(state, &reports);
     let now = context.clock.instant();
-    if monitor.probed.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
-        monitor.probed = Some(now);
-        let survival = Survival::of(&judge_flow(context).await);
+    if monitor.last_probe_at.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
+        monitor.last_probe_at = Some(now);
+        let survival = Survival::of(&publish_flow_verdict(context).await);
         metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
     }
 }
 
 /// Returns the commands that complete removals, retire partitions and enable newer features.
-fn housekeeping(state: &State, reports: &Reports, now: UnixMs) -> Vec<Change> {
+fn housekeeping_changes(state: &State, reports: &Reports, now: UnixMs) -> Vec<Change> {
     let mut changes = Vec::new();
     for node in overview::removable_nodes(state, reports) {
         tracing::info!(node, "node has no replicas left, completing its removal");
@@ -136,7 +138,7 @@ fn is_voter(context: &Context) -> bool {
 }
 
 /// Surveys the cluster, and publishes the verdict as a metric.
-async fn judge_flow(context: &Context) -> pb::StatusReply {
+async fn publish_flow_verdict(context: &Context) -> pb::StatusReply {
     let status = context.with_verdict(context.survey(&context.last_state()).await);
     let level = status.flow.as_ref().map_or(f64::NAN, |verdict| verdict.level.into());
     metrics::gauge!("ppsw_mail_flow_level").set(level);
@@ -153,8 +155,9 @@ fn update_gauges(state: &State, reports: &Reports) {
     for (kind, senders) in
         [("user", busy.users), ("sender", busy.senders), ("client", busy.clients)]
     {
-        let most = senders.first().map_or(0, |sender| sender.recipients);
-        metrics::gauge!("ppsw_busiest_sender_recipients", "kind" => kind).set(most as f64);
+        let most_recipients = senders.first().map_or(0, |sender| sender.recipients);
+        metrics::gauge!("ppsw_busiest_sender_recipients", "kind" => kind)
+            .set(most_recipients as f64);
     }
 }
 
@@ -163,14 +166,14 @@ fn update_gauges(state: &State, reports: &Reports) {
 struct HealthMonitor {
     members: BTreeMap<NodeId, MemberHealth>,
     /// When the voters were last probed.
-    probed: Option<Instant>,
+    last_probe_at: Option<Instant>,
 }
 
 /// How one member has answered recently.
 #[derive(Clone, Copy, Debug)]
 struct MemberHealth {
     /// Time of the last answer, or of the first request.
-    at: Instant,
+    last_heard_at: Instant,
     /// Answers since the last miss.
     answers: u32,
     /// Misses since the last answer.
@@ -192,7 +195,7 @@ impl HealthMonitor {
         let mut changes = Vec::new();
         for (node, member) in &state.members {
             let health = self.members.entry(*node).or_insert(MemberHealth {
-                at: now,
+                last_heard_at: now,
                 answers: 0,
                 misses: 0,
                 is_reported_unreachable: false,
@@ -200,7 +203,7 @@ impl HealthMonitor {
             let away = state.away.contains_key(node);
             if reports.contains_key(node) {
                 let answers = health.answers.saturating_add(1);
-                *health = MemberHealth { at: now, answers, misses: 0, ..*health };
+                *health = MemberHealth { last_heard_at: now, answers, misses: 0, ..*health };
                 if away && health.answers >= ANSWERS_TO_RETURN {
                     tracing::info!(node, "node answers again, restoring its votes");
                     changes.push(set_away(*node, false, wall));
@@ -210,7 +213,7 @@ impl HealthMonitor {
 
             health.answers = 0;
             health.misses = health.misses.saturating_add(1);
-            let silent = now.saturating_duration_since(health.at);
+            let silent = now.saturating_duration_since(health.last_heard_at);
             if member.started && !away && silent >= replace_after(*node, state, reports) {
                 tracing::warn!(node, ?silent, "node does not answer, offering its votes to others");
                 changes.push(set_away(*node, true, wall));
@@ -219,8 +222,8 @@ impl HealthMonitor {
         changes
     }
 
-    /// Returns events for nodes that stopped or started to answer.
-    fn events(&mut self, state: &State) -> Vec<pb::Event> {
+    /// Returns events for nodes that stopped or started to answer, and marks them as reported.
+    fn take_events(&mut self, state: &State) -> Vec<pb::Event> {
         let mut events = Vec::new();
         for (node, health) in &mut self.members {
             let started = state.members.get(node).is_some_and(|member| member.started);
@@ -303,7 +306,7 @@ mod tests {
         let (mut monitor, now) = (HealthMonitor::default(), SystemClock.instant());
         let mut round = |up: &[NodeId]| {
             monitor.update(now, WALL, &state, &reports(up, None));
-            let told = monitor.events(&state);
+            let told = monitor.take_events(&state);
             told.into_iter().map(|event| (event.event, event.node)).collect::<Vec<_>>()
         };
         assert_eq!(round(&[1, 2]), [], "one miss is nothing");

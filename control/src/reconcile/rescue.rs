@@ -47,11 +47,11 @@ enum RequeueError {
 pub(super) async fn start_afresh(context: Arc<Context>, group: Group) {
     let id = group.id();
     let extension = kept::extension(id, context.now());
-    let kept = match id {
+    let copy_result = match id {
         CONTROL_GROUP => context.groups.start_afresh(&group, extension).await,
         _ => context.spool.start_afresh(&group, extension).await,
     };
-    let copy = announce(&context, id, kept);
+    let copy = report_copy(&context, id, copy_result);
     if id == CONTROL_GROUP {
         let what =
             copy.map_or_else(String::new, |it| format!(", and kept them in {}", it.display()));
@@ -64,24 +64,29 @@ pub(super) async fn start_afresh(context: Arc<Context>, group: Group) {
 /// Keeps a copy of a replica that is about to be removed, if its partition was rebuilt without its
 /// last entries. Returns whether the replica may be removed.
 pub(super) async fn keep_if_lost(context: &Context, id: PartitionId) -> bool {
-    let last = context.groups.log().state(id).last;
-    if last.is_none_or(|last| context.state().had(id, last)) {
+    let last_entry = context.groups.log().state(id).last;
+    // No copy is needed if the replica is empty, or the cluster has not lost any of its entries.
+    if last_entry.is_none_or(|last_entry| context.state().had(id, last_entry)) {
         return true;
     }
     let copy = context.groups.keep_copy(id, kept::extension(id, context.now()));
-    announce(context, id, context.spool.while_stopped(id, copy).await).is_some()
+    report_copy(context, id, context.spool.while_stopped(id, copy).await).is_some()
 }
 
 /// Logs the result of making a copy, and wakes [`run`]. Returns the path of the copy.
-fn announce(context: &Context, group: u32, kept: Result<PathBuf, LogError>) -> Option<PathBuf> {
+fn report_copy(
+    context: &Context,
+    group: u32,
+    copy_result: Result<PathBuf, LogError>,
+) -> Option<PathBuf> {
     context.kept_changed.notify_one();
-    match &kept {
+    match &copy_result {
         Ok(copy) => {
             tracing::error!(group, copy = %copy.display(), "kept entries that the leader lacks")
         }
         Err(error) => tracing::error!(group, %error, "cannot copy entries that the leader lacks"),
     }
-    kept.ok()
+    copy_result.ok()
 }
 
 /// Reports the copies on this node and queues their mail, until the control plane stops.

@@ -13,7 +13,8 @@ use tokio::{task::JoinHandle, time::sleep};
 use super::drain;
 use crate::context::Context;
 
-/// How often a witness that leads looks for a successor. One that does not looks at every tick.
+/// How often a witness that leads a group looks for a successor. While it leads none, the pause is
+/// rounded to the tick that background tasks share.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Runs until the control plane stops. Returns at once on other nodes.
@@ -21,7 +22,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     if !context.is_witness() {
         return;
     }
-    // Each has its own task, so that a transfer that hangs does not delay the others.
+    // Each transfer has its own task, so that one that hangs does not delay the others.
     let mut transfers: HashMap<PartitionId, JoinHandle<()>> = HashMap::new();
     loop {
         let leads = context.control.leads() || !context.led().is_empty();

@@ -17,7 +17,7 @@ pub struct Destinations {
     /// The nodes that have not answered.
     pub silent: Vec<NodeId>,
     #[serde(skip)]
-    recall: DestinationAction,
+    action: DestinationAction,
 }
 
 /// Something that a node has learned about a destination.
@@ -32,12 +32,12 @@ pub struct Remembered {
 
 impl Destinations {
     #[must_use]
-    pub fn new(reply: pb::DestinationReply, recall: DestinationAction) -> Self {
+    pub fn new(reply: pb::DestinationReply, action: DestinationAction) -> Self {
         let mut remembered = Vec::new();
         for pb::Remembered { node, kind, subject, reason, seconds_left } in reply.remembered {
             remembered.push(Remembered { node, kind, subject, reason, seconds_left });
         }
-        Self { remembered, omitted: reply.omitted, silent: reply.silent, recall }
+        Self { remembered, omitted: reply.omitted, silent: reply.silent, action }
     }
 }
 
@@ -65,7 +65,7 @@ impl fmt::Display for Destinations {
         }
         for entry in &self.remembered {
             let Remembered { node, kind, subject, reason, .. } = entry;
-            let state = match self.recall {
+            let state = match self.action {
                 DestinationAction::Show => entry.validity(),
                 DestinationAction::Forget => "forgotten".to_owned(),
             };

@@ -13,12 +13,13 @@ use super::time::Time;
 pub struct QueueGroups {
     pub messages: u64,
     pub recipients: u64,
-    /// The largest groups, in that order.
+    /// The largest groups, in descending order of size.
     pub groups: Vec<QueueGroup>,
     /// The partitions whose messages are not counted, because no leader has answered for them.
     pub missing_partitions: Vec<PartitionId>,
 }
 
+/// The queued messages that share one destination, sender, user or cause.
 #[derive(Clone, Debug, Serialize)]
 pub struct QueueGroup {
     /// The option of `ppswctl queue` that selects the group with `value`.

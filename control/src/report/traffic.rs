@@ -14,7 +14,7 @@ pub struct Traffic {
     pub start: Time,
     pub interval_seconds: u64,
     pub outcomes: Vec<Series>,
-    /// The most frequent reasons.
+    /// The most frequent reasons for refusals.
     pub refusals: Vec<Series>,
     pub senders: Vec<Count>,
     pub destinations: Vec<Count>,
@@ -25,7 +25,7 @@ pub struct Traffic {
 pub struct Series {
     pub name: String,
     pub total: u64,
-    /// One for each interval, the oldest first.
+    /// One count for each interval, the oldest first.
     pub counts: Vec<u64>,
 }
 

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How often a change is tried while others change the same certificate.
-const TRIES: usize = 5;
+const UPDATE_TRIES_MAX: usize = 5;
 
 /// Why a certificate cannot be shown to clients.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, UnusableCe
 
 /// Starts each section of a PEM text on a new line. The parser would otherwise skip one after a
 /// byte order mark, or in files that were joined without a line break.
-pub(crate) fn separated(pem: &str) -> String {
+pub(crate) fn separate_pem_sections(pem: &str) -> String {
     pem.replace("-----BEGIN ", "\n-----BEGIN ")
 }
 
@@ -85,7 +85,7 @@ pub fn read(
     key: &[u8],
     now_ms: u64,
 ) -> Result<pb::IssuedCertificate, UnusableCertificate> {
-    let pem = separated(&String::from_utf8_lossy(chain));
+    let pem = separate_pem_sections(&String::from_utf8_lossy(chain));
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let ders = ders.map_err(|_| UnusableCertificate::NoCertificate)?;
     let leaf = ders.first().ok_or(UnusableCertificate::NoCertificate)?;
@@ -140,18 +140,23 @@ fn seconds_to_ms(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
-/// Returns all secrets that a certificate has.
+/// Returns the fields of a certificate that hold a secret, each with the purpose for which it is
+/// encrypted. The caller can decrypt or clear them in place.
 pub(crate) fn keys(certificate: &mut pb::ServerCertificate) -> Vec<(Purpose<'_>, &mut Bytes)> {
     let pb::ServerCertificate { name, active, next, acme, .. } = certificate;
-    let own = Purpose::TlsKey(name.as_str());
+    let tls_purpose = Purpose::TlsKey(name.as_str());
     let mut keys = Vec::new();
     for issued in [active, next].into_iter().flatten() {
-        keys.push((own, &mut issued.key));
+        keys.push((tls_purpose, &mut issued.key));
     }
     if let Some(pb::AcmeRenewal { settings, account_key, binding_key, key, .. }) = acme {
-        let account =
+        let account_purpose =
             Purpose::AcmeAccount(settings.as_ref().map_or("", |it| it.directory.as_str()));
-        keys.extend([(own, key), (account, account_key), (account, binding_key)]);
+        keys.extend([
+            (tls_purpose, key),
+            (account_purpose, account_key),
+            (account_purpose, binding_key),
+        ]);
     }
     keys.retain(|(_, key)| !key.is_empty());
     keys
@@ -177,14 +182,15 @@ pub(crate) async fn update(
     name: &str,
     change: impl Fn(Option<pb::ServerCertificate>) -> Result<Option<pb::ServerCertificate>, Status>,
 ) -> Result<Option<pb::ServerCertificate>, Status> {
-    for _ in 0..TRIES {
-        let present = context.newest_state().certificates.get(name).cloned();
-        let replaces = present.as_ref().map_or(0, |present| present.serial);
-        let new = change(present)?;
+    for _ in 0..UPDATE_TRIES_MAX {
+        let current = context.newest_state().certificates.get(name).cloned();
+        let replaces = current.as_ref().map_or(0, |current| current.serial);
+        let new = change(current)?;
         let put = pb::PutCertificate { name: name.to_owned(), replaces, certificate: new.clone() };
-        let result = context.command_and_wait(Change::PutCertificate(put)).await?;
-        let result = pb::PutCertificateResult::decode(result);
-        if !result.map_err(|error| Status::internal(error.to_string()))?.outdated {
+        let encoded = context.command_and_wait(Change::PutCertificate(put)).await?;
+        let result = pb::PutCertificateResult::decode(encoded)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        if !result.outdated {
             return Ok(new);
         }
     }
@@ -218,30 +224,30 @@ impl CertificateStore {
         if self.all().is_empty() {
             return Ok(Vec::new());
         }
-        let opened = if context.identity().ca_key.is_some() {
+        let decrypted = if context.identity().ca_key.is_some() {
             open(context)?
         } else {
-            let asked = issue::ask(context, |mut client| {
+            let call = issue::ask(context, |mut client| {
                 async move { client.open_certificates(pb::OpenSecretsRequest {}).await }.boxed()
             });
-            asked.await.map_err(peer_error)?
+            call.await.map_err(peer_error)?
         };
-        Ok(opened.certificates)
+        Ok(decrypted.certificates)
     }
 
     /// Changes a certificate. `change` gets its newest state, and returns false if that is no
     /// longer the expected one.
     ///
     /// # Errors
-    /// In that case, if the certificate has been removed, or if there is no majority.
+    /// If `change` returns false, the certificate has been removed, or there is no majority.
     pub async fn change(
         &self,
         name: &str,
         change: impl Fn(&mut pb::ServerCertificate) -> bool,
     ) -> Result<(), PlaneError> {
-        let changed = update(&self.0, name, move |mut present| {
-            if present.as_mut().is_some_and(&change) {
-                return Ok(present);
+        let changed = update(&self.0, name, move |mut current| {
+            if current.as_mut().is_some_and(&change) {
+                return Ok(current);
             }
             Err(Status::aborted("the certificate has been changed in the meantime"))
         });

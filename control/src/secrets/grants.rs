@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub struct RefreshToken {
     /// Empty if the provider has not replaced the one that the operator gave.
     pub text: Zeroizing<String>,
-    /// Number of replacements.
+    /// How often the provider has replaced the token.
     pub serial: u64,
 }
 
@@ -71,13 +71,13 @@ impl Grants {
             let opened = if context.identity().ca_key.is_some() {
                 open(context, request.clone()).await
             } else {
-                let asked = issue::ask(context, |mut client| {
+                let call = issue::ask(context, |mut client| {
                     let request = request.clone();
                     async move { client.open_grant(request).await }.boxed()
                 });
-                asked.await
+                call.await
             };
-            let pb::OpenGrantReply { busy, refresh_token, serial } = opened.map_err(failed)?;
+            let pb::OpenGrantReply { busy, refresh_token, serial } = opened.map_err(peer_error)?;
             if !busy {
                 return Ok(RefreshToken { text: Zeroizing::new(refresh_token), serial });
             }
@@ -88,36 +88,45 @@ impl Grants {
         Err(PlaneError::Peer("other nodes keep the refresh token in use".to_owned()))
     }
 
-    /// Ends a claim. Unless `next` is empty, it replaces the token whose serial is `replaces`.
+    /// Ends a claim. A nonempty `next_token` replaces the token whose serial is `replaces`.
     ///
     /// # Errors
     /// If the token may not have been stored. The call can be repeated.
-    pub async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
+    pub async fn release(
+        &self,
+        id: &str,
+        next_token: &str,
+        replaces: u64,
+    ) -> Result<(), PlaneError> {
         let context: &Context = &self.0;
         if let Err(why) = context.state().require_level(GRANT_LEVEL) {
-            return if next.is_empty() { Ok(()) } else { Err(PlaneError::Refused(why.into())) };
+            return if next_token.is_empty() {
+                Ok(())
+            } else {
+                Err(PlaneError::Refused(why.into()))
+            };
         }
 
         let request = pb::CloseGrantRequest {
             id: id.to_owned(),
             node: context.node,
-            refresh_token: next.to_owned(),
+            refresh_token: next_token.to_owned(),
             replaces,
         };
         let closed = if context.identity().ca_key.is_some() {
             close(context, request).await
         } else {
-            let asked = issue::ask(context, |mut client| {
+            let call = issue::ask(context, |mut client| {
                 let request = request.clone();
                 async move { client.close_grant(request).await }.boxed()
             });
-            asked.await
+            call.await
         };
-        closed.map(|_| ()).map_err(failed)
+        closed.map(|_| ()).map_err(peer_error)
     }
 }
 
-fn failed(status: Status) -> PlaneError {
+fn peer_error(status: Status) -> PlaneError {
     PlaneError::Peer(status.message().to_owned())
 }
 

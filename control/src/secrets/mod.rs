@@ -2,6 +2,8 @@
 //!
 //! The control group stores them encrypted, or *sealed*. Opening them takes the CA's key, so a node
 //! without that key asks another one.
+//!
+//! A *path secret* signs return paths for SRS and BATV, so that forged ones can be recognised.
 
 pub mod certificates;
 pub mod dkim;
@@ -20,14 +22,14 @@ use crate::{context::Context, error::PlaneError, pki::issue, state::dkim::signs}
 use dkim::SigningKey;
 use vault::{Purpose, VaultError};
 
-/// Length of a secret that marks return paths: that of its signature's hash function.
+/// Length of a secret that signs return paths: that of its signature's hash function.
 const PATH_SECRET_BYTES: usize = 32;
 
 /// The secrets of mail that are in use.
 #[derive(Debug)]
 pub struct Secrets {
     pub signing_keys: Vec<SigningKey>,
-    /// Secrets that mark return paths, with their numbers. The newest one comes last.
+    /// Secrets that sign return paths, with their numbers. The newest one comes last.
     pub path_secrets: Vec<(u32, Zeroizing<Vec<u8>>)>,
 }
 
@@ -91,7 +93,7 @@ pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, VaultError
     Ok(pb::OpenSecretsReply { dkim_keys, path_secrets })
 }
 
-/// Adds a secret that marks return paths from now on.
+/// Adds a secret that signs return paths from now on.
 ///
 /// # Errors
 /// Why it was not added.

@@ -61,7 +61,7 @@ pub(crate) struct Vault {
     bytes: Zeroizing<[u8; KEY_BYTES]>,
 }
 
-/// The use of a secret. It can only be decrypted for the same one.
+/// The use of a secret. Decryption succeeds only with the purpose that was given for encryption.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose<'a> {
     /// The key of an earlier vault.
@@ -74,7 +74,7 @@ pub(crate) enum Purpose<'a> {
     },
     /// The secret for SRS and BATV with this number.
     PathSecret(u32),
-    /// The password of this fetched domain.
+    /// The password with which the aliases of this domain are fetched over HTTPS.
     Password(&'a str),
     /// The refresh token of the OAuth grant with this id.
     RefreshToken(&'a str),

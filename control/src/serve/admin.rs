@@ -1,4 +1,9 @@
 //! The service for operators. `ppswctl` calls any node, which asks the others.
+//!
+//! A few terms recur. `by` is the name of the calling operator, for logs and records. Messages are
+//! *unconfirmed* if they were read from a replica of a partition without a leader. The field
+//! `replicas`, which asks for such a read, is only for calls between nodes, so it is cleared in the
+//! requests of operators.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,14 +58,15 @@ impl Admin for Service {
         let request = pb::QueueRequest { replicas: Vec::new(), ..request.into_inner() };
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
-        let nodes = self.nodes_for(request.filter.as_ref())?;
+        let nodes = self.nodes_for_filter(request.filter.as_ref())?;
         let context = Arc::clone(&self.0);
-        let asked = request.clone();
-        let led = nodes.into_iter().map(move |node| queue_of(&context, node, asked.clone()));
+        let node_request = request.clone();
+        let node_streams =
+            nodes.into_iter().map(move |node| queue_of(&context, node, node_request.clone()));
         // Reading one node after the other bounds the memory and keeps the order stable.
-        let pages = stream::iter(led).flatten();
+        let pages = stream::iter(node_streams).flatten();
         let pages = if request.unconfirmed {
-            pages.chain(unconfirmed(Arc::clone(&self.0), request)).boxed()
+            pages.chain(unconfirmed_pages(Arc::clone(&self.0), request)).boxed()
         } else {
             pages.boxed()
         };
@@ -75,17 +81,19 @@ impl Admin for Service {
         let request = pb::QueueRequest { replicas: Vec::new(), ..request.into_inner() };
         // Checked here, so that a mistake causes one error instead of one for each node.
         context.filter(request.filter.clone())?;
-        let nodes = self.nodes_for(request.filter.as_ref())?;
+        let nodes = self.nodes_for_filter(request.filter.as_ref())?;
         let max_wait = limits::QUEUE_TIMEOUT;
-        let (led, _) = queue::summary_of(context, &nodes, &request, max_wait).await;
+        let (confirmed, _slowest_answer) =
+            queue::summary_of(context, &nodes, &request, max_wait).await;
         if !request.unconfirmed {
-            return Ok(Response::new(led));
+            return Ok(Response::new(confirmed));
         }
-        let only = request.filter.as_ref().map_or(0, |filter| filter.node);
+        let only_node = request.filter.as_ref().map_or(0, |filter| filter.node);
         let reports = context.reports(&context.last_state()).await;
-        let rest = queue::unconfirmed_summaries(context, &request, &reports, only, max_wait).await;
-        let rest = rest.into_iter().map(|(_, summary)| summary);
-        Ok(Response::new(queue::merge([led].into_iter().chain(rest).collect())))
+        let summaries =
+            queue::unconfirmed_summaries(context, &request, &reports, only_node, max_wait).await;
+        let summaries = summaries.into_iter().map(|(_, summary)| summary);
+        Ok(Response::new(queue::merge([confirmed].into_iter().chain(summaries).collect())))
     }
 
     async fn browse(
@@ -367,8 +375,9 @@ impl Admin for Service {
         request: Request<pb::MakeTokenRequest>,
     ) -> Result<Response<pb::MakeTokenReply>, Status> {
         let by = caller_name(&request);
-        let asked = Duration::from_millis(request.into_inner().lifetime_ms);
-        let lifetime = if asked.is_zero() { TOKEN_LIFETIME } else { asked };
+        let requested_lifetime = Duration::from_millis(request.into_inner().lifetime_ms);
+        let lifetime =
+            if requested_lifetime.is_zero() { TOKEN_LIFETIME } else { requested_lifetime };
         if lifetime > TOKEN_LIFETIME_MAX {
             return Err(Status::invalid_argument(format!(
                 "expected a lifetime of at most {} days, so that no forgotten token stays valid",
@@ -382,8 +391,8 @@ impl Admin for Service {
         let state = context.state();
         // During an upgrade, the joining machine may be too old to understand the address.
         let may_name_peer = state.require_level(TOKEN_ADDRESS_LEVEL).is_ok();
-        let own = if may_name_peer { state.members.get(&context.node) } else { None };
-        let peer = own.and_then(|member| member.control.parse().ok());
+        let own_member = if may_name_peer { state.members.get(&context.node) } else { None };
+        let peer = own_member.and_then(|member| member.control.parse().ok());
         let token = Token { peer, ..Token::new(&fingerprint) };
 
         let hash = token::hash(&token.secret);
@@ -600,7 +609,7 @@ impl Admin for Service {
     ) -> Result<Response<Self::TraceStream>, Status> {
         let by = caller_name(&request);
         let request = request.into_inner();
-        let nodes = self.nodes(request.node)?;
+        let nodes = self.select_nodes(request.node)?;
         // Logged, because an operator sees who writes to whom.
         tracing::info!(
             by,
@@ -621,7 +630,8 @@ impl Admin for Service {
         request: Request<pb::EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
         let request = request.into_inner();
-        self.nodes(request.node)?;
+        // This only checks that the requested node exists.
+        self.select_nodes(request.node)?;
         let pages = watch::events_everywhere(&self.0, request).await?;
         Ok(Response::new(pages.map(Ok).boxed()))
     }
@@ -706,7 +716,7 @@ impl Admin for Service {
 }
 
 impl Service {
-    /// Applies a verb to queued messages, if the role allows it.
+    /// Applies an action, such as a release, to queued messages, if the role allows it.
     pub(super) fn operate_as(
         &self,
         by: String,
@@ -717,23 +727,23 @@ impl Service {
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
         access::authorise_action(role, &QueueAction::new(&request)?)?;
-        let nodes = self.nodes_for(request.filter.as_ref())?;
+        let nodes = self.nodes_for_filter(request.filter.as_ref())?;
         Ok(operate::everywhere(&self.0, nodes, request))
     }
 
     /// Returns the nodes that a queue request is for, if they all understand it.
-    fn nodes_for(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
+    fn nodes_for_filter(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
         let settings = self.0.state().settings;
         if let Some(filter) = filter {
             check_filter_supported(filter, &settings).map_err(Status::failed_precondition)?;
         }
-        self.nodes(filter.map_or(0, |filter| filter.node))
+        self.select_nodes(filter.map_or(0, |filter| filter.node))
     }
 
-    /// Returns one node, or all for 0.
-    fn nodes(&self, only: NodeId) -> Result<Vec<NodeId>, Status> {
+    /// Returns `only_node`, or all members if that is 0. Fails if the node is not a member.
+    fn select_nodes(&self, only_node: NodeId) -> Result<Vec<NodeId>, Status> {
         let state = self.0.last_state();
-        match only {
+        match only_node {
             0 => Ok(state.members.keys().copied().collect()),
             node if state.members.contains_key(&node) => Ok(vec![node]),
             node => Err(unknown(node)),
@@ -742,14 +752,14 @@ impl Service {
 }
 
 /// Streams the messages of partitions that no node leads.
-fn unconfirmed(
+fn unconfirmed_pages(
     context: Arc<Context>,
     request: pb::QueueRequest,
 ) -> impl Stream<Item = pb::QueuePage> + Send {
-    let only = request.filter.as_ref().map_or(0, |filter| filter.node);
+    let only_node = request.filter.as_ref().map_or(0, |filter| filter.node);
     stream::once(async move {
         let reports = context.reports(&context.last_state()).await;
-        let replicas = queue::replicas_to_ask(&context, &reports, only);
+        let replicas = queue::replicas_to_ask(&context, &reports, only_node);
         let streams = replicas.into_iter().map(move |(node, replicas)| {
             queue_of(&context, node, pb::QueueRequest { replicas, ..request.clone() })
         });

@@ -28,8 +28,8 @@ pub(super) async fn check(
     for member in state.members.values() {
         // A member with this key is the machine itself, after a join that was interrupted.
         let is_other_node = member.key_hash != key_hash && !state.is_lost(member.id);
-        let has_name = canonical(&member.host_name) == canonical(&machine.host_name);
-        if is_other_node && (has_name || member.control == control) {
+        let has_same_name = canonical(&member.host_name) == canonical(&machine.host_name);
+        if is_other_node && (has_same_name || member.control == control) {
             duplicates.push(member);
         }
     }
@@ -46,6 +46,7 @@ pub(super) async fn check(
     }
 }
 
+/// Checks that this node can connect to the control address of the joining machine.
 async fn connect_back(context: &Context, control: &str) -> Result<(), Status> {
     let Ok(address) = control.parse::<SocketAddr>() else {
         return Err(Status::invalid_argument("expected the control address as IP:PORT"));

@@ -74,16 +74,17 @@ pub(super) async fn everywhere(
         filter::check_filter_supported(conditions, &state.settings)
             .map_err(Status::failed_precondition)?;
     }
+    // The cursor is only validated here. Each leader parses it again.
     parse_cursor(&request)?;
 
     let asking = context.ask_leaders(&request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
     let (replies, missing) = asking.await;
-    let mut all = pb::BrowseReply { missing, ..Default::default() };
+    let mut merged = pb::BrowseReply { missing, ..Default::default() };
     let mut groups = Groups::new(usize::MAX);
     for reply in replies {
-        all.messages += reply.messages;
-        all.recipients += reply.recipients;
-        all.items.extend(reply.items);
+        merged.messages += reply.messages;
+        merged.recipients += reply.recipients;
+        merged.items.extend(reply.items);
         for group in reply.groups {
             let key = (group.condition(), group.value);
             groups.add_with(&key, group.messages, |oldest| {
@@ -91,9 +92,9 @@ pub(super) async fn everywhere(
             });
         }
     }
-    all.groups = largest_groups(&groups, GROUPS_SHOWN_MAX, |_, why| why.clone());
-    keep_first(&mut all.items, &request);
-    Ok(all)
+    merged.groups = largest_groups(&groups, GROUPS_SHOWN_MAX, |_, why| why.clone());
+    truncate_to_page(&mut merged.items, &request);
+    Ok(merged)
 }
 
 impl Question for pb::BrowseRequest {
@@ -121,14 +122,14 @@ impl Question for pb::BrowseRequest {
                 continue;
             }
             if search.filter.is_about_classes() && search.selection.is_none() {
-                search.add_classes(&partition).await;
+                search.count_by_classes(&partition).await;
             } else {
-                search.add_messages(&partition).await;
+                search.count_by_messages(&partition).await;
             }
         }
-        if let Some((number, mut selection)) = self.remember_as.zip(search.selection.take()) {
+        if let Some((selection_id, mut selection)) = self.remember_as.zip(search.selection.take()) {
             selection.partitions.clone_from(&search.reply.searched);
-            context.remembered.locked().insert(number, selection, context.clock.instant());
+            context.remembered.locked().insert(selection_id, selection, context.clock.instant());
         }
         Ok(search.finish(context))
     }
@@ -151,21 +152,21 @@ struct Search {
     groups: Groups<(MessageId, PartitionId)>,
     /// The first `limit` messages after `after`.
     listed: BTreeSet<(MessageId, PartitionId)>,
-    /// The recipients to remember.
+    /// The matching recipients, if the request wants them remembered for a later action.
     selection: Option<Selection>,
 }
 
 impl Search {
     /// Counts a partition by the totals of its classes, which is much faster than by its messages.
-    async fn add_classes(&mut self, partition: &Partition) {
+    async fn count_by_classes(&mut self, partition: &Partition) {
         // With the greatest possible time, the totals include even the newest messages.
         partition.count(UnixMs(u64::MAX)).await;
         let mut totals = pin!(scan(partition.classes()));
         while let Some(total) = totals.next().await {
             if total.has_other_senders && self.depends_on_sender(&total.class) {
-                self.add_members(partition, &total).await;
+                self.count_class_members(partition, &total).await;
             } else {
-                self.add_class(partition, &total);
+                self.count_whole_class(partition, &total);
             }
         }
     }
@@ -176,29 +177,40 @@ impl Search {
     }
 
     /// Counts the messages of a class one by one.
-    async fn add_members(&mut self, partition: &Partition, total: &ClassTotal) {
+    async fn count_class_members(&mut self, partition: &Partition, total: &ClassTotal) {
         let ids = partition.members(total, None, usize::MAX);
         let mut messages = pin!(scan(ids.into_iter().filter_map(|id| partition.get(id))));
         while let Some(message) = messages.next().await {
-            self.add_message(partition.id(), &message);
+            self.count_message(partition.id(), &message);
         }
     }
 
     /// Counts all messages of a class at once.
-    fn add_class(&mut self, partition: &Partition, total: &ClassTotal) {
+    fn count_whole_class(&mut self, partition: &Partition, total: &ClassTotal) {
         let class = &*total.class;
         let mut keys = Vec::new();
         let mut recipients = 0;
-        for (alike, cause, count) in self.filter.recipients_in(class) {
+        for (similar_recipients, cause, count) in self.filter.recipients_in(class) {
             recipients += count;
-            keys.extend(group_key(self.grouping, &class.sender, &class.user, &alike.domain, cause));
+            keys.extend(group_key(
+                self.grouping,
+                &class.sender,
+                &class.user,
+                &similar_recipients.domain,
+                cause,
+            ));
         }
         if recipients == 0 {
             return;
         }
         self.reply.messages += total.messages;
         self.reply.recipients += total.messages * recipients;
-        self.add_groups(keys, total.messages, total.first_received, (total.first, partition.id()));
+        self.count_in_groups(
+            keys,
+            total.messages,
+            total.first_received,
+            (total.first, partition.id()),
+        );
         if self.has_room_for(total.first) {
             for id in partition.members(total, self.after, self.limit) {
                 self.add_to_page(id, partition.id());
@@ -207,34 +219,34 @@ impl Search {
     }
 
     /// Counts all messages of a partition one by one.
-    async fn add_messages(&mut self, partition: &Partition) {
+    async fn count_by_messages(&mut self, partition: &Partition) {
         let mut messages = pin!(scan(partition.messages()));
         while let Some(message) = messages.next().await {
-            self.add_message(partition.id(), &message);
+            self.count_message(partition.id(), &message);
         }
     }
 
-    fn add_message(&mut self, partition: PartitionId, message: &QueuedMessage) {
-        let Some(numbers) = self.filter.open_recipients(message) else { return };
+    fn count_message(&mut self, partition: PartitionId, message: &QueuedMessage) {
+        let Some(recipient_numbers) = self.filter.open_recipients(message) else { return };
         self.reply.messages += 1;
-        self.reply.recipients += numbers.len() as u64;
+        self.reply.recipients += recipient_numbers.len() as u64;
         let mut keys = Vec::new();
-        for number in numbers {
-            keys.extend(self.key_of(message, number));
+        for number in recipient_numbers {
+            keys.extend(self.recipient_group(message, number));
             if let Some(selection) = &mut self.selection
                 && let Some(recipient) = message.recipients.get(number as usize)
             {
                 selection.add(message.id, recipient);
             }
         }
-        self.add_groups(keys, 1, message.envelope.received, (message.id, partition));
+        self.count_in_groups(keys, 1, message.envelope.received, (message.id, partition));
         if self.after < Some(message.id) && self.has_room_for(message.id) {
             self.add_to_page(message.id, partition);
         }
     }
 
     /// Returns the group of the recipient with this number.
-    fn key_of(&self, message: &QueuedMessage, number: u32) -> Option<GroupKey> {
+    fn recipient_group(&self, message: &QueuedMessage, number: u32) -> Option<GroupKey> {
         let envelope = &message.envelope;
         let recipient = message.recipients.get(number as usize)?;
         let domain = AddrSpec::new(&recipient.recipient.address).domain();
@@ -243,17 +255,18 @@ impl Search {
     }
 
     /// Counts messages once in each group to which one of their recipients belongs.
-    fn add_groups(
+    fn count_in_groups(
         &mut self,
         mut keys: Vec<GroupKey>,
         messages: u64,
         received: UnixMs,
-        first: (MessageId, PartitionId),
+        oldest_location: (MessageId, PartitionId),
     ) {
         keys.sort_unstable();
         keys.dedup();
         for key in keys {
-            self.groups.add_with(&key, messages, |oldest| keep_older(oldest, received.0, first));
+            self.groups
+                .add_with(&key, messages, |oldest| keep_older(oldest, received.0, oldest_location));
         }
     }
 
@@ -288,8 +301,9 @@ impl Search {
 
     /// Says why the first recipient of a message in a group waits.
     fn explain(&self, message: &QueuedMessage, key: &GroupKey) -> Option<String> {
-        let mut numbers = self.filter.open_recipients(message)?.into_iter();
-        let number = numbers.find(|number| self.key_of(message, *number).as_ref() == Some(key))?;
+        let mut recipient_numbers = self.filter.open_recipients(message)?.into_iter();
+        let number = recipient_numbers
+            .find(|number| self.recipient_group(message, *number).as_ref() == Some(key))?;
         let recipient = message.recipients.get(number as usize)?;
         let why =
             self.filter.cause(message, recipient).explanation().unwrap_or(&recipient.last_error);
@@ -308,7 +322,7 @@ fn page_size(request: &pb::BrowseRequest) -> usize {
 }
 
 /// Cuts the messages of all nodes down to one page.
-fn keep_first(items: &mut Vec<pb::QueueItem>, request: &pb::BrowseRequest) {
+fn truncate_to_page(items: &mut Vec<pb::QueueItem>, request: &pb::BrowseRequest) {
     items.sort_by(|one, other| one.id.cmp(&other.id));
     items.truncate(page_size(request));
 }
@@ -342,7 +356,7 @@ fn group_key(
     Some(match grouping {
         Grouping::None => return None,
         Grouping::Destination => (Condition::Domain, canonical(domain).into_owned()),
-        // A thief can choose the sender, but not the login.
+        // Someone who abuses a stolen account can vary the sender, but not the login.
         Grouping::Sender if !user.is_empty() => (Condition::User, user.to_lowercase()),
         Grouping::Sender if sender.is_empty() => (Condition::Sender, "<>".to_owned()),
         Grouping::Sender => (Condition::Sender, sender.to_lowercase()),

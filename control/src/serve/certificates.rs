@@ -23,7 +23,7 @@ use crate::{
     https::Url,
     limits,
     secrets::{
-        certificates::{UnusableCertificate, keys, read, separated, update},
+        certificates::{UnusableCertificate, keys, read, separate_pem_sections, update},
         vault::{Purpose, Vault},
     },
 };
@@ -40,10 +40,10 @@ pub(super) async fn set(
     let pb::SetCertificateRequest { names, chain, key, force } = request;
     let vault = vault(context)?;
     let (name, names) = checked_names(&names)?;
-    let key = separated(&key);
+    let key = separate_pem_sections(&key);
     let now_ms = context.now().0;
     let issued = read(&names, chain.as_bytes(), key.as_bytes(), now_ms);
-    let mut issued = issued.map_err(|unfit| Status::invalid_argument(unfit.to_string()))?;
+    let mut issued = issued.map_err(|error| Status::invalid_argument(error.to_string()))?;
     if force && now_ms < issued.valid_from_ms {
         return Err(Status::invalid_argument(
             "the certificate is not valid yet: omit --force, and it is used as soon as it is",
@@ -55,7 +55,7 @@ pub(super) async fn set(
     }
 
     issued.key = seal(&vault, Purpose::TlsKey(&name), key.as_bytes())?;
-    let stored = update(context, &name, |present| {
+    let stored = update(context, &name, |current| {
         let mut certificate = pb::ServerCertificate {
             name: name.clone(),
             by: by.clone(),
@@ -64,7 +64,7 @@ pub(super) async fn set(
         if force {
             certificate.active = Some(issued.clone());
         } else {
-            certificate.active = present.and_then(|present| present.active);
+            certificate.active = current.and_then(|current| current.active);
             certificate.next = Some(issued.clone());
         }
         Ok(Some(certificate))
@@ -92,21 +92,23 @@ pub(super) async fn order(
     let account = acme_account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
     // This is empty if the operator has neither given a key nor asked for a new one.
-    let wanted_key = if new_key { generate_key()?.serialize_pem() } else { separated(&key) };
-    let stored = update(context, &name, |present| {
-        let mut certificate = present.unwrap_or_default();
-        let old = certificate.acme.take().unwrap_or_default();
+    let wanted_key =
+        if new_key { generate_key()?.serialize_pem() } else { separate_pem_sections(&key) };
+    let stored = update(context, &name, |current| {
+        let mut certificate = current.unwrap_or_default();
+        let previous_order = certificate.acme.take().unwrap_or_default();
         let key = if wanted_key.is_empty() {
-            existing_or_new_key(&vault, purpose, &old, &certificate)?
+            existing_or_new_key(&vault, purpose, &previous_order, &certificate)?
         } else {
             wanted_key.clone()
         };
+        // The key is parsed only to check that it can sign the request.
         KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
 
         // Repeating the same order keeps its progress.
-        let is_repeated = wanted_key.is_empty() && is_same_order(&old, &settings);
-        let issued = old.issued && is_repeated;
-        let order_url = if is_repeated { old.order_url } else { String::new() };
+        let is_repeated = wanted_key.is_empty() && is_same_order(&previous_order, &settings);
+        let issued = previous_order.issued && is_repeated;
+        let order_url = if is_repeated { previous_order.order_url } else { String::new() };
         if !issued {
             certificate.next = None;
             certificate.use_from_ms = 0;
@@ -152,8 +154,9 @@ fn uses_same_account(renewal: &pb::AcmeRenewal, settings: &pb::AcmeSettings) -> 
     other.directory == settings.directory && other.binding_id == settings.binding_id
 }
 
-/// Returns the keys of the ACME account. All certificates with the same directory and binding share
-/// one account, because many CAs accept a binding only once.
+/// Returns a renewal in which only the keys of the ACME account are set. All certificates with the
+/// same directory and external account binding (RFC 8555 §7.3.4) share one account, because many
+/// CAs accept a binding only once.
 fn acme_account(
     context: &Context,
     vault: &Vault,
@@ -173,10 +176,10 @@ fn acme_account(
     }
 
     let state = context.state();
-    let mut all = state.certificates.values().filter_map(|it| it.acme.as_ref());
-    if let Some(known) = all.find(|renewal| uses_same_account(renewal, settings)) {
-        account.account_key = known.account_key.clone();
-        account.account_public_key = known.account_public_key.clone();
+    let mut renewals = state.certificates.values().filter_map(|it| it.acme.as_ref());
+    if let Some(existing) = renewals.find(|renewal| uses_same_account(renewal, settings)) {
+        account.account_key = existing.account_key.clone();
+        account.account_public_key = existing.account_public_key.clone();
     } else {
         let key = generate_key()?;
         account.account_key = seal(vault, purpose, key.serialize_pem().as_bytes())?;
@@ -224,14 +227,14 @@ async fn check_dropped_names(
     let questions = Vec::from_iter(dropped.iter().map(|host| context.hooks.has_tlsa(host)));
     let answers = join_all(questions).await;
     for (host, answer) in dropped.iter().zip(answers) {
-        let found = match answer {
+        let tlsa_finding = match answer {
             Ok(false) => continue,
             Ok(true) => "it has TLSA records".to_owned(),
             Err(HookError::Refused(why)) => format!("it may have TLSA records ({why})"),
             Err(error) => return Err(error.into()),
         };
         return Err(Status::failed_precondition(format!(
-            "{host} would lose the certificate of the cluster, but {found}, so mail from servers that use DANE \
+            "{host} would lose the certificate of the cluster, but {tlsa_finding}, so mail from servers that use DANE \
              could stop: {remedy}"
         )));
     }

@@ -32,12 +32,13 @@ pub(super) async fn create(
     let lifetime = if lifetime_ms == 0 { LIFETIME } else { Duration::from_millis(lifetime_ms) };
     credential::check(&name, lifetime)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    // This only validates the signing request. The hash is not needed.
     pki::request_key_hash(&csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
 
     let state = context.state();
     state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
-    let revoked = state.revoked_at(&name);
-    let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked);
+    let revoked_at_ms = state.revoked_at(&name);
+    let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked_at_ms);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };
     let (certificate, credential) = sign_with_newest_ca(context, request).await?;
 
@@ -94,12 +95,12 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
     state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     let identity = context.identity();
     let Some(current) = identity.authority().map_err(internal)? else {
-        let signs = state.members.values().filter(|member| member.signs);
-        let signs: Vec<&str> = signs.map(|member| member.control.as_str()).collect();
+        let signers = state.members.values().filter(|member| member.signs);
+        let signers: Vec<&str> = signers.map(|member| member.control.as_str()).collect();
         return Err(Status::failed_precondition(format!(
             "node {} does not have the CA's key: use --address with one of {}",
             context.node,
-            signs.join(", ")
+            signers.join(", ")
         )));
     };
 
@@ -110,7 +111,7 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
     let sealed_key =
         vault.encrypt(Purpose::CaKey(&next.name), next.key.as_bytes()).map_err(Status::internal)?;
     let sealed_vault = Vault::new(&next.key, &identity.cluster)
-        .and_then(|of_next| of_next.encrypt_vault(&vault))
+        .and_then(|next_vault| next_vault.encrypt_vault(&vault))
         .map_err(Status::internal)?;
 
     let old = pb::Authority {

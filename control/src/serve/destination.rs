@@ -18,9 +18,9 @@ const ENTRIES_MAX: usize = 1_000;
 pub(super) fn here(
     context: &Context,
     name: &str,
-    recall: DestinationAction,
+    action: DestinationAction,
 ) -> pb::DestinationReply {
-    let mut remembered = context.hooks.destination(name, recall);
+    let mut remembered = context.hooks.destination(name, action);
     let omitted = remembered.len().saturating_sub(ENTRIES_MAX) as u64;
     remembered.truncate(ENTRIES_MAX);
     for entry in &mut remembered {
@@ -33,8 +33,8 @@ impl Question for (pb::DestinationRequest, DestinationAction) {
     type Answer = pb::DestinationReply;
 
     async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
-        let (request, recall) = self;
-        Ok(here(context, &request.name, recall))
+        let (request, action) = self;
+        Ok(here(context, &request.name, action))
     }
 
     async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
@@ -45,18 +45,18 @@ impl Question for (pb::DestinationRequest, DestinationAction) {
     }
 }
 
-/// Does [`here`] on all nodes. The reply names those that have not answered within `limit`.
+/// Does [`here`] on all nodes. The reply names those that have not answered within `max_wait`.
 pub(super) async fn everywhere(
     context: &Context,
     request: pb::DestinationRequest,
-    recall: DestinationAction,
-    limit: Duration,
+    action: DestinationAction,
+    max_wait: Duration,
 ) -> pb::DestinationReply {
-    let answers = context.ask_all(&context.started_members(), &(request, recall), limit).await;
-    let mut all = pb::DestinationReply { silent: answers.silent, ..Default::default() };
+    let answers = context.ask_all(&context.started_members(), &(request, action), max_wait).await;
+    let mut merged = pb::DestinationReply { silent: answers.silent, ..Default::default() };
     for answer in answers.by_node.into_values() {
-        all.remembered.extend(answer.remembered);
-        all.omitted += answer.omitted;
+        merged.remembered.extend(answer.remembered);
+        merged.omitted += answer.omitted;
     }
-    all
+    merged
 }

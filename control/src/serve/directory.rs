@@ -31,6 +31,7 @@ pub(super) async fn as_if_pushed(
     let mut paths = tables::files_of_directory(directory)?;
     if context.state().versions.any() {
         let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
+        // Tables that were changed without a push survive one. Version 0 means the active files.
         let separate = active.separate_tables();
         let unaffected = tables::files_of(context, 0, |path| separate.contains(path)).await?;
         let hashes = unaffected.values().copied().collect();

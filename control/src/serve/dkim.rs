@@ -44,20 +44,24 @@ pub(super) async fn add(
     let vault = context.vault().map_err(Status::failed_precondition)?;
     // A rotation also replaces the domain's Ed25519 key, if it has one.
     let ed25519 = ed25519 || (rotate && key.is_empty() && has_ed25519(&state, &domain));
-    let made = spawn_blocking(move || make(&key, ed25519)).await;
-    let made = made.map_err(|error| Status::internal(error.to_string()))?;
-    let made = made.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if made.iter().any(|key| dkim::short_rsa_bits(&key.value).is_some()) {
+    let new_keys = spawn_blocking(move || make_keys(&key, ed25519)).await;
+    let new_keys = new_keys.map_err(|error| Status::internal(error.to_string()))?;
+    let new_keys = new_keys.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if new_keys.iter().any(|key| dkim::short_rsa_bits(&key.value).is_some()) {
         state.require_level(SHORT_RSA_LEVEL).map_err(Status::failed_precondition)?;
     }
 
     let created_ms = context.now().0;
-    let first =
+    let first_selector =
         if selector.is_empty() { unused_selector(&state, &domain, created_ms) } else { selector };
     let mut keys = Vec::new();
-    for NewKey { algorithm, private, value } in made {
+    for NewKey { algorithm, private, value } in new_keys {
         // The second selector is derived from the first, to show that the keys belong together.
-        let selector = if keys.is_empty() { first.clone() } else { format!("{first}-{algorithm}") };
+        let selector = if keys.is_empty() {
+            first_selector.clone()
+        } else {
+            format!("{first_selector}-{algorithm}")
+        };
         let purpose = Purpose::DkimKey { domain: &domain, selector: &selector };
         let sealed = vault.encrypt(purpose, &private).map_err(Status::internal)?;
         keys.push(pb::DkimKey {
@@ -72,10 +76,10 @@ pub(super) async fn add(
         });
     }
 
-    tracing::info!(domain, by, selector = first, rotate, "DKIM key added");
+    tracing::info!(domain, by, selector = first_selector, rotate, "DKIM key added");
     let command = pb::AddDkimKeys { keys: keys.clone(), rotate };
     context.command_and_wait(Change::AddDkimKeys(command)).await?;
-    Ok(reply(keys))
+    Ok(reply_without_private_keys(keys))
 }
 
 fn has_ed25519(state: &State, domain: &str) -> bool {
@@ -84,7 +88,7 @@ fn has_ed25519(state: &State, domain: &str) -> bool {
 }
 
 /// Imports the key in `pem`, or makes an RSA key if that is empty. `ed25519` adds a second key.
-fn make(pem: &str, ed25519: bool) -> Result<Vec<NewKey>, KeyError> {
+fn make_keys(pem: &str, ed25519: bool) -> Result<Vec<NewKey>, KeyError> {
     let first = if pem.is_empty() { dkim::new_rsa() } else { dkim::import(pem) }?;
     if !ed25519 {
         return Ok(vec![first]);
@@ -112,7 +116,7 @@ fn unused_selector(state: &State, domain: &str, now_ms: u64) -> String {
 }
 
 pub(super) fn list(context: &Context) -> pb::DkimReply {
-    reply(context.state().list_dkim_keys(context.now().0))
+    reply_without_private_keys(context.state().list_dkim_keys(context.now().0))
 }
 
 pub(super) async fn remove(
@@ -132,11 +136,11 @@ pub(super) async fn remove(
     tracing::info!(domain, by, selector, "DKIM keys removed");
     let command = pb::RemoveDkimKeys { domain, selector };
     context.command_and_wait(Change::RemoveDkimKeys(command)).await?;
-    Ok(reply(keys))
+    Ok(reply_without_private_keys(keys))
 }
 
 /// Lists keys for an operator, without their private halves.
-fn reply(mut keys: Vec<pb::DkimKey>) -> pb::DkimReply {
+fn reply_without_private_keys(mut keys: Vec<pb::DkimKey>) -> pb::DkimReply {
     for key in &mut keys {
         key.sealed_key.clear();
     }

@@ -37,10 +37,11 @@ pub(super) async fn session(
 
     let files = directory::as_if_pushed(context, role, take(&mut open.directory)).await?;
     let dry_run = context.hooks.begin_dry_run(open, files).await?;
-    let dialogue = Dialogue { dry_run, inputs, begun: false };
+    let dialogue = Dialogue { dry_run, inputs, is_banner_sent: false };
+    // The state becomes `None` after an error or a closing reply, which ends the stream.
     let steps = stream::unfold(Some(dialogue), |dialogue| async move {
         let mut dialogue = dialogue?;
-        match dialogue.next().await {
+        match dialogue.next_step().await {
             Ok(None) => None,
             Ok(Some(step)) if step.closed => Some((Ok(step), None)),
             Ok(Some(step)) => Some((Ok(step), Some(dialogue))),
@@ -54,15 +55,14 @@ pub(super) async fn session(
 struct Dialogue {
     dry_run: Box<dyn DryRun>,
     inputs: Streaming<pb::SessionInput>,
-    /// Whether the banner has been sent.
-    begun: bool,
+    is_banner_sent: bool,
 }
 
 impl Dialogue {
     /// Returns the server's next reply, or `None` when the operator's input ends.
-    async fn next(&mut self) -> Result<Option<pb::SessionStep>, Status> {
-        if !self.begun {
-            self.begun = true;
+    async fn next_step(&mut self) -> Result<Option<pb::SessionStep>, Status> {
+        if !self.is_banner_sent {
+            self.is_banner_sent = true;
             return Ok(Some(self.dry_run.banner().await));
         }
         loop {

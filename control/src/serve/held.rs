@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Why a verb was not applied to a message, or why this is not known.
+/// Why an action was not applied to a message, or why this is not known.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     #[error("{}", .0.message())]
@@ -43,7 +43,7 @@ pub(crate) async fn list(
     let request =
         pb::QueueRequest { filter: Some(filter), for_review: true, ..pb::QueueRequest::default() };
     let mut found = Vec::new();
-    for node in nodes(context) {
+    for node in member_ids(context) {
         let mut pages = queue_of(context, node, request.clone());
         while let Some(page) = pages.next().await {
             found.extend(page.items);
@@ -63,12 +63,12 @@ pub(crate) async fn are_all_led(context: &Context) -> bool {
     state.partitions.keys().all(|id| group_status(*id, &state, &reports).leader != 0)
 }
 
-/// Applies a verb to one message, if it is held for this recipient. Returns whether it was.
+/// Applies an action to one message, if it is held for this recipient. Returns whether it was.
 pub(crate) async fn decide(
     context: &Arc<Context>,
     id: String,
     recipient: String,
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) -> Result<bool, ApplyError> {
     let filter = pb::QueueFilter {
         ids: vec![id],
@@ -76,41 +76,42 @@ pub(crate) async fn decide(
         state: Some("held".to_owned()),
         ..pb::QueueFilter::default()
     };
-    apply(context, filter, wanted).await
+    apply(context, filter, action).await
 }
 
-/// Applies a verb to the one message that a filter selects. Returns whether there was one.
+/// Applies an action to the one message that a filter selects. Returns whether there was one.
 pub(crate) async fn apply(
     context: &Arc<Context>,
     filter: pb::QueueFilter,
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) -> Result<bool, ApplyError> {
-    let rejection = match &wanted.verb {
+    let rejection = match &action.verb {
         Verb::Reject { explanation } => Some(explanation.clone()),
         _ => None,
     };
-    let (verb, to) = wanted.verb.to_proto();
+    let (verb, to) = action.verb.to_proto();
     let request = pb::OperateRequest {
         filter: Some(filter),
         verb: verb.into(),
         to,
-        by: wanted.by.clone(),
-        reason: wanted.reason.clone(),
+        by: action.by.clone(),
+        reason: action.reason.clone(),
         rejection,
-        only_quarantined: wanted.verb == Verb::ReleaseQuarantined,
+        only_quarantined: action.verb == Verb::ReleaseQuarantined,
         ..pb::OperateRequest::default()
     };
+    // This only validates the request before it is sent to the nodes.
     QueueAction::new(&request).map_err(ApplyError::InvalidRequest)?;
 
-    let mut pages = operate::everywhere(context, nodes(context), request);
+    let mut pages = operate::everywhere(context, member_ids(context), request);
     let mut silent = Vec::new();
     let mut searched = Vec::new();
     while let Some(page) = pages.next().await {
-        if let Some(done) = page.items.into_iter().next() {
-            if done.refused.is_empty() {
+        if let Some(outcome) = page.items.into_iter().next() {
+            if outcome.refused.is_empty() {
                 return Ok(true);
             }
-            return Err(ApplyError::Refused(done.refused));
+            return Err(ApplyError::Refused(outcome.refused));
         }
         silent.extend(page.silent);
         searched.extend(page.searched);
@@ -144,6 +145,6 @@ pub(crate) async fn read(context: &Arc<Context>, id: String, limit: usize) -> Op
     Some(content)
 }
 
-fn nodes(context: &Context) -> Vec<NodeId> {
+fn member_ids(context: &Context) -> Vec<NodeId> {
     context.last_state().members.keys().copied().collect()
 }

@@ -56,13 +56,13 @@ impl Join for Service {
             ));
         }
 
-        let key_hash: Bytes = pki::request_key_hash(&csr).map_err(refuse)?.into();
+        let key_hash: Bytes = pki::request_key_hash(&csr).map_err(invalid_csr)?.into();
         if let Some(machine) = &machine {
             admission::check(context, machine, &control, &key_hash).await?;
         }
         let admit = pb::Admit { token_hash: token_hash.into(), now_ms, key_hash, control };
         let admitted = context.command(Change::Admit(admit)).await?;
-        let reply = enrolled(context, admitted, csr).await?;
+        let reply = complete_enrolment(context, admitted, csr).await?;
         tracing::info!(node = reply.node, "a node joined");
         Ok(Response::new(reply))
     }
@@ -70,9 +70,9 @@ impl Join for Service {
 
 /// Whether this node knows a valid token with this hash, or learns of one in a moment.
 async fn knows_token(context: &Context, state: &State, hash: &[u8], now_ms: u64) -> bool {
-    // The state of this node may be a moment older than its replica.
-    let newest = context.machine.watch().borrow().clone();
-    if state.token(hash, now_ms).is_some() || newest.token(hash, now_ms).is_some() {
+    // `state` may lag a moment behind this node's replica of the control group.
+    let replica_state = context.machine.watch().borrow().clone();
+    if state.token(hash, now_ms).is_some() || replica_state.token(hash, now_ms).is_some() {
         return true;
     }
     if context.has_control_vote() {
@@ -81,9 +81,9 @@ async fn knows_token(context: &Context, state: &State, hash: &[u8], now_ms: u64)
 
     // Without a vote, it learns of a new token only when it next asks for the state.
     let mut states = context.state.subscribe();
-    let heard =
+    let token_arrives =
         async { states.wait_for(|state| state.token(hash, now_ms).is_some()).await.is_ok() };
-    timeout(limits::STATE_TIMEOUT, heard).await.unwrap_or(false)
+    timeout(limits::STATE_TIMEOUT, token_arrives).await.unwrap_or(false)
 }
 
 /// Gives a new number to a member that has lost its log. This is refused while the old number is in
@@ -94,7 +94,7 @@ pub(crate) async fn readmit(
     csr: String,
     control: String,
 ) -> Result<pb::EnrolReply, Status> {
-    let key_hash: Bytes = pki::request_key_hash(&csr).map_err(refuse)?.into();
+    let key_hash: Bytes = pki::request_key_hash(&csr).map_err(invalid_csr)?.into();
     let state = context.state();
     if !state.known() {
         return Err(Status::unavailable("this node does not know the state of the cluster yet"));
@@ -118,14 +118,14 @@ pub(crate) async fn readmit(
 
     let readmit = pb::Readmit { old, now_ms: context.now().0, key_hash, control };
     let admitted = context.command(Change::Readmit(readmit)).await?;
-    let reply = enrolled(context, admitted, csr).await?;
+    let reply = complete_enrolment(context, admitted, csr).await?;
     tracing::warn!(old, new = reply.node, "a node without its log rejoined");
     Ok(reply)
 }
 
 /// Has the certificate of a new member signed, and builds the reply. `admitted` is the control
 /// group's encoded answer, which contains the node number.
-async fn enrolled(
+async fn complete_enrolment(
     context: &Context,
     admitted: Bytes,
     csr: String,
@@ -146,6 +146,6 @@ async fn enrolled(
     })
 }
 
-fn refuse(error: pki::PkiError) -> Status {
+fn invalid_csr(error: pki::PkiError) -> Status {
     Status::invalid_argument(error.to_string())
 }
