@@ -1,9 +1,7 @@
 //! The service for operators. `ppswctl` calls any node, which asks the others.
 //!
-//! A few terms recur. `by` is the name of the calling operator, for logs and records. Messages are
-//! *unconfirmed* if they were read from a replica of a partition without a leader. The field
-//! `replicas`, which asks for such a read, is only for calls between nodes, so it is cleared in the
-//! requests of operators.
+//! Messages are *unconfirmed* if they were read from a replica of a partition without a leader.
+//! Only nodes may choose the `replicas` to read, so that field is cleared in an operator's request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -60,11 +58,10 @@ impl Admin for Service {
         self.0.filter(request.filter.clone())?;
         let nodes = self.nodes_for_filter(request.filter.as_ref())?;
         let context = Arc::clone(&self.0);
-        let node_request = request.clone();
-        let node_streams =
-            nodes.into_iter().map(move |node| queue_of(&context, node, node_request.clone()));
+        let forwarded = request.clone();
+        let pages = nodes.into_iter().map(move |node| queue_of(&context, node, forwarded.clone()));
         // Reading one node after the other bounds the memory and keeps the order stable.
-        let pages = stream::iter(node_streams).flatten();
+        let pages = stream::iter(pages).flatten();
         let pages = if request.unconfirmed {
             pages.chain(unconfirmed_pages(Arc::clone(&self.0), request)).boxed()
         } else {
@@ -83,8 +80,7 @@ impl Admin for Service {
         context.filter(request.filter.clone())?;
         let nodes = self.nodes_for_filter(request.filter.as_ref())?;
         let max_wait = limits::QUEUE_TIMEOUT;
-        let (confirmed, _slowest_answer) =
-            queue::summary_of(context, &nodes, &request, max_wait).await;
+        let (confirmed, _took) = queue::summary_of(context, &nodes, &request, max_wait).await;
         if !request.unconfirmed {
             return Ok(Response::new(confirmed));
         }
@@ -375,9 +371,8 @@ impl Admin for Service {
         request: Request<pb::MakeTokenRequest>,
     ) -> Result<Response<pb::MakeTokenReply>, Status> {
         let by = caller_name(&request);
-        let requested_lifetime = Duration::from_millis(request.into_inner().lifetime_ms);
-        let lifetime =
-            if requested_lifetime.is_zero() { TOKEN_LIFETIME } else { requested_lifetime };
+        let requested = Duration::from_millis(request.into_inner().lifetime_ms);
+        let lifetime = if requested.is_zero() { TOKEN_LIFETIME } else { requested };
         if lifetime > TOKEN_LIFETIME_MAX {
             return Err(Status::invalid_argument(format!(
                 "expected a lifetime of at most {} days, so that no forgotten token stays valid",
